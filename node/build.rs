@@ -1,5 +1,5 @@
-//! Embeds the files of the web chat from the directory that `MUSTER_WEB` names (see `web/README.md`). Without these files `/chat`
-//! explains how to get them.
+//! Embeds the files of the web chat from the directory that `MUSTER_WEB` names (see
+//! `web/README.md`). Without these files `/chat` explains how to get them.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,8 @@ fn main() -> std::io::Result<()> {
     std::fs::write(out.join("chat.rs"), list)
 }
 
-/// Creates the directory with an old date. Cargo repeats the build if a watched path is missing, or newer than the last build.
+/// Creates the directory with an old date. Cargo repeats the build if a watched path is missing, or
+/// newer than the last build.
 fn create_empty(directory: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(directory)?;
     std::fs::File::open(directory)?.set_modified(SystemTime::UNIX_EPOCH)

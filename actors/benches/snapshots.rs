@@ -1,5 +1,6 @@
-//! The cost of a snapshot of a large account or room: the copy for the encoder, encoding and decoding. Run with `cargo
-//! bench -p muster-actors --bench snapshots`. It prints the best of several runs.
+//! The cost of a snapshot of a large account or room: the copy for the encoder, encoding
+//! and decoding. Run with `cargo bench -p muster-actors --bench snapshots`. It prints the
+//! best of several runs.
 
 #![allow(clippy::unwrap_used)] // nobody depends on it
 
@@ -32,7 +33,8 @@ fn stanza(name: &str, bytes: usize) -> Stanza {
     Stanza::parse(text.as_bytes()).unwrap()
 }
 
-/// An account with so many contacts and clients; each client has so many messages of this size to acknowledge.
+/// An account with so many contacts and clients; each client has so many messages of this
+/// size to acknowledge.
 fn account(
     contacts: usize,
     name_bytes: usize,

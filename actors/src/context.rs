@@ -1,4 +1,5 @@
-//! State that all actors of a node share. Actors call it directly, so no single actor handles all stanzas.
+//! State that all actors of a node share. Actors call it directly, so no single actor
+//! handles all stanzas.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -55,7 +56,8 @@ use crate::tasks::{Refresher, Tasks};
 pub trait Sockets: std::any::Any + Send + Sync {
     /// Sends a message to a connection.
     fn send(&self, context: &Arc<NodeContext>, socket: SocketId, message: ToSocket);
-    /// Adds an output of the node `owner` to the copy of a connection, confirms it, and passes its stanzas on.
+    /// Adds an output of the node `owner` to the copy of a connection, confirms it, and
+    /// passes its stanzas on.
     fn receive_output(
         &self,
         context: &Arc<NodeContext>,
@@ -69,7 +71,8 @@ pub trait Sockets: std::any::Any + Send + Sync {
     fn is_sealed(&self, socket: SocketId, owner: Incarnation) -> bool;
     /// Keeps the copy of a closed connection while the completion is open.
     fn retain_copy(&self, context: &Arc<NodeContext>, socket: SocketId) -> Completion;
-    /// The owner of some accounts has died, and their connections must hold back new events. `lost` has a flag for each slot.
+    /// The owner of some accounts has died, and their connections must hold back new events. `lost`
+    /// has a flag for each slot.
     fn begin_failover(&self, lost: Vec<bool>);
     /// Tells these connections to repeat their events to the new owners.
     fn finish_failover(&self);
@@ -164,7 +167,8 @@ pub struct Lifecycle {
     pub(crate) started: AtomicBool,
     /// Has one further reference for each connection without a socket.
     connection_guards: Arc<()>,
-    /// Whether all slots have arrived and all nodes had their replicas, at least once since the start.
+    /// Whether all slots have arrived and all nodes had their replicas, at least
+    /// once since the start.
     pub settled: AtomicBool,
     /// The state of a stop that stores the entities, and of the start that restores them.
     pub(crate) stops: StopState,
@@ -173,7 +177,8 @@ pub struct Lifecycle {
 }
 
 impl Lifecycle {
-    /// A drain waits until the result is dropped. It is for a connection that has no socket, or none yet.
+    /// A drain waits until the result is dropped. It is for a connection that has no
+    /// socket, or none yet.
     pub fn connection_guard(&self) -> impl Send + use<> {
         self.connection_guards.clone()
     }
@@ -301,7 +306,8 @@ impl NodeContext {
         }
     }
 
-    /// The time for limits and timers. A node without a cluster uses the monotonic clock of its machine.
+    /// The time for limits and timers. A node without a cluster uses the monotonic
+    /// clock of its machine.
     pub fn now(&self) -> ClusterTime {
         let time = self
             .cluster()
@@ -346,7 +352,8 @@ impl NodeContext {
         }
     }
 
-    /// From now on, informs other nodes when credentials change, because they may have cached old ones.
+    /// From now on, informs other nodes when credentials change, because they may
+    /// have cached old ones.
     pub fn broadcast_credential_changes(self: &Arc<Self>) {
         let context = Arc::downgrade(self);
         self.providers.cache.on_change(move |account| {
@@ -361,7 +368,8 @@ impl NodeContext {
         });
     }
 
-    /// Informs the nodes that have missed a change of credentials. Returns those whose link is still full.
+    /// Informs the nodes that have missed a change of credentials. Returns those whose
+    /// link is still full.
     pub(crate) fn send_missed_notices(&self) -> Vec<Incarnation> {
         self.providers
             .missed_notices
@@ -400,9 +408,9 @@ impl NodeContext {
     /// Sends a message to another node.
     ///
     /// # Errors
-    /// Gives the message back with the reason. `resource-constraint`: the link is full. `recipient-unavailable`: there
-    /// is no link. `feature-not-implemented`: the node runs a version that does not know the message.
-    /// `policy-violation`: the message is too large.
+    /// Gives the message back with the reason. `resource-constraint`: the link is full.
+    /// `recipient-unavailable`: there is no link. `feature-not-implemented`: the node runs a
+    /// version that does not know the message. `policy-violation`: the message is too large.
     pub fn send(
         &self,
         to: Incarnation,
@@ -421,7 +429,8 @@ impl NodeContext {
         sent.map_err(with_condition)
     }
 
-    /// Sends a message that even a full link takes. It is lost only if one of both nodes is no longer a member.
+    /// Sends a message that even a full link takes. It is lost only if one of both nodes is
+    /// no longer a member.
     pub fn send_essential(&self, to: Incarnation, message: NodeMessage) {
         debug_assert!(muster_cluster::Message::is_essential(&message));
         drop(self.send(to, message));
@@ -466,7 +475,8 @@ impl NodeContext {
         }
     }
 
-    /// Calls the function with the machine of each selected entity of that kind, on the thread of the entity.
+    /// Calls the function with the machine of each selected entity of that kind, on the
+    /// thread of the entity.
     pub fn inspect<M: EntityKind>(
         &self,
         is_selected: impl Fn(&BareJid) -> bool,
@@ -485,7 +495,8 @@ impl NodeContext {
 pub struct GroupReloads {
     /// Lets the task read one group, or all changed groups.
     pub refresher: Refresher<GroupId>,
-    /// Requests that the entities under a list of rules hear of its change. The key is the owner of the list.
+    /// Requests that the entities under a list of rules hear of its change. The key is the
+    /// owner of the list.
     pub(crate) rule_changes: Refresher<String>,
     pub(crate) is_started: AtomicBool,
     oversized: AtomicUsize,

@@ -27,7 +27,8 @@ use crate::requests::{Request, Requests};
 /// Everything that the actors of a node need from other sites.
 #[async_trait(?Send)]
 pub trait OtherSites: Any + Send + Sync {
-    /// Routes a stanza to any site. The stanza passes no earlier one that waits for the home of its room.
+    /// Routes a stanza to any site. The stanza passes no earlier one that waits for
+    /// the home of its room.
     fn route(&self, stanza: Stanza, delivery: DeliveryContext);
 
     /// Sends a stanza or an order whose receiver has another home, or is moving.
@@ -39,7 +40,8 @@ pub trait OtherSites: Any + Send + Sync {
     /// Handles an event of this node, without blocking.
     fn notify(&self, event: NodeEvent<'_>);
 
-    /// Whether this site may run accounts and rooms. A recovered site must first read the homes of the other sites.
+    /// Whether this site may run accounts and rooms. A recovered site must first read the homes
+    /// of the other sites.
     fn knows_homes(&self) -> bool;
 
     /// Reads data about the sites from this site's store.
@@ -48,10 +50,12 @@ pub trait OtherSites: Any + Send + Sync {
     /// Finds the site that may run an entity. The error is for the senders of its stanzas.
     async fn locate(&self, address: &BareJid, lookup: Lookup) -> Result<Residence, StanzaError>;
 
-    /// Changes the use of an account's name. The caller holds the lock of the account, except for a release.
+    /// Changes the use of an account's name. The caller holds the lock of the account,
+    /// except for a release.
     async fn change_name(&self, account: &BareJid, change: NameChange) -> Outcome;
 
-    /// Reads from the store of a site. `None`: reads a list of all sites, or the data of an account at its home.
+    /// Reads from the store of a site. `None`: reads a list of all sites, or the data of an
+    /// account at its home.
     async fn read(&self, site: Option<SiteId>, read: Read) -> Result<Gathered, StoreError>;
 
     /// Sends the JSON of a request to another site. Callers use [`SiteHandle::ask`].
@@ -63,13 +67,16 @@ pub trait OtherSites: Any + Send + Sync {
         time_max: Duration,
     ) -> Result<Value, SiteError>;
 
-    /// Sends a message to the nodes of all other sites. Returns the number of sites that have not confirmed it.
+    /// Sends a message to the nodes of all other sites. Returns the number of sites that
+    /// have not confirmed it.
     async fn broadcast(&self, what: NodeBroadcast) -> usize;
 
-    /// The online users of a domain at each other site, and the names of the sites that have not answered in time.
+    /// The online users of a domain at each other site, and the names of the sites that have
+    /// not answered in time.
     async fn online_users(&self, domain: Box<str>) -> (Vec<OnlineUsers>, Vec<String>);
 
-    /// Finds an invitation at any site. It can have expired a moment ago. The error is for the new user.
+    /// Finds an invitation at any site. It can have expired a moment ago. The error
+    /// is for the new user.
     async fn invitation(&self, token: &Token) -> Result<Invitation, StanzaError>;
 
     /// Creates an account at the site that has its invitation. The error is for the new user.
@@ -80,7 +87,8 @@ pub trait OtherSites: Any + Send + Sync {
         token: &Token,
     ) -> Result<(), StanzaError>;
 
-    /// Opens a connection for the stream of one client to the home of its account, within 15 seconds.
+    /// Opens a connection for the stream of one client to the home of its account,
+    /// within 15 seconds.
     async fn open_relay(&self, home: SiteId) -> Result<SiteConnection, SiteError>;
 }
 
@@ -92,11 +100,13 @@ pub enum NodeEvent<'a> {
     StateLost,
     /// A shared group has changed.
     GroupChanged,
-    /// An entity stores these writes. The completion must stay open until the logs have the memberships among them.
+    /// An entity stores these writes. The completion must stay open until the logs have the
+    /// memberships among them.
     Writing(&'a BareJid, &'a [Write], &'a Completion),
     /// An outbox has taken a step.
     OutboxChanged(&'a mut Outbox),
-    /// An outbox cannot take an input now. The receiver repeats or refuses the input, and settles the completion.
+    /// An outbox cannot take an input now. The receiver repeats or refuses the input, and
+    /// settles the completion.
     OutboxBusy(Box<outbox::Input>, DeliveryContext),
     /// An outbox will never take this input, so its sender needs an error.
     OutboxRefused(&'a outbox::Input, &'a DeliveryContext),
@@ -108,7 +118,8 @@ pub enum SiteData {
     Table,
     /// The table of sites, in one attempt.
     TableOnce,
-    /// The home registry, if this cluster is a site. The call waits until all records that were stored before it are in memory.
+    /// The home registry, if this cluster is a site. The call waits until all records that were
+    /// stored before it are in memory.
     Homes,
 }
 
@@ -142,8 +153,9 @@ pub enum Residence {
 pub enum NameChange {
     /// This site becomes the home of a new account.
     Claim,
-    /// This site is or becomes the home of an address that has the mark of a [maintenance](muster_proto::maintenance).
-    /// The mark keeps the name, so the caller needs no lock.
+    /// This site is or becomes the home of an address that has the mark of a
+    /// [maintenance](muster_proto::maintenance). The mark keeps the name, so the
+    /// caller needs no lock.
     Maintain {
         /// Whether the address is a room.
         is_room: bool,
@@ -167,7 +179,8 @@ pub struct SiteConnection {
     pub stream: Box<dyn SiteStream>,
 }
 
-/// Why another site has not done what this site asked for. The texts are for users and administrators.
+/// Why another site has not done what this site asked for. The texts are for users
+/// and administrators.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SiteError {
     /// The link is down, or no answer came in time. A request may have taken effect.
@@ -226,7 +239,8 @@ impl SiteHandle {
         }
     }
 
-    /// Uses this implementation for as long as the caller keeps it alive. Only the first call has an effect.
+    /// Uses this implementation for as long as the caller keeps it alive. Only the first
+    /// call has an effect.
     pub fn attach(&self, implementation: Weak<dyn OtherSites>) {
         self.implementation.get_or_init(|| implementation);
     }
@@ -279,9 +293,11 @@ impl SiteHandle {
         }
     }
 
-    /// Whether this node must cause no further orders and notices, because too many wait for an outbox.
+    /// Whether this node must cause no further orders and notices, because too many
+    /// wait for an outbox.
     ///
-    /// Entities then refuse the stanzas that can cause one. Inboxes and repairs pause, and tasks get an error.
+    /// Entities then refuse the stanzas that can cause one. Inboxes and repairs pause, and
+    /// tasks get an error.
     #[inline]
     pub fn are_retries_full(&self) -> bool {
         self.retries_full.load(Ordering::Relaxed)

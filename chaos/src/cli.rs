@@ -26,9 +26,11 @@ enum Command {
     Run(Run),
     /// Repeat the run of a report.json, or a run with default settings and a seed
     Replay(Replay),
-    /// Check that each server that is broken on purpose is caught. The server must have the build feature `sabotage`
+    /// Check that each server that is broken on purpose is caught. The server must have the build
+    /// feature `sabotage`
     Prove(Prove),
-    /// Put load on a cluster that another program starts and breaks, and check all invariants. `make test-long T=deployment` uses it
+    /// Put load on a cluster that another program starts and breaks, and check all invariants.
+    /// `make test-long T=deployment` uses it
     Attach(Attach),
     /// List all faults, loads and invariants
     List,
@@ -57,20 +59,24 @@ struct Run {
     /// The amount of load: 1 is for a machine of two cores
     #[arg(long, default_value_t = 1.0)]
     factor: f64,
-    /// The limit for the p99 latency in milliseconds while there are hostile clients but no faults. Also raises the shorter time
-    /// limits of other invariants, for busy machines
+    /// The limit for the p99 latency in milliseconds while there are hostile clients but no faults.
+    /// Also raises the shorter time limits of other invariants, for busy machines
     #[arg(long, default_value_t = trial::latency_ms_max())]
     latency: u64,
-    /// Start a second cluster of as many nodes, whose users write to those of the first. Faults happen in both
+    /// Start a second cluster of as many nodes, whose users write to those of the first.
+    /// Faults happen in both
     #[arg(long)]
     federated: bool,
-    /// Join this number of clusters as sites, with round trips of 80 and 150 ms. The last site is a single node on SQLite
+    /// Join this number of clusters as sites, with round trips of 80 and 150 ms. The last site is a
+    /// single node on SQLite
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=3))]
     sites: u8,
-    /// Keep the accounts in two replicated OpenLDAP servers, so that `mix` has their faults. Naming such a fault does the same
+    /// Keep the accounts in two replicated OpenLDAP servers, so that `mix` has their faults. Naming
+    /// such a fault does the same
     #[arg(long)]
     directory: bool,
-    /// The duration of the faults with `outage` in their names, and of `site-long-cut`, `overload-slow` and `overload-store`
+    /// The duration of the faults with `outage` in their names, and of `site-long-cut`,
+    /// `overload-slow` and `overload-store`
     #[arg(long, default_value_t = 60)]
     outage_seconds: u32,
     #[command(flatten)]
@@ -94,7 +100,8 @@ struct PathArgs {
 
 #[derive(Args)]
 struct Attach {
-    /// The STARTTLS port of the cluster: a loopback address, or one that is reserved for documentation (RFC 5737)
+    /// The STARTTLS port of the cluster: a loopback address, or one that is reserved for
+    /// documentation (RFC 5737)
     target: SocketAddr,
     /// The domain of the cluster
     domain: String,
@@ -125,7 +132,8 @@ struct Prove {
     place: PathArgs,
 }
 
-/// Executes the command line. Exit status 0: all promises held. 1: a promise was broken. 2: the run was not possible.
+/// Executes the command line. Exit status 0: all promises held. 1: a promise was broken. 2: the
+/// run was not possible.
 pub fn harness() -> ExitCode {
     let done = match Cli::parse().command {
         Command::Run(run) => run_plan(&run.plan(), run.place),

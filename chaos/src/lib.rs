@@ -1,4 +1,5 @@
-//! Fault injection: the faults, the traffic of clients, and the promises that must hold during faults.
+//! Fault injection: the faults, the traffic of clients, and the promises that must
+//! hold during faults.
 
 mod cli;
 mod driver;

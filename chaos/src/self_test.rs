@@ -8,13 +8,15 @@ use muster_testbed::Store;
 use crate::trial::{self, Plan, TrialPaths};
 use crate::verdict;
 
-/// One way to break the server, by its name in the `sabotage` feature (`actors/src/runtime/sabotage.rs`), and its effect.
+/// One way to break the server, by its name in the `sabotage` feature
+/// (`actors/src/runtime/sabotage.rs`), and its effect.
 struct Sabotage {
     name: &'static str,
     what: &'static str,
     fault: &'static str,
     loads: &'static [&'static str],
-    /// At least one of these invariants must be violated. With [`trial::PLATFORM_DEFECTS`], each one must.
+    /// At least one of these invariants must be violated. With
+    /// [`trial::PLATFORM_DEFECTS`], each one must.
     caught_by: &'static [&'static str],
 }
 
@@ -192,7 +194,8 @@ pub fn prove(
     Ok(all)
 }
 
-/// The same plan for three small sites. A fault between sites happens once. A crash must hit a short moment, so it is repeated.
+/// The same plan for three small sites. A fault between sites happens once. A crash must hit a
+/// short moment, so it is repeated.
 fn with_sites(plan: Plan) -> Plan {
     let (minutes, factor) = if plan.faults == ["crash"] {
         (plan.minutes * 3.0, 3.0)

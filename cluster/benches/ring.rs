@@ -1,4 +1,5 @@
-//! The cost of a message in the ring and in the log of its slot, and the cost of a change of the view.
+//! The cost of a message in the ring and in the log of its slot, and the cost of a
+//! change of the view.
 
 #![allow(clippy::unwrap_used)] // nobody depends on it
 #![allow(missing_docs)] // what criterion's macros make

@@ -1,4 +1,5 @@
-//! Decides before a node starts whether the node may use its store, and repairs a view whose members are gone.
+//! Decides before a node starts whether the node may use its store, and repairs a view
+//! whose members are gone.
 
 pub(crate) mod probe;
 
@@ -14,12 +15,13 @@ use crate::{
 
 /// The pause before the next attempt while the register is unavailable.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Recovery raises the epoch by this number. Paused members and a separate store for archives may know epochs that are
-/// newer than a restored backup.
+/// Recovery raises the epoch by this number. Paused members and a separate store for archives may
+/// know epochs that are newer than a restored backup.
 const RECOVERY_EPOCHS: u64 = 1_000_000;
 
-/// Waits until the register answers, checks that the node may use the store, and removes a dead stand-alone node from the
-/// view. Call this before [`Cluster::start`](crate::Cluster::start). A refused node changes no view.
+/// Waits until the register answers, checks that the node may use the store, and removes a dead
+/// stand-alone node from the view. Call this before [`Cluster::start`](crate::Cluster::start). A
+/// refused node changes no view.
 ///
 /// # Errors
 /// The store belongs to other nodes, or the node's key or certificate cannot be used.
@@ -62,7 +64,8 @@ async fn try_admit(config: &Config, register: &dyn ViewRegister) -> Result<bool,
     Ok(next.members == view.members || replace(register, &view, &next).await?)
 }
 
-/// Finds the same faults as [`admit`], and changes no view. The node of this configuration may be running.
+/// Finds the same faults as [`admit`], and changes no view. The node of this
+/// configuration may be running.
 ///
 /// # Errors
 /// As [`admit`], or the register is unavailable.
@@ -116,8 +119,9 @@ fn is_locked(config: &Config, view: &View) -> bool {
     has_same_lock(config, view) && config.lock.as_ref().is_some_and(|lock| !lock.is_held)
 }
 
-/// Removes all dead members from the view, assigns the store to the identity of `config`, and returns the removed nodes.
-/// Running nodes that wait to join stay in the view and form the new cluster.
+/// Removes all dead members from the view, assigns the store to the identity of `config`,
+/// and returns the removed nodes. Running nodes that wait to join stay in the view and
+/// form the new cluster.
 ///
 /// With `is_copy`, members that listen at their addresses but do not use this store count as dead.
 ///
@@ -231,7 +235,8 @@ pub async fn epoch(register: &dyn ViewRegister) -> Result<Epoch, RegisterError> 
     Ok(load(register).await?.epoch)
 }
 
-/// Whether the store needs [`recover`] before exactly these nodes form a cluster with the identity of `config`.
+/// Whether the store needs [`recover`] before exactly these nodes form a cluster with the
+/// identity of `config`.
 ///
 /// # Errors
 /// The register is unavailable.

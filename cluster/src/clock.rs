@@ -1,5 +1,5 @@
-//! The clock that measures leases. It never jumps, and it continues while the machine is suspended; the standard
-//! library's clock does not promise that. All processes of a machine share its zero.
+//! The clock that measures leases. It never jumps, and it continues while the machine is suspended;
+//! the standard library's clock does not promise that. All processes of a machine share its zero.
 
 use std::time::Duration;
 

@@ -41,8 +41,8 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
         false
     }
 
-    /// Whether a full link takes the message all the same, because its receiver waits for it without a time limit.
-    /// The application bounds the number and the size of such messages.
+    /// Whether a full link takes the message all the same, because its receiver waits for it
+    /// without a time limit. The application bounds the number and the size of such messages.
     fn is_essential(&self) -> bool {
         false
     }
@@ -66,12 +66,12 @@ pub struct Encoded {
 
 /// Receives messages of other nodes.
 pub trait Inbox<M>: Send + Sync + 'static {
-    /// Takes one message. Messages of one peer come in order. The call runs on a thread that was given for links, or on
-    /// the cluster's own thread, and must not block.
+    /// Takes one message. Messages of one peer come in order. The call runs on a thread that was
+    /// given for links, or on the cluster's own thread, and must not block.
     fn receive(&self, from: &Peer, message: M);
 
-    /// Decodes the body of a message into the message, before [`Inbox::receive`]. For a large message the call runs on a
-    /// thread for slow work. By default a message has no body.
+    /// Decodes the body of a message into the message, before [`Inbox::receive`]. For a large
+    /// message the call runs on a thread for slow work. By default a message has no body.
     ///
     /// # Errors
     /// The body cannot be decoded. Then the whole message is unreadable.
@@ -79,8 +79,8 @@ pub trait Inbox<M>: Send + Sync + 'static {
         body.decode()
     }
 
-    /// A message arrived that cannot be decoded. It was counted and logged. The application may have to inform the
-    /// sender.
+    /// A message arrived that cannot be decoded. It was counted and logged. The application may
+    /// have to inform the sender.
     fn unreadable(&self, _from: &Peer, _message: &Unreadable<'_>) {}
 }
 
@@ -93,8 +93,8 @@ pub struct Peer {
     pub incarnation: Incarnation,
 }
 
-/// The handle of a node to its cluster. Cloning is cheap. The cluster runs on its own thread until [`Cluster::leave`],
-/// [`Cluster::stop`], or the last handle is dropped.
+/// The handle of a node to its cluster. Cloning is cheap. The cluster runs on its own thread until
+/// [`Cluster::leave`], [`Cluster::stop`], or the last handle is dropped.
 pub struct Cluster<M> {
     shared: Arc<Shared>,
     /// The thread ends when the last sender is dropped.
@@ -164,12 +164,14 @@ impl<M: Message> Sink for DecodingSink<M> {
 impl<M: Message> Cluster<M> {
     /// The time limit of [`Cluster::drain`] and similar calls, which wait for a new view.
     pub const AGREEMENT_TIME_MAX: Duration = Duration::from_secs(5);
-    /// The time limit of [`Cluster::leave`], which may have to wait for other nodes that leave or join.
+    /// The time limit of [`Cluster::leave`], which may have to wait for other nodes
+    /// that leave or join.
     pub const LEAVING_TIME_MAX: Duration = Duration::from_secs(20);
 
-    /// Binds the listeners, starts the cluster's thread, and begins to enter the view as [`State::Joining`]. The call
-    /// does not wait for the register; an unreachable store is tried again. Each peer's messages are read and written
-    /// on `threads`, or on the cluster's own thread if the list is empty.
+    /// Binds the listeners, starts the cluster's thread, and begins to enter the view as
+    /// [`State::Joining`]. The call does not wait for the register; an unreachable store is tried
+    /// again. Each peer's messages are read and written on `threads`, or on the cluster's own
+    /// thread if the list is empty.
     ///
     /// # Errors
     /// A certificate, key or address cannot be used.
@@ -259,7 +261,8 @@ impl<M: Message> Cluster<M> {
         self.shared.started
     }
 
-    /// The cluster time: a monotonic clock that all nodes share, within the delay of a link. It starts again after all nodes have ended.
+    /// The cluster time: a monotonic clock that all nodes share, within the delay of a link. It
+    /// starts again after all nodes have ended.
     pub fn time(&self) -> Duration {
         self.shared.time.time(crate::clock::now()) + crate::simulation::skipped_time()
     }
@@ -282,17 +285,18 @@ impl<M: Message> Cluster<M> {
         self.shared.conflict.get().cloned()
     }
 
-    /// Sends a message to another node. Messages to one peer arrive in order and exactly once while both incarnations
-    /// live and are members, even if the link breaks meanwhile.
+    /// Sends a message to another node. Messages to one peer arrive in order and exactly once while
+    /// both incarnations live and are members, even if the link breaks meanwhile.
     ///
     /// # Errors
-    /// The peer's outbox is full, the peer is not a member, its version does not know the message, or the message is
-    /// too large. The message is given back.
+    /// The peer's outbox is full, the peer is not a member, its version does not know the message,
+    /// or the message is too large. The message is given back.
     pub fn send(&self, to: Incarnation, message: M) -> Result<(), SendError<M>> {
         self.send_with(to, message, &())
     }
 
-    /// As [`Cluster::send`]. The body is encoded after the message, into the same frames: see [`Inbox::decode_body`].
+    /// As [`Cluster::send`]. The body is encoded after the message, into the same frames: see
+    /// [`Inbox::decode_body`].
     ///
     /// # Errors
     /// As [`Cluster::send`].
@@ -310,8 +314,8 @@ impl<M: Message> Cluster<M> {
         self.push(to, message, body, push)
     }
 
-    /// As [`Cluster::send`], for messages that may be refused. They are refused when the outbox is three quarters full;
-    /// the rest is reserved for work that has begun.
+    /// As [`Cluster::send`], for messages that may be refused. They are refused when the outbox is
+    /// three quarters full; the rest is reserved for work that has begun.
     ///
     /// # Errors
     /// As [`Cluster::send`].
@@ -319,8 +323,8 @@ impl<M: Message> Cluster<M> {
         self.push(to, message, &(), Outbox::offer)
     }
 
-    /// Edits the draft of the link to a peer. The draft is locked meanwhile, so `edit` must not use this handle.
-    /// `None`: the peer is not a member, or its draft has another type.
+    /// Edits the draft of the link to a peer. The draft is locked meanwhile, so `edit` must not use
+    /// this handle. `None`: the peer is not a member, or its draft has another type.
     pub fn with_draft<D: Draft + Default, R>(
         &self,
         to: Incarnation,
@@ -329,7 +333,8 @@ impl<M: Message> Cluster<M> {
         self.shared.remotes.load().get(&to)?.with_draft(edit)
     }
 
-    /// Encodes a message and its body for a peer. The call can take long for a large message, and can run on any thread.
+    /// Encodes a message and its body for a peer. The call can take long for a large message, and
+    /// can run on any thread.
     ///
     /// # Errors
     /// As [`Cluster::send`].
@@ -446,7 +451,8 @@ impl<M: Message> Cluster<M> {
         self.shared.remotes.load().get(&to)?.rtt()
     }
 
-    /// Whether any outbox would be half full with so many more bytes. Senders of many messages should wait then.
+    /// Whether any outbox would be half full with so many more bytes. Senders of many
+    /// messages should wait then.
     pub fn is_congested(&self, more: usize) -> bool {
         self.shared
             .remotes
@@ -475,13 +481,14 @@ impl<M: Message> Cluster<M> {
             .await
     }
 
-    /// Begins to hand many slots over in steps, of which [`Cluster::drain`] is the last. [`Cluster::join`] reverses it.
+    /// Begins to hand many slots over in steps, of which [`Cluster::drain`] is the last.
+    /// [`Cluster::join`] reverses it.
     pub fn reduce_share(&self) {
         self.shared.steps.lock().is_leaving = true;
     }
 
-    /// The share of its slots that this node still has, in percent. It is zero when only the last step remains.
-    /// `None`: the node does not [reduce its share](Cluster::reduce_share).
+    /// The share of its slots that this node still has, in percent. It is zero when only the last
+    /// step remains. `None`: the node does not [reduce its share](Cluster::reduce_share).
     pub fn share_to_reduce(&self) -> Option<u8> {
         let steps = self.shared.steps.lock();
         steps
@@ -489,8 +496,8 @@ impl<M: Message> Cluster<M> {
             .then(|| steps.remaining(&self.shared.status(), crate::clock::now()))
     }
 
-    /// Asks for the state [`State::Draining`], in which other nodes take over this node's slots, and waits for a view
-    /// that says so. [`Cluster::join`] reverses it.
+    /// Asks for the state [`State::Draining`], in which other nodes take over this node's slots,
+    /// and waits for a view that says so. [`Cluster::join`] reverses it.
     ///
     /// # Errors
     /// The node was removed or stopped, or no view came in time.
@@ -503,9 +510,9 @@ impl<M: Message> Cluster<M> {
         .await
     }
 
-    /// Leaves the cluster: waits until the peers have confirmed all messages, sets this member to [`State::Down`],
-    /// closes the links and ends the thread. If many nodes leave at once, each waits for its turn. Otherwise the
-    /// remaining nodes would count the ended ones as dead voters.
+    /// Leaves the cluster: waits until the peers have confirmed all messages, sets this member to
+    /// [`State::Down`], closes the links and ends the thread. If many nodes leave at once, each
+    /// waits for its turn. Otherwise the remaining nodes would count the ended ones as dead voters.
     ///
     /// # Errors
     /// The view could not be changed in time. The thread ends nevertheless.
@@ -513,8 +520,8 @@ impl<M: Message> Cluster<M> {
         self.leave_as(DesiredState::Gone).await
     }
 
-    /// As [`Cluster::leave`], unless this node is or becomes [the last owner](View::is_last_owner) of its slots.
-    /// Then the result is `None`, and the node drains.
+    /// As [`Cluster::leave`], unless this node is or becomes [the last owner](View::is_last_owner)
+    /// of its slots. Then the result is `None`, and the node drains.
     pub async fn leave_unless_last(&self) -> Option<Result<(), TransitionError>> {
         tokio::select! {
             biased;
@@ -550,14 +557,15 @@ impl<M: Message> Cluster<M> {
         }
     }
 
-    /// Asks for a view in which this incarnation of the node is down. [`Liveness::Evicted`] follows.
+    /// Asks for a view in which this incarnation of the node is down.
+    /// [`Liveness::Evicted`] follows.
     pub fn resign(&self, incarnation: Incarnation) {
         // An error means that the thread has ended already.
         let _ = self.send_command(Command::Resign(incarnation));
     }
 
-    /// After [`Liveness::Evicted`]: enters the view again as a new incarnation, and returns it. If the old incarnation had
-    /// joined, the new one goes up by itself.
+    /// After [`Liveness::Evicted`]: enters the view again as a new incarnation, and returns it. If
+    /// the old incarnation had joined, the new one goes up by itself.
     ///
     /// # Errors
     /// The cluster was stopped.
@@ -567,7 +575,8 @@ impl<M: Message> Cluster<M> {
         answer.await.map_err(|_| TransitionError::Stopped)
     }
 
-    /// Removes a member from the view permanently. The member must be down, or unreachable without ever having been up.
+    /// Removes a member from the view permanently. The member must be down, or unreachable without
+    /// ever having been up.
     ///
     /// # Errors
     /// The node is no such member, or no view came in time.
@@ -599,7 +608,8 @@ impl<M: Message> Cluster<M> {
         Err(TransitionError::Timeout)
     }
 
-    /// Ends the thread and closes all sockets at once without telling other nodes. To them, this process died.
+    /// Ends the thread and closes all sockets at once without telling other nodes. To them,
+    /// this process died.
     pub fn stop(&self) {
         // An error means that the thread has ended already.
         let _ = self.send_command(Command::Stop);
@@ -615,8 +625,9 @@ impl<M: Message> Cluster<M> {
         *self.shared.load.lock() = load;
     }
 
-    /// The upper quartile of the [`Load::delay`] of the other members that are up. Of up to four, that is the longest delay.
-    /// A larger cluster nearly always has a busy node, which gets little of the work that this figure slows down.
+    /// The upper quartile of the [`Load::delay`] of the other members that are up. Of up to four,
+    /// that is the longest delay. A larger cluster nearly always has a busy node, which gets little
+    /// of the work that this figure slows down.
     pub fn peer_delay(&self) -> Duration {
         let (table, reports) = (self.shared.table.load(), self.shared.reports.load());
         let is_up = |incarnation| {
@@ -635,21 +646,24 @@ impl<M: Message> Cluster<M> {
             .unwrap_or_default()
     }
 
-    /// The additional time that the removal of a silent member can take. It is zero unless a member has lacked processor time lately.
-    /// Each time limit that relies on such a removal must add it.
+    /// The additional time that the removal of a silent member can take. It is zero unless a member
+    /// has lacked processor time lately. Each time limit that relies on such a removal must add it.
     pub fn grace(&self) -> Duration {
         self.shared.grace_until.lock().saturating_sub(clock::now())
     }
 
-    /// Reports what the application has measured. After the first call, a node without a call for three seconds counts as stalled.
+    /// Reports what the application has measured. After the first call, a node without a call for
+    /// three seconds counts as stalled.
     pub fn report_fitness(&self, fitness: Fitness) {
         self.shared.meter.lock().report = Some((fitness, clock::now()));
     }
 
-    /// Whether the application should test the store with a write: this node lacks the store, or a member wants to withdraw.
+    /// Whether the application should test the store with a write: this node lacks the store, or a
+    /// member wants to withdraw.
     pub fn needs_write_probe(&self) -> bool {
         let (table, reports) = (self.shared.table.load(), self.shared.reports.load());
-        // A node that does not keep up takes no slots from a slow one, so an overload adds no writes.
+        // A node that does not keep up takes no slots from a slow one, so an
+        // overload adds no writes.
         let load = *self.shared.load.lock();
         let takes_slots = load.has_headroom() || load.keeps_up();
         let relevant = reports
@@ -670,7 +684,8 @@ impl<M: Message> Cluster<M> {
         }
     }
 
-    /// Whether this node is up in the view, has read the register, has links to a majority, and holds its lease.
+    /// Whether this node is up in the view, has read the register, has links to a majority,
+    /// and holds its lease.
     pub fn is_ready(&self) -> bool {
         self.shared.ready.load(Ordering::Relaxed) && self.shared.holds_lease()
     }

@@ -1,7 +1,9 @@
-//! The cluster time: a monotonic clock that all nodes share, so that a deadline stays valid on another node.
+//! The cluster time: a monotonic clock that all nodes share, so that a deadline stays
+//! valid on another node.
 //!
-//! Each node adds an offset to its own monotonic clock. Pings carry the time, and a node that is behind catches up.
-//! A new incarnation takes the time of its peers before it gives them its own. No wall clock is involved.
+//! Each node adds an offset to its own monotonic clock. Pings carry the time, and a node that is
+//! behind catches up. A new incarnation takes the time of its peers before it gives them its own.
+//! No wall clock is involved.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64};
@@ -14,7 +16,8 @@ const START: Duration = Duration::from_secs(1_000_000_000);
 pub(crate) struct ClusterClock {
     /// The cluster time minus the local time, in microseconds.
     offset: AtomicI64,
-    /// Whether this incarnation has received the time or held a lease. From then on, the time never goes back.
+    /// Whether this incarnation has received the time or held a lease. From then on, the
+    /// time never goes back.
     is_set: AtomicBool,
 }
 
@@ -55,7 +58,8 @@ impl ClusterClock {
             .then(|| micros(self.time(local)).unsigned_abs() / 1_000)
     }
 
-    /// Takes the [`ClusterClock::time_millis`] of a peer. A delayed ping is behind, and changes nothing.
+    /// Takes the [`ClusterClock::time_millis`] of a peer. A delayed ping is behind,
+    /// and changes nothing.
     pub(crate) fn receive(&self, time_millis: Option<u64>, local: Duration) {
         let Some(time) = time_millis.map(Duration::from_millis) else {
             return;

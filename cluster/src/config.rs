@@ -8,7 +8,8 @@ use tokio::sync::mpsc;
 
 use crate::{Incarnation, Keyring, Message, NodeId, Roles};
 
-/// The first bytes of a machine that asks the link listener for credentials. No TLS handshake begins with the first of them.
+/// The first bytes of a machine that asks the link listener for credentials. No TLS handshake
+/// begins with the first of them.
 pub const JOIN_PREAMBLE: &[u8] = b"muster join 1\n";
 
 /// The identity of a node, and how it reaches others.
@@ -18,10 +19,11 @@ pub struct Config {
     pub node: NodeId,
     /// This run of the process. None: the clock's microseconds.
     pub incarnation: Option<Incarnation>,
-    /// When this process counts as started. Of two processes of one node, the later one stays. None: now.
+    /// When this process counts as started. Of two processes of one node, the later
+    /// one stays. None: now.
     pub started: Option<Incarnation>,
-    /// The zone of the machine. Owner and backup of a slot lie in different zones if possible. May be
-    /// empty.
+    /// The zone of the machine. Owner and backup of a slot lie in different zones if
+    /// possible. May be empty.
     pub zone: String,
     /// The roles of the node. Default: all.
     pub roles: Roles,
@@ -29,13 +31,16 @@ pub struct Config {
     pub weight: u16,
     /// The software's version, published by gossip.
     pub version: String,
-    /// The version of messages, see [`Message::VERSION`]. Default: that of the build. Tests of upgrades lower it.
+    /// The version of messages, see [`Message::VERSION`]. Default: that of the build. Tests of
+    /// upgrades lower it.
     pub messages: u8,
-    /// How the node reaches others. None: it is the only node, binds no address and does not gossip.
+    /// How the node reaches others. None: it is the only node, binds no address
+    /// and does not gossip.
     pub network: Option<Network>,
     /// Limits on what peers can use.
     pub limits: Limits,
-    /// The lock that shows whether an earlier process of this node is alive. None: the register is asked.
+    /// The lock that shows whether an earlier process of this node is alive. None: the
+    /// register is asked.
     pub lock: Option<ProcessLock>,
 }
 
@@ -48,7 +53,8 @@ pub struct ProcessLock {
     pub is_held: bool,
 }
 
-/// A configuration never changes, so the node's name identifies it within the hash of a state machine.
+/// A configuration never changes, so the node's name identifies it within the hash
+/// of a state machine.
 impl Hash for Config {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         self.node.hash(hasher);
@@ -90,14 +96,16 @@ pub struct Network {
     pub gossip: Endpoint,
     /// The address of links (TCP).
     pub link: Endpoint,
-    /// Gossip addresses of other nodes, `host:port` each. Names are resolved every second until another node answers. The
-    /// list may contain the node's own address.
+    /// Gossip addresses of other nodes, `host:port` each. Names are resolved every second until
+    /// another node answers. The list may contain the node's own address.
     pub seeds: Vec<String>,
-    /// The keys of the cluster, at least 32 bytes each. A node without the primary key can neither join nor read gossip.
+    /// The keys of the cluster, at least 32 bytes each. A node without the primary key can neither
+    /// join nor read gossip.
     pub keys: Keyring,
     /// Certificates of the links.
     pub tls: TlsMaterial,
-    /// Receives the unread and unauthenticated connections that begin like [`JOIN_PREAMBLE`]. None: they are refused.
+    /// Receives the unread and unauthenticated connections that begin like [`JOIN_PREAMBLE`].
+    /// None: they are refused.
     pub join_requests: Option<mpsc::Sender<TcpStream>>,
 }
 
@@ -132,8 +140,9 @@ impl std::fmt::Debug for Secret {
 
 /// Certificates of the links, as PEM.
 ///
-/// The node's certificate must carry its node id or the cluster's name as a DNS name in its subjectAltName, and serve both as
-/// a server's and as a client's. All nodes can share a certificate that carries the cluster's name.
+/// The node's certificate must carry its node id or the cluster's name as a DNS name in its
+/// subjectAltName, and serve both as a server's and as a client's. All nodes can share a
+/// certificate that carries the cluster's name.
 #[derive(Clone, Debug)]
 pub struct TlsMaterial {
     /// The certificate authorities that issue the nodes' certificates.
@@ -147,12 +156,12 @@ pub struct TlsMaterial {
 /// Limits on what peers can use. The defaults fit clusters of up to a hundred nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Largest message to another node, in bytes. A room with many thousands of occupants needs the most. Default and
-    /// maximum: 64 MiB.
+    /// Largest message to another node, in bytes. A room with many thousands of occupants needs the
+    /// most. Default and maximum: 64 MiB.
     pub message_bytes_max: usize,
-    /// Bytes that wait for one peer, including those that were sent and are not confirmed. From one half on, rooms wait
-    /// ([`crate::Cluster::is_congested`]). From three quarters on, new work is refused ([`crate::Cluster::offer`]).
-    /// Default 128 MiB.
+    /// Bytes that wait for one peer, including those that were sent and are not confirmed. From one
+    /// half on, rooms wait ([`crate::Cluster::is_congested`]). From three quarters on, new work is
+    /// refused ([`crate::Cluster::offer`]). Default 128 MiB.
     pub outbox_bytes_max: usize,
     /// The same limit as a number of messages. Default 262,144.
     pub outbox_messages_max: usize,

@@ -1,11 +1,13 @@
-//! Ends the process after a panic in work that has no supervisor, such as a worker of the store. Other nodes then take over.
+//! Ends the process after a panic in work that has no supervisor, such as a worker of the store.
+//! Other nodes then take over.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::thread::{Builder, Thread};
 
-/// Runs `work`, and aborts the process if it panics. The work may return or be dropped. `name` appears in the log.
+/// Runs `work`, and aborts the process if it panics. The work may return or be dropped. `name`
+/// appears in the log.
 pub async fn task<T>(name: &str, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     poll_fn(|cx| abort_on_panic(name, || work.as_mut().poll(cx))).await

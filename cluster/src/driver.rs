@@ -285,7 +285,8 @@ impl<'a> MembershipDriver<'a> {
             .is_some()
     }
 
-    /// Measures this node, and tells [`Membership`] whether it withdraws, and which share of slots it takes.
+    /// Measures this node, and tells [`Membership`] whether it withdraws, and which share
+    /// of slots it takes.
     fn check_health(&mut self) {
         if self.resources.is_stand_alone() {
             return;
@@ -346,7 +347,8 @@ impl<'a> MembershipDriver<'a> {
         self.membership.set_advice(advice);
     }
 
-    /// A removal waits for the slowest voter of its majority. A member that reports slowness may have the longest grace.
+    /// A removal waits for the slowest voter of its majority. A member that reports slowness may
+    /// have the longest grace.
     fn update_grace(&self) {
         let (shared, view) = (&self.resources.shared, self.membership.view());
         let is_slow = |it: &GossipReport| {
@@ -374,7 +376,8 @@ impl<'a> MembershipDriver<'a> {
         let mut effects = Vec::new();
         self.membership
             .handle(input, self.context.now(), &mut effects);
-        // Readiness is updated before the table is published, because a waiting caller may check it at once.
+        // Readiness is updated before the table is published, because a waiting caller
+        // may check it at once.
         self.resources
             .shared
             .ready
@@ -649,7 +652,8 @@ impl<'a> MembershipDriver<'a> {
         }
     }
 
-    /// Removes finished tasks. The panic of a task ends the cluster's thread, and the node then stops.
+    /// Removes finished tasks. The panic of a task ends the cluster's thread, and
+    /// the node then stops.
     fn reap_tasks(&mut self) {
         while let Some(ended) = self.tasks.try_join_next() {
             if let Err(error) = ended

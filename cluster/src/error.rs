@@ -80,7 +80,8 @@ pub enum RecoverError {
 /// Why a message was not accepted. The message is given back.
 #[derive(Debug, thiserror::Error)]
 pub enum SendError<M> {
-    /// The peer receives more slowly than this node sends. Wait, or refuse the work that caused the message.
+    /// The peer receives more slowly than this node sends. Wait, or refuse the work that
+    /// caused the message.
     #[error("the peer's outbox is full")]
     Full(M),
     /// The incarnation is no member, is down, or is this node itself.

@@ -1,5 +1,5 @@
-//! Gossip tells which other nodes exist, their load, and whether they seem alive. It proposes changes and decides
-//! nothing. Only this file and its transport use chitchat.
+//! Gossip tells which other nodes exist, their load, and whether they seem alive. It proposes
+//! changes and decides nothing. Only this file and its transport use chitchat.
 
 mod encryption;
 mod fanout;
@@ -23,7 +23,8 @@ use crate::{Epoch, Fitness, GossipReport, Incarnation, Load, Member, NodeId};
 
 /// How often a node gossips, each time with up to three others.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// The phi value above which a node counts as dead: one to two seconds after its last heartbeat, and more in large clusters.
+/// The phi value above which a node counts as dead: one to two seconds after its last heartbeat,
+/// and more in large clusters.
 const PHI_MAX: f64 = 8.0;
 /// How long dead nodes are remembered.
 const DEAD_NODE_RETENTION: Duration = Duration::from_secs(3600);

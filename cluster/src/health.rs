@@ -1,17 +1,22 @@
-//! Decides when a node that cannot do its work withdraws, and when it returns. This module is pure: times are arguments.
+//! Decides when a node that cannot do its work withdraws, and when it returns. This module is pure:
+//! times are arguments.
 //!
-//! Each node publishes its [`Fitness`] by gossip. While a member is impaired, its peers test the store with writes. The member
-//! withdraws only if at least half of the nodes of each of its roles are up and pass that test. So a fault of all nodes moves nothing.
+//! Each node publishes its [`Fitness`] by gossip. While a member is impaired, its peers test the
+//! store with writes. The member withdraws only if at least half of the nodes of each of its roles
+//! are up and pass that test. So a fault of all nodes moves nothing.
 //!
-//! A node that is slow, or lacks descriptors or disk space, drains and keeps its clients. A node that stalls or lacks the store goes
-//! down instead. A handover would wait for its threads and its open queries, and senders would wait for its writes. After a failover,
-//! the backup nodes repeat those writes, and the store fences the old attempts. A node that is too slow even for its own clients
-//! goes down too, because its handover would take minutes.
+//! A node that is slow, or lacks descriptors or disk space, drains and keeps its clients. A node
+//! that stalls or lacks the store goes down instead. A handover would wait for its threads and its
+//! open queries, and senders would wait for its writes. After a failover, the backup nodes repeat
+//! those writes, and the store fences the old attempts. A node that is too slow even for its own
+//! clients goes down too, because its handover would take minutes.
 //!
-//! Slowness is relative. The peers must keep up, and have much shorter delays and more processor time for each busy thread.
-//! So a node stays if it only has more work, which would overload the next owner too.
+//! Slowness is relative. The peers must keep up, and have much shorter delays and more
+//! processor time for each busy thread. So a node stays if it only has more work, which would
+//! overload the next owner too.
 //!
-//! A slow node without work looks healthy. So it returns with a small share of its slots, which doubles while it has headroom.
+//! A slow node without work looks healthy. So it returns with a small share of its slots, which
+//! doubles while it has headroom.
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -24,27 +29,32 @@ use crate::{Epoch, LinkStatus, Load, Member, MemberStatus, Roles, State, Status}
 
 /// A node withdraws when it has been worse off than its peers for this time in one view.
 const WITHDRAW_AFTER: Duration = Duration::from_secs(4);
-/// A node stays for this time after most peers had its impairment, because nodes recover at different times.
+/// A node stays for this time after most peers had its impairment, because nodes recover
+/// at different times.
 const COMMON_FAULT_GRACE: Duration = Duration::from_secs(20);
 /// A withdrawn node returns after this time without an impairment. Each relapse triples the time.
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
 /// The limit of that time. After serving for so long, a node begins again with the shortest one.
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
-/// A withdrawn node returns for a silent peer only after this time, because the gossip of a new incarnation knows no peer at first.
+/// A withdrawn node returns for a silent peer only after this time, because the gossip of a new
+/// incarnation knows no peer at first.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// No single tick counts for more than this time. An older report of the application proves nothing.
+/// No single tick counts for more than this time. An older report of the
+/// application proves nothing.
 const WINDOW: Duration = Duration::from_secs(1);
 /// From this delay on, a node is slow.
 const DELAY_SLOW: Duration = Load::DELAY_TARGET.saturating_mul(2);
 /// A slow node withdraws only if its delay is so many times that of its peers.
 const DELAY_RATIO: u32 = 4;
-/// Connections cause about half of a node's work. So a node cannot serve them if all its work needs over twice its processor time.
+/// Connections cause about half of a node's work. So a node cannot serve them if all its work needs
+/// over twice its processor time.
 const DEMAND_MAX: f64 = 2.0;
 /// A node that drains cannot serve its own clients if their work waits for this time.
 const DELAY_STALLED: Duration = Duration::from_secs(20);
 /// A node is stalled if its other threads have reported nothing for this time.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(3);
-/// The same for a node that drains. Its handover fills the queues, and a failover would disconnect all its clients.
+/// The same for a node that drains. Its handover fills the queues, and a failover would
+/// disconnect all its clients.
 const DRAINING_REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 /// The share of its slots with which a slow node returns, in percent. Three doublings complete it.
 const SHARE_MIN: u8 = 13;
@@ -97,7 +107,8 @@ impl Fitness {
 /// What the membership of a node does about its fitness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Advice {
-    /// The node may enter the view and go up, with this share of its slots in percent. With zero, it only enters.
+    /// The node may enter the view and go up, with this share of its slots in percent. With
+    /// zero, it only enters.
     Serve(u8),
     /// The node keeps its state.
     Wait,
@@ -115,7 +126,8 @@ pub(crate) struct FitnessMeter {
 }
 
 impl FitnessMeter {
-    /// Judges the node by the delay of its work. A node whose application never reports is always normal.
+    /// Judges the node by the delay of its work. A node whose application never
+    /// reports is always normal.
     pub(crate) fn tick(
         &mut self,
         lacks_register: bool,
@@ -153,7 +165,8 @@ impl FitnessMeter {
 pub(crate) struct Health {
     /// The impairment for which this node withdraws or stays without slots.
     pub(crate) withdrawn_for: Option<Fitness>,
-    /// The time for which this node has been worse off in the view of `epoch`. Other time reduces it at half the rate.
+    /// The time for which this node has been worse off in the view of `epoch`. Other time reduces
+    /// it at half the rate.
     worse_for: Duration,
     /// The same for the impairments that need a failover.
     unable_for: Duration,
@@ -176,7 +189,8 @@ pub(crate) struct Health {
 struct SlowStart {
     /// The share of its slots that the node has, or takes when it returns, in percent.
     share: u8,
-    /// The time for which the node has had headroom with its present slots. Other time reduces it four times as fast.
+    /// The time for which the node has had headroom with its present slots. Other time reduces it
+    /// four times as fast.
     ready_for: Duration,
 }
 
@@ -187,7 +201,8 @@ impl SlowStart {
     };
 }
 
-/// Counts the time for which a condition holds. Returns whether that time suffices for a withdrawal.
+/// Counts the time for which a condition holds. Returns whether that time
+/// suffices for a withdrawal.
 fn persists(total: &mut Duration, holds: bool, passed: Duration) -> bool {
     *total = if holds {
         WITHDRAW_AFTER.min(*total + passed)
@@ -205,7 +220,8 @@ impl Health {
             .map_or(Member::SHARE_FULL, |start| start.share)
     }
 
-    /// Decides for a node with these roles, this fitness and this load. A healthy node with all its slots does not call `status`.
+    /// Decides for a node with these roles, this fitness and this load. A healthy node with all its
+    /// slots does not call `status`.
     pub(crate) fn advise(
         &mut self,
         roles: Roles,
@@ -272,7 +288,8 @@ impl Health {
         self.serve(state, &peers, now)
     }
 
-    /// The wanted state, if it has been wanted for long enough. Time as a slow node does not count towards a failover.
+    /// The wanted state, if it has been wanted for long enough. Time as a slow node does not count
+    /// towards a failover.
     fn due_state(&mut self, wanted: Option<State>, passed: Duration) -> Option<State> {
         let is_worse = persists(&mut self.worse_for, wanted.is_some(), passed);
         let is_unable = persists(&mut self.unable_for, wanted == Some(State::Down), passed);
@@ -285,7 +302,8 @@ impl Health {
         })
     }
 
-    /// A slow node that has coped with the smallest share falls back to it. Each other node withdraws.
+    /// A slow node that has coped with the smallest share falls back to it. Each
+    /// other node withdraws.
     fn withdraw(&mut self, fitness: Fitness, next: State, now: Duration) -> Advice {
         let (last, ended) = self.last_return;
         let hold = if now < ended + BACKOFF_MAX {
@@ -310,7 +328,8 @@ impl Health {
         Advice::Withdraw(next)
     }
 
-    /// Ends a withdrawal, and doubles the share of a slow start. Each step takes as long as the hold did, unless the peers are overloaded.
+    /// Ends a withdrawal, and doubles the share of a slow start. Each step takes as long as the
+    /// hold did, unless the peers are overloaded.
     fn serve(&mut self, state: State, peers: &Peers, now: Duration) -> Advice {
         if self.withdrawn_for.take().is_some() && !self.hold.is_zero() {
             self.last_return = (std::mem::take(&mut self.hold), now);
@@ -373,7 +392,8 @@ impl Health {
     }
 }
 
-/// A load without the wait of new clients. They wait at all nodes while the users of some nodes wait.
+/// A load without the wait of new clients. They wait at all nodes while the users
+/// of some nodes wait.
 fn of_online_users(load: Load) -> Load {
     Load {
         admission_wait_millis: 0,
@@ -413,7 +433,8 @@ impl Peers {
                 .all(|seen| !self.is_up(seen) || fitness_of(seen).is_some())
     }
 
-    /// Whether, for each role, the accepted peers that are up make at least half of the running nodes. Withdrawn nodes still gossip.
+    /// Whether, for each role, the accepted peers that are up make at least half of the running
+    /// nodes. Withdrawn nodes still gossip.
     fn suffice(&self, accepts: impl Fn(&MemberStatus) -> bool) -> bool {
         self.roles.iter().all(|role| {
             let counts = |seen: &&MemberStatus| {
@@ -430,7 +451,8 @@ impl Peers {
         })
     }
 
-    /// Whether a node with this load may take more slots: it has much headroom, or keeps up and has no more load than its peers.
+    /// Whether a node with this load may take more slots: it has much headroom, or keeps up and has
+    /// no more load than its peers.
     fn permit_growth(&self, load: Load) -> bool {
         let load = of_online_users(load);
         load.level() < LEVEL_LOW
@@ -438,7 +460,8 @@ impl Peers {
                 && !self.suffice(|seen| seen.load().unwrap_or_default().level() < load.level()))
     }
 
-    /// Whether the work that most peers do would need over [`DEMAND_MAX`] times the processor time of a node with this load.
+    /// Whether the work that most peers do would need over [`DEMAND_MAX`] times the processor time
+    /// of a node with this load.
     fn have_too_much_work_for(&self, load: Load) -> bool {
         let millicores = |peer: Load| {
             f64::from(peer.thread_millicores) * f64::from(peer.utilization_percent) / 100.0
@@ -451,7 +474,8 @@ impl Peers {
             })
     }
 
-    /// Whether enough peers are better off than a node with this fitness and this load, and a failover would be a single fault.
+    /// Whether enough peers are better off than a node with this fitness and this load, and a
+    /// failover would be a single fault.
     fn can_take_over(&self, fitness: Fitness, load: Load) -> bool {
         let is_faster = |peer: Load| {
             let speed =

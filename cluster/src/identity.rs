@@ -1,5 +1,5 @@
-//! The identity of the cluster or stand-alone node that uses a store, and the rule that excludes other nodes. This
-//! module is pure.
+//! The identity of the cluster or stand-alone node that uses a store, and the rule that excludes
+//! other nodes. This module is pure.
 
 use serde::{Deserialize, Serialize};
 
@@ -76,8 +76,9 @@ impl Identity {
         }
     }
 
-    /// The identity that a running node must store, because its primary key has changed. Only the first member that is up
-    /// stores it, so that nodes do not overwrite each other during a rotation.
+    /// The identity that a running node must store, because its primary key has changed. Only
+    /// the first member that is up stores it, so that nodes do not overwrite each other
+    /// during a rotation.
     pub(crate) fn update(config: &Config, me: Incarnation, view: &View) -> Option<Identity> {
         view.members
             .iter()
@@ -97,7 +98,8 @@ impl Identity {
 }
 
 impl Conflict {
-    /// Why a node with this configuration must not enter the view. Every member that is not down counts as alive.
+    /// Why a node with this configuration must not enter the view. Every member that is not
+    /// down counts as alive.
     pub(crate) fn find(config: &Config, view: &View) -> Option<Conflict> {
         use Identity::{Cluster, StandAlone};
         let has_key = |fingerprint: &String| {

@@ -1,5 +1,5 @@
-//! The keys of a cluster. A node encrypts gossip with its primary key and accepts all its keys, so the key can change while
-//! nodes run.
+//! The keys of a cluster. A node encrypts gossip with its primary key and accepts all its keys, so
+//! the key can change while nodes run.
 
 use std::sync::Arc;
 

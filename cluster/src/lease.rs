@@ -1,12 +1,14 @@
-//! How long this node may act as an owner. This module is pure: times are arguments, all by this node's own clock.
+//! How long this node may act as an owner. This module is pure: times are arguments, all by
+//! this node's own clock.
 //!
-//! A peer that answers a ping promises not to vote this node down for [`PROMISE`] from then on. This node acts only for
-//! [`LEASE`] from the time at which it *sent* pings that a majority of the voters has answered. The promise lasts
-//! longer than the lease, removing a node needs a majority, and two majorities share a member. So an owner stops before
-//! the next one starts. With an even number of voters the store gives one more vote, through a key that one node holds
-//! at a time.
+//! A peer that answers a ping promises not to vote this node down for [`PROMISE`] from then on.
+//! This node acts only for [`LEASE`] from the time at which it *sent* pings that a majority of the
+//! voters has answered. The promise lasts longer than the lease, removing a node needs a majority,
+//! and two majorities share a member. So an owner stops before the next one starts. With an even
+//! number of voters the store gives one more vote, through a key that one node holds at a time.
 //!
-//! The key only extends a lease. After a gap, another node can have held the key and proposed a removal that is still on its way.
+//! The key only extends a lease. After a gap, another node can have held the key and proposed a
+//! removal that is still on its way.
 
 use std::time::Duration;
 
@@ -15,8 +17,8 @@ use crate::{Epoch, Incarnation, State, View};
 
 /// How long an answer is valid, from when its ping was sent.
 pub(crate) const LEASE: Duration = Duration::from_secs(2);
-/// How long a peer does not vote against a node that it has heard: the lease, and a margin for clocks of different
-/// speed.
+/// How long a peer does not vote against a node that it has heard: the lease, and a margin for
+/// clocks of different speed.
 pub const PROMISE: Duration = Duration::from_millis(2500);
 /// This node asks for the store's key when the answers of its peers last for less than this.
 const KEY_CLAIM_MARGIN: Duration = Duration::from_secs(1);
@@ -35,7 +37,8 @@ pub(crate) struct Lease {
     future_voters: Vec<Incarnation>,
     /// A time at which the store had no newer view.
     view_confirmed_at: Option<Duration>,
-    /// The epoch of the last view that has changed the number of voters, or that can follow an unseen change.
+    /// The epoch of the last view that has changed the number of voters, or that can
+    /// follow an unseen change.
     resized_in_epoch: Option<Epoch>,
     peers: Unordered<HashMap<Incarnation, Peer>>,
     /// When the store was last asked for the key, and when the last successful request was made.
@@ -91,10 +94,12 @@ impl Lease {
         self.future_voters = future_voters.map(|it| it.incarnation).collect();
     }
 
-    /// Whether this node has skipped views, as after a restart, and one of them can have removed a voter that still runs.
+    /// Whether this node has skipped views, as after a restart, and one of them can have removed a
+    /// voter that still runs.
     ///
-    /// That voter and one half of the others are a majority of the old view, while the other half and the store are one of the new view.
-    /// Two remaining voters have both voted against the third, so they ignore its answers.
+    /// That voter and one half of the others are a majority of the old view, while the other half
+    /// and the store are one of the new view. Two remaining voters have both voted against the
+    /// third, so they ignore its answers.
     fn may_have_missed_removal(&self, view: &View) -> bool {
         let voters = view.voters().count();
         view.epoch > self.epoch.next()
@@ -126,8 +131,8 @@ impl Lease {
         *known = epoch.max(*known);
     }
 
-    /// The process of a peer seems to be dead. The peer may have the same evidence about this node, so its promises
-    /// count no more.
+    /// The process of a peer seems to be dead. The peer may have the same evidence about this node,
+    /// so its promises count no more.
     pub(crate) fn gone(&mut self, peer: Incarnation, now: Duration) {
         let peer = self.peers.entry(peer).or_default();
         peer.answered = None;
@@ -156,8 +161,9 @@ impl Lease {
 
     /// The time until which an unknown further voter cannot help to remove this node.
     ///
-    /// If the number of voters becomes even, the new voter and the store can outvote the smallest majority of the old view.
-    /// So that majority needs one more vote, or recent proof that its view is current: from the store, or from all future voters.
+    /// If the number of voters becomes even, the new voter and the store can outvote the smallest
+    /// majority of the old view. So that majority needs one more vote, or recent proof that its
+    /// view is current: from the store, or from all future voters.
     fn limit_of_growth(&self) -> Duration {
         if self.future_voters.is_empty() || self.is_even() || !self.voters.contains(&self.me) {
             return Duration::MAX;
@@ -189,8 +195,8 @@ impl Lease {
             && self.key_granted_at.is_some_and(|asked| now < asked + LEASE)
     }
 
-    /// Whether to ask the store for its key now: this node will soon need the key for its lease, or needs it to remove
-    /// a peer. If so, the request counts as made.
+    /// Whether to ask the store for its key now: this node will soon need the key for its lease, or
+    /// needs it to remove a peer. If so, the request counts as made.
     pub(crate) fn should_claim(&mut self, needs: bool, now: Duration) -> bool {
         let recently = self
             .key_requested_at
@@ -214,8 +220,8 @@ impl Lease {
         claims
     }
 
-    /// Whether a majority of the voters knows the current number of voters. Before that, others may still count by the
-    /// previous view, and two majorities might share no member.
+    /// Whether a majority of the voters knows the current number of voters. Before that, others may
+    /// still count by the previous view, and two majorities might share no member.
     pub(crate) fn is_settled(&self) -> bool {
         let Some(resized) = self.resized_in_epoch else {
             return true;
@@ -232,8 +238,8 @@ impl Lease {
         self.voters.len().is_multiple_of(2)
     }
 
-    /// The number of votes that are needed, including the store's. A node without a vote owns nothing; for it, half of
-    /// the voters prove that it is not cut off.
+    /// The number of votes that are needed, including the store's. A node without a vote owns
+    /// nothing; for it, half of the voters prove that it is not cut off.
     fn majority(&self) -> usize {
         if !self.voters.contains(&self.me) {
             return self.voters.len().div_ceil(2).max(1);
@@ -242,7 +248,8 @@ impl Lease {
         (self.voters.len() + store) / 2 + 1
     }
 
-    /// For each voter that has voted: the time until which the vote counts. This node's own vote always counts.
+    /// For each voter that has voted: the time until which the vote counts. This node's own
+    /// vote always counts.
     fn peers_votes(&self) -> impl Iterator<Item = Duration> {
         self.voters
             .iter()

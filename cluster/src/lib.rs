@@ -1,4 +1,5 @@
-//! Membership, ownership of slots, and links between nodes. Generic over the message type; keys are bytes.
+//! Membership, ownership of slots, and links between nodes. Generic over the message
+//! type; keys are bytes.
 
 pub mod admission;
 #[doc(hidden)]

@@ -1,5 +1,5 @@
-//! Hash maps with a random key for each process. A simulation uses a fixed key, so that it can repeat the order of
-//! iteration.
+//! Hash maps with a random key for each process. A simulation uses a fixed key, so that it can
+//! repeat the order of iteration.
 
 use std::hash::{BuildHasher, DefaultHasher, Hash, Hasher, RandomState};
 use std::ops::{Deref, DerefMut};
@@ -36,7 +36,8 @@ impl BuildHasher for KeyedHasher {
     }
 }
 
-/// A map or set whose hash does not depend on its order. The model checker recognises states by their hashes.
+/// A map or set whose hash does not depend on its order. The model checker recognises
+/// states by their hashes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Unordered<C>(C);
 

@@ -1,4 +1,5 @@
-//! Marks on rare branches, so that a test can prove that it has reached its case. A release has no marks.
+//! Marks on rare branches, so that a test can prove that it has reached its case. A
+//! release has no marks.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -7,9 +8,11 @@ use std::thread::LocalKey;
 #[doc(hidden)]
 pub use muster_metrics::inventory;
 
-/// Counts that this thread has reached a mark: `reached!("name")`, or `reached!("name", if condition)`.
+/// Counts that this thread has reached a mark: `reached!("name")`, or
+/// `reached!("name", if condition)`.
 ///
-/// A release does not evaluate the condition. The random histories of the simulation must reach each mark.
+/// A release does not evaluate the condition. The random histories of the simulation
+/// must reach each mark.
 #[macro_export]
 macro_rules! reached {
     ($name:literal $(, if $condition:expr)?) => {
@@ -27,7 +30,8 @@ macro_rules! reached {
 pub struct Mark(pub &'static str, pub &'static LocalKey<Cell<u64>>);
 inventory::collect!(Mark);
 
-/// Returns all marks of the program. Each has the number of times that this thread has reached it since the last call.
+/// Returns all marks of the program. Each has the number of times that this thread has reached it
+/// since the last call.
 pub fn take_counts() -> BTreeMap<&'static str, u64> {
     inventory::iter::<Mark>()
         .map(|Mark(name, count)| (*name, count.take()))

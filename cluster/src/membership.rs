@@ -1,17 +1,20 @@
-//! Decides when to propose a new view, what it contains, and which members count as dead. This module is pure: time and
-//! events are inputs, actions are outputs.
+//! Decides when to propose a new view, what it contains, and which members count as dead. This
+//! module is pure: time and events are inputs, actions are outputs.
 //!
-//! A proposal becomes the current view when the register accepts it. To remove another member, the proposer also needs
-//! the votes of a majority of voters that have lost the member, too. With an even number of voters the store's key
-//! counts as one more vote. A voter that has voted against a member does not answer its pings as long as the view is
-//! the same. So the lease of the removed owner has ended before its successor begins. The removed member learns of it
-//! from the view, and stops.
+//! A proposal becomes the current view when the register accepts it. To remove another member,
+//! the proposer also needs the votes of a majority of voters that have lost the member, too. With
+//! an even number of voters the store's key counts as one more vote. A voter that has voted
+//! against a member does not answer its pings as long as the view is the same. So the lease of
+//! the removed owner has ended before its successor begins. The removed member learns of it from
+//! the view, and stops.
 //!
-//! Only members that own slots vote, and one view removes members that fail together. Two cases need no waiting: a new process
-//! of the same node, and a machine that refuses connections to the port of a dead process.
+//! Only members that own slots vote, and one view removes members that fail together. Two cases
+//! need no waiting: a new process of the same node, and a machine that refuses connections to the
+//! port of a dead process.
 //!
-//! If only the link between two nodes is broken, one of them leaves the view until it reaches every member. That is the node
-//! that lacks more links, or cannot reach the store, or has the higher name.
+//! If only the link between two nodes is broken, one of them leaves the view until it
+//! reaches every member. That is the node that lacks more links, or cannot reach the store,
+//! or has the higher name.
 
 mod proposal;
 mod suspicion;
@@ -32,8 +35,8 @@ use suspicion::{MISSING_AFTER, Suspicion};
 const POLL_EVERY: Duration = Duration::from_secs(1);
 /// After a failed call the register is tried again after this time.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-/// A node that has proposed to lose its own vote answers pings as a voter for this time. If many nodes leave at once,
-/// each of them proposes this repeatedly.
+/// A node that has proposed to lose its own vote answers pings as a voter for this time. If many
+/// nodes leave at once, each of them proposes this repeatedly.
 const RESIGNED_FOR: Duration = Duration::from_millis(100);
 
 /// The state that the node wants to have.
@@ -84,7 +87,8 @@ pub enum Input {
         peer: Incarnation,
         /// When its link last received anything.
         heard: Duration,
-        /// When the last ping was sent that the peer answered while it knew no newer view. Zero: none.
+        /// When the last ping was sent that the peer answered while it knew no
+        /// newer view. Zero: none.
         answered: Duration,
         /// The peer's entry in gossip.
         gossiped: Option<GossipEntry>,
@@ -127,7 +131,8 @@ pub struct GossipEntry {
     pub alive: bool,
     /// The number of links that the peer reports as missing.
     pub missing: u16,
-    /// Whether the peer reaches the register and can write for others. None: its version does not report it.
+    /// Whether the peer reaches the register and can write for others. None: its version
+    /// does not report it.
     pub register: Option<bool>,
 }
 
@@ -183,8 +188,8 @@ pub struct Membership {
     view_received_at: Duration,
     suspicion: Suspicion,
     lease: Lease,
-    /// Members against which this node has voted in this view. It does not answer their pings. If the set contains this
-    /// node, it no longer acts as an owner.
+    /// Members against which this node has voted in this view. It does not answer their pings. If
+    /// the set contains this node, it no longer acts as an owner.
     voted_against: Unordered<HashSet<Incarnation>>,
     /// When this node proposed to lose its own vote, if the view has not changed since.
     resigned: Option<Duration>,
@@ -273,9 +278,10 @@ impl Membership {
         }
     }
 
-    /// Whether answers to this peer's pings contain a promise. A node that has proposed to lose its own vote may be out
-    /// of the view without knowing it, so its promises soon end. Other nodes remove no member for
-    /// [`crate::lease::PROMISE`] after the voters have changed; that is longer than a lease plus this delay.
+    /// Whether answers to this peer's pings contain a promise. A node that has proposed to lose its
+    /// own vote may be out of the view without knowing it, so its promises soon end. Other nodes
+    /// remove no member for [`crate::lease::PROMISE`] after the voters have changed; that is longer
+    /// than a lease plus this delay.
     pub fn promises(&self, peer: Incarnation, now: Duration) -> bool {
         let may_be_out = self
             .resigned
@@ -289,7 +295,8 @@ impl Membership {
         u16::try_from(missing.count()).unwrap_or(u16::MAX)
     }
 
-    /// The time that this node adds to its limits for the silence of others, because it lacks processor time itself.
+    /// The time that this node adds to its limits for the silence of others, because it lacks
+    /// processor time itself.
     pub(crate) fn grace(&self) -> Duration {
         self.suspicion.grace
     }
@@ -312,7 +319,8 @@ impl Membership {
 
     /// Handles one input and appends the resulting actions to `out`, in order.
     pub fn handle(&mut self, input: Input, now: Duration, out: &mut Vec<Effect>) {
-        // This comes first. If this node itself was suspended, silence of others during that time does not count.
+        // This comes first. If this node itself was suspended, silence of others during that
+        // time does not count.
         self.suspicion.tick(now);
         match input {
             Input::Loaded(view) => self.loaded(view, now, out),
@@ -342,7 +350,8 @@ impl Membership {
                 gossiped,
             } => {
                 self.suspicion.update_peer(peer, heard, gossiped, now, out);
-                // This node has voted against the peer, which may be out of the view. Its answers do not count.
+                // This node has voted against the peer, which may be out of the view. Its
+                // answers do not count.
                 if answered > Duration::ZERO && !self.voted_against.contains(&peer) {
                     self.lease.answered(peer, answered);
                 }
@@ -430,10 +439,12 @@ impl Membership {
         }
     }
 
-    /// The view that must replace the stored one, if the store has lost recent writes. It has the newest known members.
+    /// The view that must replace the stored one, if the store has lost recent writes. It has the
+    /// newest known members.
     ///
-    /// A starting node can have continued the outdated view, and joins again afterwards. Only a node that is in both views
-    /// replaces the other one, so two nodes that do not know each other never overwrite their views in turn.
+    /// A starting node can have continued the outdated view, and joins again afterwards. Only a
+    /// node that is in both views replaces the other one, so two nodes that do not know each other
+    /// never overwrite their views in turn.
     fn repair_of(&self, stored: &View) -> Option<View> {
         if stored.epoch < self.view.epoch {
             return Some(self.view.clone());

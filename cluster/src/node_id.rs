@@ -1,4 +1,5 @@
-//! Names of nodes. A [`NodeId`] stays the same over restarts; an [`Incarnation`] identifies one run of the process.
+//! Names of nodes. A [`NodeId`] stays the same over restarts; an [`Incarnation`] identifies one
+//! run of the process.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Incarnation, simulation};
 
-/// The name of a node: 1 to 63 characters of `a-z`, `0-9`, `.` and `-`. The node's certificate contains it as a DNS
-/// name.
+/// The name of a node: 1 to 63 characters of `a-z`, `0-9`, `.` and `-`. The node's certificate
+/// contains it as a DNS name.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct NodeId(Arc<str>);

@@ -11,15 +11,16 @@ const HIGH_PRIORITY_NICE: i32 = -10;
 /// The library's number for nice 0.
 const NICE_0: u8 = 48;
 
-/// Gives this thread a high priority. Without the permission for that (CAP_SYS_NICE) nothing changes.
+/// Gives this thread a high priority. Without the permission for that
+/// (CAP_SYS_NICE) nothing changes.
 pub fn raise_priority() {
     if let Err(error) = setpriority_process(None, HIGH_PRIORITY_NICE) {
         tracing::debug!(%error, "the priority of this thread cannot be raised");
     }
 }
 
-/// Lets other threads finish their time slice before this one runs (SCHED_BATCH). The thread is woken less often and
-/// has more to do each time. Its share of processor time stays the same.
+/// Lets other threads finish their time slice before this one runs (SCHED_BATCH). The thread is
+/// woken less often and has more to do each time. Its share of processor time stays the same.
 pub fn lower_priority() {
     let nice = getpriority_process(None);
     let policy = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Batch);
@@ -33,7 +34,8 @@ pub fn lower_priority() {
     if !matches!(done, Ok(Ok(()))) {
         tracing::debug!(?done, "the priority of this thread cannot be lowered");
     }
-    // The library changes the nice value, too. The value that was set for the whole process is restored.
+    // The library changes the nice value, too. The value that was set for the whole
+    // process is restored.
     let _ = nice.and_then(|nice| setpriority_process(None, nice));
 }
 

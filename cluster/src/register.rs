@@ -1,5 +1,5 @@
-//! The view register: one key in the shared store that holds the current view. The store implements it and does not
-//! interpret the bytes.
+//! The view register: one key in the shared store that holds the current view. The store implements
+//! it and does not interpret the bytes.
 
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ pub trait ViewRegister: Send + Sync + 'static {
     /// The store cannot be reached.
     async fn load(&self) -> Result<Option<Vec<u8>>, RegisterError>;
 
-    /// Replaces the view of `expected` epoch ([`Epoch::ZERO`]: none yet) by `view` of `epoch`. False if another epoch is there.
-    /// Both epochs may be equal.
+    /// Replaces the view of `expected` epoch ([`Epoch::ZERO`]: none yet) by `view` of `epoch`.
+    /// False if another epoch is there. Both epochs may be equal.
     ///
     /// # Errors
     /// The store cannot be reached; whether the view was replaced is not known.
@@ -29,8 +29,9 @@ pub trait ViewRegister: Send + Sync + 'static {
         view: Vec<u8>,
     ) -> Result<bool, RegisterError>;
 
-    /// Takes or extends the lease key for `holder`, for at most 10 s from now on. False if another node holds the key,
-    /// or if the registered view has another epoch. The store's own clock ends the lease.
+    /// Takes or extends the lease key for `holder`, for at most 10 s from now on. False if
+    /// another node holds the key, or if the registered view has another epoch. The store's own
+    /// clock ends the lease.
     ///
     /// # Errors
     /// The store cannot be reached; whether the key was taken is not known.

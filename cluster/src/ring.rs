@@ -1,15 +1,19 @@
-//! Computes the owner and the backup node of each slot. Each role has a preference list of all members for each slot.
+//! Computes the owner and the backup node of each slot. Each role has a preference list of all
+//! members for each slot.
 //!
-//! The lists come from weighted rendezvous hashing: each member has a score for each slot, and the lowest score
-//! wins. Like a ring, it moves few slots when the membership changes. It spreads the slots of a lost member over all
-//! others. With ten nodes the largest share stays below 1.08 times the mean (the worst of a hundred sets of names); on
-//! a ring with 256 points per node the shares deviate by 6 %, and the largest by twice that.
+//! The lists come from weighted rendezvous hashing: each member has a score for each slot, and the
+//! lowest score wins. Like a ring, it moves few slots when the membership changes. It spreads the
+//! slots of a lost member over all others. With ten nodes the largest share stays below 1.08 times
+//! the mean (the worst of a hundred sets of names); on a ring with 256 points per node the shares
+//! deviate by 6 %, and the largest by twice that.
 //!
-//! The second lowest score would give small members too many backups, because a large member is often the owner already.
-//! Durbin's method of sampling (1967) corrects the scores after the first place, so backups follow the weights too.
-//! A member or zone with half of all weight, or more, has one copy of each slot.
+//! The second lowest score would give small members too many backups, because a large member is
+//! often the owner already. Durbin's method of sampling (1967) corrects the scores after the first
+//! place, so backups follow the weights too. A member or zone with half of all weight, or more, has
+//! one copy of each slot.
 //!
-//! A member with a partial share comes last in the lists of the slots outside that share. The order of the others stays.
+//! A member with a partial share comes last in the lists of the slots outside that share. The order
+//! of the others stays.
 
 mod update;
 
@@ -75,21 +79,24 @@ impl RoutingTable {
         }
     }
 
-    /// The owner of a slot: the first member on its preference list that is up. None if no member can own it.
+    /// The owner of a slot: the first member on its preference list that is up. None if no
+    /// member can own it.
     pub fn owner(&self, role: Role, slot: Slot) -> Option<&Member> {
         self.view
             .members
             .get(usize::from(self.owners(role).pairs[slot.index()].0))
     }
 
-    /// The backup of a slot, which owns it if its owner dies: the second member on its preference list that is up.
+    /// The backup of a slot, which owns it if its owner dies: the second member on its
+    /// preference list that is up.
     pub fn backup(&self, role: Role, slot: Slot) -> Option<&Member> {
         self.view
             .members
             .get(usize::from(self.owners(role).pairs[slot.index()].1))
     }
 
-    /// All members with the role, including those that are down, in the order in which they would own the slot.
+    /// All members with the role, including those that are down, in the order in which they
+    /// would own the slot.
     pub fn preference(&self, role: Role, slot: Slot) -> Vec<&Member> {
         PreferenceIter::new(&self.owners(role).seeds, slot)
             .map(|i| &self.view.members[usize::from(i)])
@@ -198,17 +205,18 @@ impl Owners {
         }
     }
 
-    /// A faster version for members with the same weight and zone. With fifty members the general version takes a tenth
-    /// of a second for each new view.
+    /// A faster version for members with the same weight and zone. With fifty members the general
+    /// version takes a tenth of a second for each new view.
     fn pick_uniform(view: &View, seeds: &[MemberSeed], slot: Slot) -> (u16, u16) {
         let up = seeds.iter().filter(|d| d.is_up(view));
         Owners::highest(up, slot).unwrap_or_else(|| Owners::pick(view, seeds, slot))
     }
 
-    /// The two members with the highest hashes. None if there are no members, or if their hashes are too close to decide
-    /// without the general version.
+    /// The two members with the highest hashes. None if there are no members, or if their hashes
+    /// are too close to decide without the general version.
     fn highest<'a>(seeds: impl Iterator<Item = &'a MemberSeed>, slot: Slot) -> Option<(u16, u16)> {
-        // Each entry is a hash with its member in the lowest bits. So the sorting needs no branches, which random hashes make slow.
+        // Each entry is a hash with its member in the lowest bits. So the sorting needs no
+        // branches, which random hashes make slow.
         let mut best = [0_u64; 3];
         let mut count = 0;
         for seed in seeds {
@@ -239,7 +247,8 @@ struct MemberSeed {
     seed: u64,
     weight: f64,
     share_percent: u8,
-    /// 1 / (1 − 2p). p is the share of the member's zone in all weight, or the member's own share if there is one zone.
+    /// 1 / (1 − 2p). p is the share of the member's zone in all weight, or the member's own share
+    /// if there is one zone.
     correction: f64,
 }
 
@@ -281,8 +290,8 @@ impl MemberSeed {
         view.members[usize::from(self.member)].state == State::Up
     }
 
-    /// Whether all members have the same weight and zone, and their full share. Then the highest hash is the lowest score,
-    /// and zones do not matter.
+    /// Whether all members have the same weight and zone, and their full share. Then the highest
+    /// hash is the lowest score, and zones do not matter.
     fn are_uniform(seeds: &[MemberSeed]) -> bool {
         seeds
             .windows(2)
@@ -292,8 +301,8 @@ impl MemberSeed {
                 .all(|seed| seed.share_percent >= Member::SHARE_FULL)
     }
 
-    /// The member's score for a slot. It is exponentially distributed with the weight as its rate, so a member wins
-    /// with a probability in proportion to its weight.
+    /// The member's score for a slot. It is exponentially distributed with the weight as its rate,
+    /// so a member wins with a probability in proportion to its weight.
     fn score(&self, slot: Slot) -> f64 {
         minus_ln(self.hash(slot)) / self.weight
     }
@@ -306,8 +315,8 @@ impl MemberSeed {
     }
 }
 
-/// −ln((n + 1) / 2^64), by operations that IEEE 754 defines exactly. The `ln` of the platform could differ between
-/// nodes.
+/// −ln((n + 1) / 2^64), by operations that IEEE 754 defines exactly. The `ln` of the platform could
+/// differ between nodes.
 fn minus_ln(n: u64) -> f64 {
     let n = n.saturating_add(1);
     let zeros = n.leading_zeros();
@@ -322,8 +331,8 @@ fn minus_ln(n: u64) -> f64 {
     f64::from(zeros + 1) * std::f64::consts::LN_2 - 2.0 * s * sum
 }
 
-/// Iterates over a slot's preference list: always the lowest remaining score, from another zone than the previous
-/// member if possible.
+/// Iterates over a slot's preference list: always the lowest remaining score, from another zone
+/// than the previous member if possible.
 struct PreferenceIter {
     left: Vec<(f64, u16, u16)>,
     zone: Option<u16>,
@@ -341,7 +350,8 @@ impl PreferenceIter {
             .zip(seeds)
             .min_by(|a, b| a.0.total_cmp(&b.0));
         if let Some((lowest, first)) = first {
-            // The excess over the lowest score has the same exponential distribution as the score itself.
+            // The excess over the lowest score has the same exponential distribution
+            // as the score itself.
             for (entry, seed) in left.iter_mut().zip(seeds) {
                 entry.0 = (entry.0 - lowest) / (first.correction + seed.correction);
                 if slot.0 % u16::from(Member::SHARE_FULL) >= u16::from(seed.share_percent) {

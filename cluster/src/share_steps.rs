@@ -1,7 +1,8 @@
 //! Divides a large planned handover into steps. This module is pure: times are arguments.
 //!
-//! The messages for a slot wait while the slot moves. So a node that joins or drains changes its share of slots by one step in each view.
-//! The next step begins when all nodes have their slots and replicas. It begins later while users wait.
+//! The messages for a slot wait while the slot moves. So a node that joins or drains changes its
+//! share of slots by one step in each view. The next step begins when all nodes have their slots
+//! and replicas. It begins later while users wait.
 
 #[cfg(test)]
 mod tests;
@@ -16,7 +17,8 @@ use crate::{Load, Member, MemberStatus, State, Status};
 const STEPS_MAX: u64 = 20;
 /// While users wait, a step follows the previous one after this time.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The next step begins after this time, also if slots or replicas are missing. So each handover ends.
+/// The next step begins after this time, also if slots or replicas are missing. So
+/// each handover ends.
 const STEP_TIME_MAX: Duration = Duration::from_secs(10);
 /// A new member waits so long for gossip, from which it learns the size of its handover.
 const GOSSIP_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -28,7 +30,8 @@ pub(crate) struct ShareSteps {
     step_entities: u64,
     /// The node hands its slots over before it drains.
     pub(crate) is_leaving: bool,
-    /// The share of this node in the last view, and since when it has that share. Zero: the node is not up.
+    /// The share of this node in the last view, and since when it has that share. Zero:
+    /// the node is not up.
     share: Option<(u8, Duration)>,
 }
 
@@ -41,8 +44,9 @@ impl ShareSteps {
         }
     }
 
-    /// The share that the node takes now, in percent. `wanted` is the share that its health permits. Zero: it does not go up yet.
-    /// `own` is its entry in the view. A node that has the wanted share does not call `status`.
+    /// The share that the node takes now, in percent. `wanted` is the share that its health
+    /// permits. Zero: it does not go up yet. `own` is its entry in the view. A node that has the
+    /// wanted share does not call `status`.
     pub(crate) fn next(
         &mut self,
         wanted: u8,
@@ -74,7 +78,8 @@ impl ShareSteps {
         }
     }
 
-    /// The share that a leaving node has before its last step, in percent. Zero: the last step is due, or the store is away.
+    /// The share that a leaving node has before its last step, in percent. Zero: the last step is
+    /// due, or the store is away.
     pub(crate) fn remaining(&self, status: &Status, now: Duration) -> u8 {
         let is_own = |seen: &&MemberStatus| seen.member.incarnation == status.incarnation;
         let share = owners(status)

@@ -44,8 +44,8 @@ pub(crate) struct Shared {
     pub(crate) steps: Mutex<ShareSteps>,
     pub(crate) ready: AtomicBool,
     pub(crate) is_register_up: AtomicBool,
-    /// The time until which this node may act as an owner, in microseconds of [`crate::clock`]. The highest number
-    /// means no limit.
+    /// The time until which this node may act as an owner, in microseconds of [`crate::clock`]. The
+    /// highest number means no limit.
     pub(crate) lease: AtomicU64,
     pub(crate) time: Arc<ClusterClock>,
     /// The number of links that this node lacks, for gossip.
@@ -105,7 +105,8 @@ impl Shared {
         Incarnation(self.incarnation.load(Ordering::Acquire))
     }
 
-    /// Whether the lease holds now. The call costs one atomic load on a single node, and a clock reading in a cluster.
+    /// Whether the lease holds now. The call costs one atomic load on a single node, and a clock
+    /// reading in a cluster.
     pub(crate) fn holds_lease(&self) -> bool {
         let until = self.lease.load(Ordering::Acquire);
         until == u64::MAX || clock::now().as_micros() < u128::from(until)

@@ -1,5 +1,5 @@
-//! The interface for simulations. A simulation replaces the network, the clocks and gossip of a node. All decisions,
-//! counters and queues are the same code as in production.
+//! The interface for simulations. A simulation replaces the network, the clocks and gossip of a
+//! node. All decisions, counters and queues are the same code as in production.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -76,8 +76,8 @@ pub trait Environment: Send + Sync + 'static {
     /// A random number.
     fn random(&self) -> u64;
 
-    /// Opens a connection to that address. The connection is refused if no node listens there, and never completes if
-    /// packets are lost.
+    /// Opens a connection to that address. The connection is refused if no node listens there, and
+    /// never completes if packets are lost.
     fn dial(&self, to: SocketAddr) -> BoxedFuture<io::Result<Box<dyn Pipe>>>;
 
     /// Waits for a connection that another node opens.
@@ -94,7 +94,8 @@ pub trait Environment: Send + Sync + 'static {
         false
     }
 
-    /// Reports a received message: the name of its variant, and its bytes without the header of the frame.
+    /// Reports a received message: the name of its variant, and its bytes without the
+    /// header of the frame.
     fn receives(&self, _kind: &'static str, _bytes: usize) {}
 
     /// Publishes this node's gossip and returns what has arrived from others.
@@ -108,7 +109,8 @@ thread_local! {
     static NODE: RefCell<Option<Arc<dyn Environment>>> = const { RefCell::new(None) };
 }
 
-/// Assigns this thread to a simulated node: the clocks and random numbers are the node's from now on.
+/// Assigns this thread to a simulated node: the clocks and random numbers are the
+/// node's from now on.
 pub fn enter(node: Option<Arc<dyn Environment>>) {
     SIMULATES.store(true, Ordering::Relaxed);
     NODE.set(node);
@@ -126,7 +128,8 @@ pub fn is_active() -> bool {
     node(|_| ()).is_some()
 }
 
-/// Reports to a simulation that a machine of this node has committed a change, by the view of that epoch.
+/// Reports to a simulation that a machine of this node has committed a change, by the
+/// view of that epoch.
 pub fn commits(kind: &'static str, address: &str, epoch: impl FnOnce() -> Epoch) {
     node(|node| node.commits(kind, address, epoch()));
 }
@@ -136,7 +139,8 @@ pub fn adopts(kind: &'static str, address: &str) {
     node(|node| node.adopts(kind, address));
 }
 
-/// Reports a received message to a simulation. The first byte of the payload is an index into `kinds`.
+/// Reports a received message to a simulation. The first byte of the payload is an
+/// index into `kinds`.
 pub(crate) fn receives(payload: &[u8], kinds: impl FnOnce() -> &'static [&'static str]) {
     node(|node| {
         if node.counts_messages() {
@@ -168,7 +172,8 @@ pub fn time_limit(limit: Duration) -> Duration {
     node(|node| node.time_limit(limit)).unwrap_or(limit)
 }
 
-/// The distance between two sequence numbers, which is 1. A simulation raises it, so that a window holds few messages or none.
+/// The distance between two sequence numbers, which is 1. A simulation raises it, so that a window
+/// holds few messages or none.
 pub fn sequence_step() -> u32 {
     node(Environment::sequence_step).unwrap_or(1)
 }

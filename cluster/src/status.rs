@@ -12,7 +12,8 @@ use crate::{Epoch, Fitness, Incarnation, Member, NodeId};
 pub struct Load {
     /// Client connections.
     pub connections: u64,
-    /// The logins that wait in the admission queue, and the admitted ones that wait for a busy cluster.
+    /// The logins that wait in the admission queue, and the admitted ones that wait
+    /// for a busy cluster.
     #[serde(default)]
     pub waiting_logins: u64,
     /// Client sessions of the accounts that it owns.
@@ -22,8 +23,8 @@ pub struct Load {
     /// The number of owned slots with an entity that has no replica.
     #[serde(default)]
     pub lacking: u64,
-    /// The epoch of the view for which `lacking` was counted. It is older than the node's current view until the node
-    /// has checked its replicas.
+    /// The epoch of the view for which `lacking` was counted. It is older than the node's current
+    /// view until the node has checked its replicas.
     #[serde(default)]
     pub epoch: Epoch,
     /// The phase of the node's life.
@@ -47,7 +48,8 @@ pub struct Load {
 
 impl Load {
     /// The one limit of overload control: with a longer [`Self::delay`], online users *wait*.
-    /// Logins, drains, handovers and backups then slow down. A message passes four threads, so it takes half a second.
+    /// Logins, drains, handovers and backups then slow down. A message passes four threads, so it
+    /// takes half a second.
     pub const DELAY_TARGET: Duration = Duration::from_millis(125);
 
     /// How long the work of online users waits.
@@ -60,7 +62,8 @@ impl Load {
         Duration::from_millis(self.delay_millis.max(self.admission_wait_millis))
     }
 
-    /// The utilization, from 0 to 1, plus the longest wait in seconds. Below 1, the rest is headroom. Above 1, work waits.
+    /// The utilization, from 0 to 1, plus the longest wait in seconds. Below 1, the rest is
+    /// headroom. Above 1, work waits.
     pub fn level(&self) -> f64 {
         f64::from(self.utilization_percent) / 100.0 + self.longest_wait().as_secs_f64()
     }
@@ -70,8 +73,8 @@ impl Load {
         self.level() < 1.0
     }
 
-    /// Whether work and new clients wait at most [`Self::DELAY_TARGET`].
-    /// Such a node can take more work even without headroom, because it combines more messages in each write.
+    /// Whether work and new clients wait at most [`Self::DELAY_TARGET`]. Such a node can take more
+    /// work even without headroom, because it combines more messages in each write.
     pub fn keeps_up(&self) -> bool {
         self.longest_wait() <= Self::DELAY_TARGET
     }
@@ -105,12 +108,13 @@ pub enum Phase {
 pub enum Liveness {
     /// It is a member, or is about to join.
     Member,
-    /// Others declared this incarnation down, or a newer one took its place: it must stop acting as an owner.
-    /// [`Cluster::rejoin`](crate::Cluster::rejoin) takes a new incarnation.
+    /// Others declared this incarnation down, or a newer one took its place: it must stop acting as
+    /// an owner. [`Cluster::rejoin`](crate::Cluster::rejoin) takes a new incarnation.
     Evicted,
     /// Another process, which started later, has this node's name. This process must end.
     Replaced,
-    /// The store belongs to other nodes; [`Cluster::conflict`](crate::Cluster::conflict) says why. This process must end.
+    /// The store belongs to other nodes; [`Cluster::conflict`](crate::Cluster::conflict) says why.
+    /// This process must end.
     Refused,
     /// It left the cluster or was stopped.
     Stopped,
@@ -132,7 +136,8 @@ pub struct Status {
 }
 
 impl Status {
-    /// The voters that do not answer this node, if they are more than half of all voters. Otherwise the list is empty.
+    /// The voters that do not answer this node, if they are more than half of all voters. Otherwise
+    /// the list is empty.
     pub fn missing_majority(&self) -> Vec<NodeId> {
         let voters = || self.members.iter().filter(|seen| seen.member.voter);
         let missing: Vec<_> = voters()
@@ -154,7 +159,8 @@ pub struct MemberStatus {
     pub member: Member,
     /// The state of the link to it.
     pub link: LinkStatus,
-    /// The member answers, but its link is closed because it passes no messages or no large packets.
+    /// The member answers, but its link is closed because it passes no messages
+    /// or no large packets.
     #[serde(skip)]
     pub is_link_stalled: bool,
     /// The last round-trip time, if the link is established.
@@ -219,7 +225,8 @@ pub struct GossipReport {
     pub load: Load,
     /// How many links with members that are up it has lacked for a while.
     pub missing: u16,
-    /// Whether it reaches the view register, and writes there for nodes that do not. None: its version does not say.
+    /// Whether it reaches the view register, and writes there for nodes that do not. None: its
+    /// version does not say.
     pub register: Option<bool>,
     /// Whether the node can do its work.
     pub fitness: Fitness,

@@ -1,4 +1,5 @@
-//! The cluster's thread. It binds the sockets, then runs one incarnation after the other until it is stopped.
+//! The cluster's thread. It binds the sockets, then runs one incarnation after the other
+//! until it is stopped.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

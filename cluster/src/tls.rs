@@ -1,4 +1,5 @@
-//! TLS of the links: version 1.3 only, with certificates of the cluster's own certificate authority on both sides.
+//! TLS of the links: version 1.3 only, with certificates of the cluster's own certificate
+//! authority on both sides.
 
 use std::io;
 use std::pin::Pin;
@@ -34,7 +35,8 @@ impl Tls {
     /// Reads the material and checks that it fits the node.
     ///
     /// # Errors
-    /// A part cannot be read, the key is not the certificate's, or the certificate has another name.
+    /// A part cannot be read, the key is not the certificate's, or the
+    /// certificate has another name.
     pub(crate) fn new(
         material: &TlsMaterial,
         node: &NodeId,
@@ -84,7 +86,8 @@ impl Tls {
     }
 }
 
-/// The TLS settings of links between nodes and between sites: version 1.3, a required certificate, and no resumption.
+/// The TLS settings of links between nodes and between sites: version 1.3, a required certificate,
+/// and no resumption.
 ///
 /// # Errors
 /// OpenSSL refuses a setting.
@@ -98,7 +101,8 @@ pub fn link_context_builder() -> Result<SslContextBuilder, ErrorStack> {
             | SslMode::ENABLE_PARTIAL_WRITE
             | SslMode::RELEASE_BUFFERS,
     );
-    // One read takes all received bytes, instead of one read for the head and one for the body of each record.
+    // One read takes all received bytes, instead of one read for the head and one for the
+    // body of each record.
     builder.set_read_ahead(true);
     // Links live long. Resumption would only prolong the use of an old certificate.
     builder.set_session_cache_mode(SslSessionCacheMode::OFF);
@@ -130,7 +134,8 @@ impl TlsReader {
             ready!(stream.get_ref().poll_read_ready(cx))?;
         }
         let read = Pin::new(&mut *stream).poll_read(cx, buffer);
-        // During a handshake a write can read records, too. Before version 1.3 a write can also begin a renegotiation.
+        // During a handshake a write can read records, too. Before version 1.3 a write can also
+        // begin a renegotiation.
         let ssl = stream.ssl();
         self.is_drained = read.is_pending()
             && ssl.is_init_finished()
@@ -145,8 +150,8 @@ pub(crate) fn peer_is(ssl: &SslRef, node: &NodeId, cluster: &str) -> bool {
         .is_some_and(|certificate| is_valid_for(&certificate, node, cluster))
 }
 
-/// A certificate names its node, or the cluster. All nodes can share one that names the cluster. Only exact DNS names in the
-/// subjectAltName count. Wildcards and common names do not.
+/// A certificate names its node, or the cluster. All nodes can share one that names the cluster.
+/// Only exact DNS names in the subjectAltName count. Wildcards and common names do not.
 fn is_valid_for(certificate: &X509Ref, node: &NodeId, cluster: &str) -> bool {
     let is_valid = |name: &str| {
         [node.as_str(), cluster]

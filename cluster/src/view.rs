@@ -1,5 +1,5 @@
-//! The view: the members of the cluster and their states. It is pure data. A new view replaces the old one by
-//! compare-and-set on the epoch.
+//! The view: the members of the cluster and their states. It is pure data. A new view replaces the
+//! old one by compare-and-set on the epoch.
 
 use std::net::SocketAddr;
 
@@ -70,14 +70,15 @@ pub struct Member {
     /// The first incarnation of its process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started: Option<Incarnation>,
-    /// The zone of the machine. Owner and backup of a slot lie in different zones if possible. May be
-    /// empty.
+    /// The zone of the machine. Owner and backup of a slot lie in different zones if
+    /// possible. May be empty.
     #[serde(default)]
     pub zone: String,
     /// Its share of slots in percent of a normal node's. Default 100.
     #[serde(default = "Member::weight_default")]
     pub weight: u16,
-    /// The part of those slots that it takes, in percent. It is below 100 only during a large handover, and while a slow node returns.
+    /// The part of those slots that it takes, in percent. It is below 100 only during a large
+    /// handover, and while a slow node returns.
     #[serde(
         default = "Member::share_default",
         skip_serializing_if = "Member::is_full_share"
@@ -88,8 +89,8 @@ pub struct Member {
     pub roles: Roles,
     /// The state of the member.
     pub state: State,
-    /// Whether the member counts for majorities: from its first [`State::Up`] until [`State::Down`], also over
-    /// restarts. Only members that own slots count.
+    /// Whether the member counts for majorities: from its first [`State::Up`] until
+    /// [`State::Down`], also over restarts. Only members that own slots count.
     #[serde(default)]
     pub voter: bool,
     /// The address of its link listener. None for a node without a network.
@@ -124,8 +125,9 @@ impl Member {
         self.roles.intersects(Roles::CORE) && self.weight > 0
     }
 
-    /// Whether this entry belongs to a process of the same node that started later than that of `other`, on another machine or in
-    /// another container. Two processes cannot listen on one address, so an entry with the same address belongs to a dead process.
+    /// Whether this entry belongs to a process of the same node that started later than that of
+    /// `other`, on another machine or in another container. Two processes cannot listen on one
+    /// address, so an entry with the same address belongs to a dead process.
     pub(crate) fn replaces(&self, other: &Member) -> bool {
         let started = |member: &Member| member.started.unwrap_or(member.incarnation);
         self.node == other.node
@@ -154,7 +156,8 @@ impl Member {
         matches!(self.state, State::Up | State::Draining)
     }
 
-    /// Whether an operator may remove the member: it is down, or it has never been up and has no link.
+    /// Whether an operator may remove the member: it is down, or it has never been
+    /// up and has no link.
     pub(crate) fn is_removable(&self, is_linked: bool) -> bool {
         self.state == State::Down || (self.state == State::Joining && !self.voter && !is_linked)
     }
@@ -177,14 +180,16 @@ fn known_roles<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Roles, D::E
         .collect())
 }
 
-/// The members of the cluster. Views are ordered by epoch, and every node computes the same owners from the same view.
+/// The members of the cluster. Views are ordered by epoch, and every node computes the same owners
+/// from the same view.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct View {
     /// The epoch rises by one with each change, and by more with a recovery. Zero: no view yet.
     pub epoch: Epoch,
     /// All members, including those that are down, sorted by node id.
     pub members: Vec<Member>,
-    /// The changes of the last views, newest first. A node that missed some views can reconstruct them.
+    /// The changes of the last views, newest first. A node that missed some views
+    /// can reconstruct them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub trail: Vec<ViewChange>,
     /// The user of the store. None: no node has entered yet, or the nodes are simulated.

@@ -1,6 +1,7 @@
-//! The changes that led to a view. New views can follow each other faster than a node reads them, and each handover is
-//! defined by two consecutive views. Therefore a view carries the last changes, and a node that missed some views
-//! applies each of them in order. An active member that has missed more [resigns](crate::Cluster::resign).
+//! The changes that led to a view. New views can follow each other faster than a node reads them,
+//! and each handover is defined by two consecutive views. Therefore a view carries the last
+//! changes, and a node that missed some views applies each of them in order. An active member that
+//! has missed more [resigns](crate::Cluster::resign).
 
 use serde::{Deserialize, Serialize};
 
@@ -65,8 +66,8 @@ impl View {
         })
     }
 
-    /// Whether `other` continues an older view than this one, and has changed only nodes that this view does not know.
-    /// Such nodes have started just after the store lost the views in between.
+    /// Whether `other` continues an older view than this one, and has changed only nodes that this
+    /// view does not know. Such nodes have started just after the store lost the views in between.
     pub(crate) fn is_forked_by_new_nodes(&self, other: &View) -> bool {
         let history = |view: &View| std::iter::successors(Some(view.clone()), View::before);
         let theirs = history(other).skip_while(|view| view.epoch > self.epoch);

@@ -1,4 +1,5 @@
-//! The files that the binary embeds. They are in no library, so a changed page recompiles only the program.
+//! The files that the binary embeds. They are in no library, so a changed page
+//! recompiles only the program.
 
 use muster_routes::assets::{Assets, Page, Part};
 

@@ -1,4 +1,5 @@
-//! The muster binary with the record formats of a future version (feature `next-version`), for tests of upgrades only.
+//! The muster binary with the record formats of a future version (feature `next-version`), for
+//! tests of upgrades only.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,5 @@
-//! The cost of a message before and after the network: parse, splice, write, and the choice of receivers.
+//! The cost of a message before and after the network: parse, splice, write, and the
+//! choice of receivers.
 
 #![allow(clippy::unwrap_used)] // nobody depends on it
 #![allow(missing_docs)] // what criterion's macros make

@@ -1,4 +1,5 @@
-//! The audit log. Each line names the credential that has caused it, and the site from which the request came.
+//! The audit log. Each line names the credential that has caused it, and the site from
+//! which the request came.
 
 use crate::registries::Registries;
 use crate::site::SiteId;
@@ -21,7 +22,8 @@ macro_rules! audit {
 }
 
 impl Registries {
-    /// The name of a site, or of this site for `None`. A cluster without sites has the name `local`.
+    /// The name of a site, or of this site for `None`. A cluster without sites
+    /// has the name `local`.
     pub fn site_name(&self, site: impl Into<Option<SiteId>>) -> String {
         let table = self.sites.table();
         table

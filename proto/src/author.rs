@@ -1,9 +1,12 @@
-//! The author of a stanza that a service sends for a user, such as an invitation or a request for approval.
+//! The author of a stanza that a service sends for a user, such as an invitation or a
+//! request for approval.
 //!
-//! The service adds one internal element for each address of the author. The account of the receiver reads them with [`all`], and
-//! needs no knowledge of the payload. Streams remove internal elements, so clients and other servers neither see nor forge them.
+//! The service adds one internal element for each address of the author. The account of the
+//! receiver reads them with [`all`], and needs no knowledge of the payload. Streams remove internal
+//! elements, so clients and other servers neither see nor forge them.
 //!
-//! The receiver must not be able to identify an anonymous author by blocking one address after another:
+//! The receiver must not be able to identify an anonymous author by blocking one
+//! address after another:
 //!
 //! | the receiver | the service calls |
 //! |---|---|
@@ -27,24 +30,28 @@ fn element(author: &Jid) -> Element {
     el("author", ns::AUTHOR).with("jid", author.as_str())
 }
 
-/// Adds an address that the receiver may know. It stays in a waiting message, so a later block applies.
+/// Adds an address that the receiver may know. It stays in a waiting message, so a
+/// later block applies.
 pub fn add(message: &mut Stanza, author: &Jid) {
     message.push(&element(author));
 }
 
-/// Adds an address that applies only on arrival, if the receiver is a local account. That account calls [`expire`].
+/// Adds an address that applies only on arrival, if the receiver is a local account. That
+/// account calls [`expire`].
 pub fn add_once(stanza: &mut Stanza, author: &Jid, receiver: &Jid, registries: &Registries) {
     if is_local(&receiver.to_bare(), registries) {
         stanza.push(&element(author).with("once", "true"));
     }
 }
 
-/// Names the user who has made the receiver a member of the sending room or node. The receiver's account calls [`take_inviter`].
+/// Names the user who has made the receiver a member of the sending room or node. The receiver's
+/// account calls [`take_inviter`].
 pub fn add_inviter(stanza: &mut Stanza, inviter: &Jid) {
     stanza.push(&el("author", ns::AUTHOR).with("inviter", inviter.as_str()));
 }
 
-/// Removes and returns the address of [`add_inviter`], whose element follows all other authors. The stanza is not parsed.
+/// Removes and returns the address of [`add_inviter`], whose element follows all other authors. The
+/// stanza is not parsed.
 pub fn take_inviter(stanza: &mut Stanza) -> Option<Jid> {
     let inner = stanza
         .facts
@@ -75,9 +82,11 @@ pub fn expire(stanza: &mut Stanza) {
     stanza.remove(Facts::AUTHOR, is_once);
 }
 
-/// The addresses of the author: first that in a room, then the real one. Empty: no service has named an author.
+/// The addresses of the author: first that in a room, then the real one. Empty: no service
+/// has named an author.
 ///
-/// Other servers and components cannot send the internal element, so the payload of their messages counts.
+/// Other servers and components cannot send the internal element, so the payload of
+/// their messages counts.
 pub fn all(stanza: &Stanza, registries: &Registries) -> Vec<Jid> {
     // An error repeats the children of the refused stanza.
     if stanza.is_answer() {

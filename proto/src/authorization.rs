@@ -1,5 +1,5 @@
-//! Administrative rights. [`Options::allows`] decides for the HTTP API, the dashboard, ad-hoc commands, rooms and
-//! publish-subscribe.
+//! Administrative rights. [`Options::allows`] decides for the HTTP API, the dashboard, ad-hoc
+//! commands, rooms and publish-subscribe.
 
 use std::collections::BTreeSet;
 
@@ -23,13 +23,16 @@ pub enum Scope {
     Rooms,
     /// Send messages, also in the name of a user.
     Messages,
-    /// Read the content of messages. Each request is audited. The administrators of a domain lack this scope.
+    /// Read the content of messages. Each request is audited. The administrators of a
+    /// domain lack this scope.
     Content,
     /// Drain and remove nodes, and kill nodes of a development cluster.
     Nodes,
-    /// Add, limit, suspend and resume tenants, and read their usage. It gives no right over accounts or rooms.
+    /// Add, limit, suspend and resume tenants, and read their usage. It gives no right over
+    /// accounts or rooms.
     Domains,
-    /// See the state, sessions and logins of accounts, trace their messages without text, and have a password link sent.
+    /// See the state, sessions and logins of accounts, trace their messages without text, and have
+    /// a password link sent.
     Support,
 }
 
@@ -88,7 +91,8 @@ pub enum Principal<'a> {
     Client(&'a Requester),
 }
 
-/// The account that has sent a stanza, and whether its credential carries the roles of that account.
+/// The account that has sent a stanza, and whether its credential carries the
+/// roles of that account.
 #[derive(Clone, Debug)]
 pub struct Requester {
     /// The account.
@@ -97,7 +101,8 @@ pub struct Requester {
 }
 
 impl Requester {
-    /// The requester with this address. A bare address has no roles, because any client of the account can cause its stanzas.
+    /// The requester with this address. A bare address has no roles, because any client of the
+    /// account can cause its stanzas.
     pub fn of(from: &Jid) -> Self {
         Self {
             account: from.to_bare(),
@@ -181,9 +186,11 @@ impl Options {
             && self.site_limit(principal, scope, target).is_none()
     }
 
-    /// Why the site of a principal may not perform an operation, and where to run it. `None`: the site may.
+    /// Why the site of a principal may not perform an operation, and where to run it.
+    /// `None`: the site may.
     ///
-    /// A request has only the rights of the sites that could forge it: the one that has taken it, and the home of its account.
+    /// A request has only the rights of the sites that could forge it: the one that has taken it,
+    /// and the home of its account.
     pub fn site_limit(
         &self,
         principal: Principal<'_>,
@@ -230,10 +237,11 @@ impl Options {
         ))
     }
 
-    /// The part of [`Options::allows`] that ignores sites. It only selects pages and the texts of errors.
+    /// The part of [`Options::allows`] that ignores sites. It only selects pages and
+    /// the texts of errors.
     ///
-    /// A principal can change an account only if it has every role of that account. Otherwise it could gain a role by
-    /// setting the password.
+    /// A principal can change an account only if it has every role of that account. Otherwise it
+    /// could gain a role by setting the password.
     pub fn role_allows(&self, principal: Principal<'_>, scope: Scope, target: Target<'_>) -> bool {
         let (is_cluster_admin, has_scope) = match principal {
             Principal::Token(scopes, _) => (
@@ -290,7 +298,8 @@ impl Options {
             Target::Address(address) if scope == Scope::Read => {
                 has_scope_in(address.domain().as_str())
             }
-            // The groups of an inactive domain are not in memory, so the roles of the address are unknown.
+            // The groups of an inactive domain are not in memory, so the roles of the
+            // address are unknown.
             Target::Address(address)
                 if self.unavailability(address.domain().as_str()).is_some() =>
             {
@@ -312,7 +321,8 @@ impl Options {
         }
     }
 
-    /// Whether a helpdesk role gives this account [`Scope::Support`] on a target. It never does on an account with a role.
+    /// Whether a helpdesk role gives this account [`Scope::Support`] on a target. It never does on
+    /// an account with a role.
     fn is_helpdesk_for(&self, account: &BareJid, target: Target<'_>) -> bool {
         let is_for_cluster = self.groups.has_role(account, Role::ClusterHelpdesk);
         let is_own = |name: &str| {
@@ -335,7 +345,8 @@ impl Options {
         }
     }
 
-    /// Whether the sender of a stanza administers a domain at this site. `name` is that of the domain or of one of its services.
+    /// Whether the sender of a stanza administers a domain at this site. `name` is that of the
+    /// domain or of one of its services.
     pub fn administers(&self, requester: &Requester, name: &str) -> bool {
         self.allows(
             Principal::Client(requester),
@@ -344,7 +355,8 @@ impl Options {
         )
     }
 
-    /// Whether the roles of a stanza's sender permit reading the private rooms and nodes of a service.
+    /// Whether the roles of a stanza's sender permit reading the private rooms and
+    /// nodes of a service.
     pub(crate) fn reads_content(&self, requester: &Requester, service: &str) -> bool {
         self.allows(
             Principal::Client(requester),
@@ -353,7 +365,8 @@ impl Options {
         )
     }
 
-    /// Writes the audit log of an administrator's request to a private room or node that does not admit this account.
+    /// Writes the audit log of an administrator's request to a private room or node that does not
+    /// admit this account.
     pub(crate) fn audit_access(&self, requester: &Requester, owner: &BareJid, request: &str) {
         let (may_read, requester) = (
             self.reads_content(requester, owner.domain().as_str()),
@@ -362,7 +375,8 @@ impl Options {
         crate::audit!(self, None, crate::audit::MAIN_LOGIN, %requester, subject = %owner, request, may_read, "access to content");
     }
 
-    /// Whether an account would administer a domain with its main login. A request needs [`Options::administers`].
+    /// Whether an account would administer a domain with its main login. A request needs
+    /// [`Options::administers`].
     pub fn is_administrator(&self, account: &BareJid, name: &str) -> bool {
         self.allows(
             Principal::Account(account, SiteId::PRIMARY),
@@ -371,13 +385,15 @@ impl Options {
         )
     }
 
-    /// Whether only an administrator can create this account. Registrations, invitations and sources of accounts cannot.
+    /// Whether only an administrator can create this account. Registrations, invitations and
+    /// sources of accounts cannot.
     pub fn is_reserved(&self, account: &BareJid) -> bool {
         self.has_role(account) || self.is_named_in_settings(account)
     }
 
-    /// Whether a setting gives this address a role or an exemption, or names it as a contact (XEP-0157), which receives reports of abuse.
-    /// Only the contacts of its own domain and of configured domains count.
+    /// Whether a setting gives this address a role or an exemption, or names it as a contact
+    /// (XEP-0157), which receives reports of abuse. Only the contacts of its own domain and of
+    /// configured domains count.
     pub fn is_named_in_settings(&self, account: &BareJid) -> bool {
         let names_account = |uri: &String| {
             let address = uri
@@ -408,7 +424,8 @@ impl Options {
             })
     }
 
-    /// Whether an address is that of an administrator, a viewer or a member of a helpdesk. The account need not exist.
+    /// Whether an address is that of an administrator, a viewer or a member of a helpdesk. The
+    /// account need not exist.
     pub fn has_role(&self, account: &BareJid) -> bool {
         self.has_cluster_role(account)
             || self.groups.has_role(account, Role::DomainHelpdesk)

@@ -42,7 +42,8 @@ pub fn to_xml(element: &Element) -> Vec<u8> {
 
 /// Parses an element that was read as bytes. `None`: it is damaged, which is reported.
 ///
-/// A reader of many values parses them one by one, because a tree takes many times the memory of its XML.
+/// A reader of many values parses them one by one, because a tree takes many times the
+/// memory of its XML.
 pub fn element(
     table: &Table,
     owner: impl AsRef<str>,

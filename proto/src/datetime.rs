@@ -10,7 +10,8 @@ use crate::machine::Timestamp;
 /// The last millisecond of the year 9999.
 const MS_MAX: u64 = 253_402_300_799_999;
 
-/// Writes a time in UTC, with milliseconds (XEP-0082 §3.2). Times after the year 9999 become its last millisecond.
+/// Writes a time in UTC, with milliseconds (XEP-0082 §3.2). Times after the year 9999 become
+/// its last millisecond.
 pub fn stamp(at: Timestamp) -> String {
     let ms = at.0.min(MS_MAX);
     let utc =
@@ -32,7 +33,8 @@ pub(crate) fn write_delay(at: Timestamp, out: &mut Vec<u8>) {
     out.extend_from_slice(b"'/>");
 }
 
-/// Reads a XEP-0082 DateTime with any offset and any number of fractional digits. Times before 1970 become 1970.
+/// Reads a XEP-0082 DateTime with any offset and any number of fractional digits. Times
+/// before 1970 become 1970.
 pub fn parse(text: &str) -> Option<Timestamp> {
     // RFC 3339 also permits other separators and lower case.
     let text = Some(text.trim()).filter(|text| text.contains('T') && !text.ends_with('z'))?;

@@ -2,7 +2,8 @@
 
 /// Declares a struct and implements [`Default`] for it.
 ///
-/// A field has the form `name: Type = value,`. A field without a value gets the default of its type.
+/// A field has the form `name: Type = value,`. A field without a value gets the
+/// default of its type.
 #[macro_export]
 macro_rules! with_defaults {
     (@value) => { Default::default() };

@@ -94,7 +94,8 @@ impl Info {
     }
 }
 
-/// The parts of the verification string, in order (XEP-0115 §5.1). An identity is its category, type, language and name.
+/// The parts of the verification string, in order (XEP-0115 §5.1). An identity is its category,
+/// type, language and name.
 pub(crate) fn hashed_parts<'a>(
     mut identities: Vec<[&str; 4]>,
     mut features: Vec<&'a str>,

@@ -1,6 +1,7 @@
 //! The table of hosted domains. Domains are added and removed while the server runs.
 //!
-//! A lookup takes no lock, allocates nothing, and costs the same for any number of domains. A change copies the table.
+//! A lookup takes no lock, allocates nothing, and costs the same for any number of domains. A
+//! change copies the table.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Deref;
@@ -18,15 +19,18 @@ use crate::stanza::{Condition, Kind, PresenceType, Stanza, StanzaError};
 use crate::store::{CLUSTER, table};
 
 table! {
-    /// The domains that were added at run time, by name. Each value is JSON, which only the node decodes.
+    /// The domains that were added at run time, by name. Each value is JSON, which
+    /// only the node decodes.
     pub DOMAINS: Map<str, Vec<u8>> = "domains", Codec::BYTES,
     owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Fail, flags: [Access];
-    /// The last changed [`DOMAINS`], each with a random number. The ids count from 1. `None` marks an unfinished copy.
+    /// The last changed [`DOMAINS`], each with a random number. The ids count from 1. `None` marks
+    /// an unfinished copy.
     pub DOMAIN_CHANGES: Log<Option<(String, u32)>> = "domain-changes", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Skip, flags: [Access];
 }
 
-/// The domains that entries of [`DOMAIN_CHANGES`] name. `None`: an entry is damaged, so any domain can have changed.
+/// The domains that entries of [`DOMAIN_CHANGES`] name. `None`: an entry is damaged, so any
+/// domain can have changed.
 pub fn changed_names<'a>(
     entries: impl Iterator<Item = &'a (u64, Vec<u8>)>,
 ) -> Option<BTreeSet<String>> {
@@ -75,7 +79,8 @@ pub struct Quota {
 }
 
 impl Quota {
-    /// The limit for groups. It is finite also without a key, because no limit for each account bounds them.
+    /// The limit for groups. It is finite also without a key, because no limit for each
+    /// account bounds them.
     pub fn group_bytes_limit(self) -> u64 {
         self.group_bytes_max.unwrap_or(500_000_000)
     }
@@ -109,7 +114,8 @@ impl Domain {
         self.is_stored && self.state != DomainState::Removing
     }
 
-    /// Why the domain serves no user, as a text that anybody may read. `None`: the domain is active.
+    /// Why the domain serves no user, as a text that anybody may read. `None`:
+    /// the domain is active.
     pub fn unavailability(&self) -> Option<String> {
         let name = &self.name;
         match self.state {
@@ -123,14 +129,16 @@ impl Domain {
 }
 
 impl Registries {
-    /// Why the domain or service of this name serves no user. `None`: it is active, or not hosted here.
+    /// Why the domain or service of this name serves no user. `None`: it is active,
+    /// or not hosted here.
     pub fn unavailability(&self, name: &str) -> Option<String> {
         self.domains
             .has_inactive()
             .then(|| self.domains.find(name)?.0.unavailability())?
     }
 
-    /// As [`Self::unavailability`], with the administrator's reason. Only authenticated users of the domain get this text.
+    /// As [`Self::unavailability`], with the administrator's reason. Only authenticated users of
+    /// the domain get this text.
     pub fn explanation(&self, name: &str) -> Option<String> {
         let public_text = self.unavailability(name)?;
         Some(match self.suspension_reason(name) {
@@ -156,7 +164,8 @@ impl Registries {
 
     /// The error for a stanza to an inactive domain, or for a message from one.
     ///
-    /// Answers, requests of the server itself, and the ends of presences and subscriptions pass. They keep the data consistent.
+    /// Answers, requests of the server itself, and the ends of presences and subscriptions pass.
+    /// They keep the data consistent.
     pub fn refusal_while_inactive(&self, stanza: &Stanza) -> Option<StanzaError> {
         use PresenceType::{Unavailable, Unsubscribe, Unsubscribed};
         if !self.domains.has_inactive() || stanza.is_answer() {
@@ -182,7 +191,8 @@ impl Registries {
 
 /// The hosted domains. Clones share them.
 ///
-/// The domains of the configuration file come first, in their order. The others follow in the order of their names.
+/// The domains of the configuration file come first, in their order. The others follow in the
+/// order of their names.
 #[derive(Clone, Debug, Default)]
 pub struct Domains(Arc<ArcSwap<Table>>);
 
@@ -224,7 +234,8 @@ impl Table {
     }
 }
 
-/// A domain as it was at the time of a lookup. It keeps that version of the whole table in memory, so do not store it.
+/// A domain as it was at the time of a lookup. It keeps that version of the whole table in memory,
+/// so do not store it.
 #[derive(Debug)]
 pub struct DomainRef {
     table: Guard<Arc<Table>>,
@@ -283,7 +294,8 @@ impl Domains {
         Some(DomainRef { table, position })
     }
 
-    /// The first domain of the configuration file. The server uses its name where no other domain applies.
+    /// The first domain of the configuration file. The server uses its name where no
+    /// other domain applies.
     pub fn first(&self) -> Option<DomainRef> {
         let table = self.0.load();
         (!table.list.is_empty()).then_some(DomainRef { table, position: 0 })
@@ -346,7 +358,8 @@ impl Domains {
         });
     }
 
-    /// Changes one domain, if it exists. Of simultaneous calls for one domain, only one may take effect.
+    /// Changes one domain, if it exists. Of simultaneous calls for one domain, only
+    /// one may take effect.
     pub fn update(&self, name: &str, change: impl FnOnce(&mut Domain)) {
         let Some((found, HostKind::Users)) = self.find(name) else {
             return;

@@ -1,8 +1,8 @@
-//! Events for external programs. Accounts and rooms write their events to queues in the store, and nodes send them from
-//! there.
+//! Events for external programs. Accounts and rooms write their events to queues in the store, and
+//! nodes send them from there.
 //!
-//! The owner of the account or room writes an event in the step that causes it, so the event survives the death of the
-//! node. A [`journal`] is a receiver that loses no event.
+//! The owner of the account or room writes an event in the step that causes it, so the event
+//! survives the death of the node. A [`journal`] is a receiver that loses no event.
 
 mod accounts;
 pub mod backlog;
@@ -38,7 +38,8 @@ table! {
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Fail, flags: [Paged];
 }
 
-/// The number of queues for one receiver. The events of an address always go to the same queue, in order.
+/// The number of queues for one receiver. The events of an address always go to the
+/// same queue, in order.
 pub const QUEUES: u8 = 8;
 
 /// The kind of an event.
@@ -73,11 +74,13 @@ pub enum EventKind {
     Unavailable,
     /// The subscriptions between an account and a contact have changed.
     Subscription,
-    /// An important stanza has arrived for a user or a client that is offline, inactive or does not confirm it.
+    /// An important stanza has arrived for a user or a client that is offline, inactive or
+    /// does not confirm it.
     PushNeeded,
     /// A rule or its filter has stopped a stanza. Each journal gets these events.
     Refused,
-    /// A user should get a password link. The link is a secret, so this event enters no queue, and only webhooks get it.
+    /// A user should get a password link. The link is a secret, so this event enters no queue, and
+    /// only webhooks get it.
     PasswordLink,
 }
 
@@ -90,7 +93,8 @@ pub struct Receiver {
     pub kinds: Vec<EventKind>,
     /// The accounts, rooms and domains whose events it gets; `*` means all.
     pub addresses: Vec<String>,
-    /// For a journal, the number of waiting records that its senders share. `None`: the receiver is no journal.
+    /// For a journal, the number of waiting records that its senders share. `None`: the
+    /// receiver is no journal.
     pub journal_max: Option<u64>,
 }
 
@@ -129,7 +133,8 @@ impl Feature for Events {
 /// The members of an event's JSON object, sorted by name.
 type Members = BTreeMap<String, Value>;
 
-/// The last event of an address. Each event changes this state, so its step is replicated and a new owner does not repeat it.
+/// The last event of an address. Each event changes this state, so its step is replicated and a new
+/// owner does not repeat it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LastEvent {
     /// Its position in the queues, in microseconds since 1970.
@@ -189,7 +194,8 @@ pub fn event_id(receiver: &str, field: &str) -> String {
 }
 
 impl Receiver {
-    /// Whether it gets the events of this address. A domain includes its rooms, and no other hosted domain.
+    /// Whether it gets the events of this address. A domain includes its rooms, and no
+    /// other hosted domain.
     pub fn covers(&self, address: &BareJid, options: &Options) -> bool {
         let host = address.domain().as_str();
         let matches = |name: &String| name == "*" || name == address.as_str() || name == host;
@@ -209,7 +215,8 @@ impl Receiver {
         kinds.iter().any(|kind| self.kinds.contains(kind))
     }
 
-    /// Whether this message causes an event. A sender chooses the class of a message, so a journal does not rely on it.
+    /// Whether this message causes an event. A sender chooses the class of a message, so a journal
+    /// does not rely on it.
     fn takes(&self, message: &Stanza) -> bool {
         use Content::{
             Amendment, Call, CallUpdate, Error, Invitation, Other, Receipt, Subject, Text,
@@ -261,7 +268,8 @@ fn event(kind: EventKind, address: &BareJid, at: Timestamp, details: Value) -> M
     event
 }
 
-/// Writes an event for the receivers that want it and pass `filter`. The caller must commit the returned change.
+/// Writes an event for the receivers that want it and pass `filter`. The caller must commit
+/// the returned change.
 fn write<M: Machine>(
     kind: EventKind,
     owner: (&BareJid, &States),
@@ -311,7 +319,8 @@ fn prepare<M: Machine>(
     Some((FeatureChange::new::<LastEvent>(&last), writes))
 }
 
-/// The writes of an event of an operation, which runs outside the account's entity. No journal has these kinds.
+/// The writes of an event of an operation, which runs outside the account's entity. No
+/// journal has these kinds.
 pub(crate) fn of_operation(
     host: &impl AccountEnvironment,
     kind: EventKind,

@@ -1,4 +1,5 @@
-//! The parts of a document in the Portable Import/Export Format (XEP-0227), which other servers can read.
+//! The parts of a document in the Portable Import/Export Format (XEP-0227), which
+//! other servers can read.
 
 use std::collections::HashMap;
 
@@ -92,7 +93,8 @@ pub enum KeyEncoding {
     Twice,
 }
 
-/// The SCRAM keys of an account (§4.3). SHA-1 is the first, because ejabberd reads only one and uses that hash by default.
+/// The SCRAM keys of an account (§4.3). SHA-1 is the first, because ejabberd reads only one and
+/// uses that hash by default.
 pub fn keys(credentials: &Credentials, encoding: KeyEncoding) -> Vec<u8> {
     const SCRAM: &str = "urn:xmpp:pie:0#scram";
     let encoded = |name, bytes: &[u8]| match (STANDARD.encode(bytes), encoding) {
@@ -130,7 +132,8 @@ pub const WAITING: [&[u8]; 2] = [b"<offline-messages>\n", b"</offline-messages>\
 /// The beginning and the end of the archive. [`archived`] writes each message.
 pub const ARCHIVE: [&[u8]; 2] = [b"<archive xmlns='urn:xmpp:pie:0#mam'>\n", b"</archive>\n"];
 
-/// Everything except messages: contacts, subscription requests, private XML, the vCard, personal events, and `more`.
+/// Everything except messages: contacts, subscription requests, private XML, the vCard, personal
+/// events, and `more`.
 pub fn contents(stored: Stored, nodes: &PersonalNodes, more: Option<Element>) -> Vec<u8> {
     let Stored {
         account,
@@ -201,7 +204,8 @@ pub struct PersonalNodes {
 }
 
 impl PersonalNodes {
-    /// Reads the nodes, and takes the content of their items. Items that have expired by `now` count as missing.
+    /// Reads the nodes, and takes the content of their items. Items that have expired by
+    /// `now` count as missing.
     pub fn take(stored: &mut Stored, now: Timestamp) -> Self {
         let nodes = stored.states.get::<Nodes>().cloned().unwrap_or_default();
         Self {

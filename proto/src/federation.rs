@@ -1,4 +1,5 @@
-//! Rules for communication with other servers: allowed domains, required authentication and rate limits.
+//! Rules for communication with other servers: allowed domains, required
+//! authentication and rate limits.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -131,7 +132,8 @@ impl Rules {
         !is_in(&self.deny) && (self.allow.is_empty() || is_in(&self.allow))
     }
 
-    /// Whether this node may connect to an address that DNS has named. The owner of any domain chooses such addresses.
+    /// Whether this node may connect to an address that DNS has named. The owner of any domain
+    /// chooses such addresses.
     pub fn allows_address(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         is_public(address)
@@ -161,7 +163,8 @@ impl Rules {
     }
 }
 
-/// Common suffixes under which registries sell names. A pattern would also match domains that one person owns.
+/// Common suffixes under which registries sell names. A pattern would also match domains
+/// that one person owns.
 const PUBLIC_SUFFIXES: &[&str] = &[
     "ac.uk", "co.uk", "me.uk", "org.uk", "com.au", "edu.au", "id.au", "net.au", "org.au", "co.nz",
     "net.nz", "org.nz", "ac.jp", "co.jp", "ne.jp", "or.jp", "com.br", "net.br", "org.br", "ac.at",
@@ -169,8 +172,8 @@ const PUBLIC_SUFFIXES: &[&str] = &[
     "com.mx", "com.pl", "com.tr", "com.tw", "com.ua", "org.ua",
 ];
 
-/// The last two labels of a name, or three with a suffix like `co.uk`. For most domains they are the registered name, whose owner can
-/// create any number of subdomains.
+/// The last two labels of a name, or three with a suffix like `co.uk`. For most domains they are
+/// the registered name, whose owner can create any number of subdomains.
 pub fn parent_domain(domain: &str) -> &str {
     let start = |labels: usize| {
         domain

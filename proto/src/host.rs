@@ -1,5 +1,5 @@
-//! A hosted domain or one of its services, as a state machine. It serves other servers and components.
-//! Local clients get their answers at their own session.
+//! A hosted domain or one of its services, as a state machine. It serves other servers and
+//! components. Local clients get their answers at their own session.
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,8 @@ use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza};
 /// How often the removal of a remote account repeats its query while the store is unavailable.
 const QUERY_RETRIES_MAX: u32 = 20;
 
-/// A hosted domain or service. Only its address is replicated, so a new owner starts with full budgets.
+/// A hosted domain or service. Only its address is replicated, so a new owner starts
+/// with full budgets.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Host {
     /// The address, which has no local part.

@@ -1,4 +1,5 @@
-//! The rules of a domain whose accounts came from another server: the SCRAM mechanisms on offer, and the spelling of names.
+//! The rules of a domain whose accounts came from another server: the SCRAM mechanisms on offer,
+//! and the spelling of names.
 //!
 //! An import stores them among the [settings](crate::runtime_settings) of the domain.
 
@@ -13,15 +14,16 @@ use crate::sasl::{Hash, Keys};
 use crate::store::{Codec, Select, Write, table};
 
 table! {
-    /// Digests of what an import has written for an address. Each field is a section with its own type of JSON.
-    /// A missing section permits no change of existing data.
+    /// Digests of what an import has written for an address. Each field is a section with its own
+    /// type of JSON. A missing section permits no change of existing data.
     pub IMPORTED: Map<str, Vec<u8>> = "imported", Codec::BYTES,
     owner: Address, removal: Erase, moved: Yes, readers: None, damaged: Skip;
 }
 
 /// The name of the field among the settings of a domain.
 const FIELD: &str = "imported";
-/// The field of [`IMPORTED`] that names contacts or members. A destroyed room keeps only its other fields.
+/// The field of [`IMPORTED`] that names contacts or members. A destroyed room keeps
+/// only its other fields.
 pub const DATA_SECTION: &str = "data";
 /// Prosody's salts are UUIDs as text.
 const UUID: &[u8] = b"xxxxxxxx-xxxx-4xxx-yxxx-xxxxxxxxxxxx";
@@ -30,13 +32,16 @@ const UUID: &[u8] = b"xxxxxxxx-xxxx-4xxx-yxxx-xxxxxxxxxxxx";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Imported {
-    /// The hashes for which all imported accounts have keys. Only these are offered. `None`: there is no restriction.
+    /// The hashes for which all imported accounts have keys. Only these are offered. `None`: there
+    /// is no restriction.
     pub scram: Option<Vec<Hash>>,
     /// The parameters of imported keys. The keys of unknown users imitate them (RFC 5802 §9).
     pub keys: Option<KeyParameters>,
-    /// The old server prepared names with Nodeprep (RFC 6122 appendix A), so `straße` means `strasse`.
+    /// The old server prepared names with Nodeprep (RFC 6122 appendix A), so
+    /// `straße` means `strasse`.
     pub folds_names: bool,
-    /// The addresses that existed before the import, and keep a spelling that Nodeprep would change.
+    /// The addresses that existed before the import, and keep a spelling that
+    /// Nodeprep would change.
     pub unfolded: BTreeSet<String>,
 }
 
@@ -124,7 +129,8 @@ impl Imported {
 }
 
 impl Registries {
-    /// The address of an account or a room in the spelling of its domain, if that differs. ASCII names cost no lookup.
+    /// The address of an account or a room in the spelling of its domain, if that differs. ASCII
+    /// names cost no lookup.
     pub(crate) fn respelled(&self, address: &Jid) -> Option<Jid> {
         address.node().filter(|name| !name.as_str().is_ascii())?;
         let host = address.domain().as_str();

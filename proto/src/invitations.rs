@@ -1,7 +1,8 @@
 //! Invitations (XEP-0401, XEP-0445, XEP-0379): their stored form, and their links.
 //!
-//! An invitation belongs to the account that made it, or to a domain. Its token names the owner, so every node finds
-//! it. The store has only a digest of the token, so its readers cannot use an invitation.
+//! An invitation belongs to the account that made it, or to a domain. Its token names the
+//! owner, so every node finds it. The store has only a digest of the token, so its readers
+//! cannot use an invitation.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Debug, Display, Formatter};
@@ -25,14 +26,16 @@ table! {
     /// The invitations of an account or a domain, by the digest of their token.
     pub INVITATIONS: Map<str, Invitation> = "invitations", Codec::JSON,
     owner: Account, removal: Erase, moved: Yes, readers: None, damaged: Skip, flags: [Access];
-    /// The invitations that an administrator has made for other owners. Each field is the owner, a slash and the digest.
+    /// The invitations that an administrator has made for other owners. Each field is the owner, a
+    /// slash and the digest.
     pub ISSUED_INVITATIONS: Map<str, Invitation> = "issued-invitations", Codec::JSON,
     owner: Account, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Access];
 }
 
 /// Milliseconds for which an invitation can be used.
 pub const LIFETIME: u64 = 7 * 24 * 60 * 60 * 1_000;
-/// The time in milliseconds that an invited person has to fill in the form after showing a valid token (XEP-0445 §4).
+/// The time in milliseconds that an invited person has to fill in the form after showing a valid
+/// token (XEP-0445 §4).
 pub const GRACE: u64 = 10 * 60 * 1_000;
 /// Invitations that one account can make in [`LIFETIME`], used or not.
 pub const OPEN_MAX: usize = 20;
@@ -44,7 +47,8 @@ const SECRET_DIGITS: usize = 24;
 /// Bytes of the digest of that part.
 const ID_BYTES: usize = 16;
 
-/// The token of an invitation: random digits, then the user name of its owner in hexadecimal digits.
+/// The token of an invitation: random digits, then the user name of its owner in
+/// hexadecimal digits.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
     /// The account that made the invitation, or a domain.
@@ -101,7 +105,8 @@ impl Token {
         }
     }
 
-    /// The token of a stored invitation. Its text names the invitation for administrators, and gives no working link.
+    /// The token of a stored invitation. Its text names the invitation for administrators, and
+    /// gives no working link.
     pub fn stored(owner: BareJid, id: String) -> Self {
         Self {
             owner,
@@ -153,7 +158,8 @@ impl Token {
 
     /// The web page that explains the invitation, if the domain has one.
     pub fn web_page(&self, domain: &Domain) -> Option<String> {
-        // The page searches only the domains of the configuration file for a token without a domain.
+        // The page searches only the domains of the configuration file for a
+        // token without a domain.
         let suffix = if domain.is_stored {
             format!("@{}", jid::dns_name(&domain.name))
         } else {

@@ -1,7 +1,8 @@
 //! The interface of owned state machines: an input goes in; changes and effects come out.
 //!
-//! A change is an entry in the log of the slot. Only [`Machine::apply`] changes the state, so a replica that applies
-//! the same changes has the same state. The caller performs the effects after the changes are committed.
+//! A change is an entry in the log of the slot. Only [`Machine::apply`] changes the state, so a
+//! replica that applies the same changes has the same state. The caller performs the effects after
+//! the changes are committed.
 
 mod ask;
 mod gather;
@@ -57,7 +58,8 @@ pub struct Env<'a> {
 }
 
 impl Env<'_> {
-    /// The time at which the input entered the backlog of another site, if it has waited there. Rate limits use this time.
+    /// The time at which the input entered the backlog of another site, if it has waited there.
+    /// Rate limits use this time.
     #[inline]
     pub fn backlog_time(&self) -> Option<ClusterTime> {
         self.arrival
@@ -81,7 +83,8 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
     /// An entry of its log.
     type Change: Clone + Serialize + DeserializeOwned + Send + 'static;
 
-    /// The queries to the store before the first input. Consecutive queries with the same owner are one request.
+    /// The queries to the store before the first input. Consecutive queries with the same
+    /// owner are one request.
     fn load(_address: &BareJid) -> Vec<Query> {
         vec![]
     }
@@ -92,7 +95,8 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
     /// Fills a new machine with the answers to [`Machine::load`], in the same order.
     ///
     /// # Errors
-    /// A value is damaged. The caller refuses all inputs, except those for which [`Machine::is_removal`] holds.
+    /// A value is damaged. The caller refuses all inputs, except those for which
+    /// [`Machine::is_removal`] holds.
     fn restore(&mut self, _replies: Vec<Reply>) -> Result<(), StoreError> {
         Ok(())
     }
@@ -105,7 +109,8 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
     /// Handles one input.
     fn handle(&mut self, input: Self::Input, step: &mut Step<'_, Self>);
 
-    /// Applies a change. No other code changes the state. It cannot fail, and depends only on the state and the change.
+    /// Applies a change. No other code changes the state. It cannot fail, and depends only on the
+    /// state and the change.
     fn apply(&mut self, change: Self::Change);
 
     /// The time of the next timer.
@@ -113,14 +118,16 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
         None
     }
 
-    /// Handles a timer. The machine compares its times with the clock itself, because the timer can be early.
+    /// Handles a timer. The machine compares its times with the clock itself, because the
+    /// timer can be early.
     fn on_timer(&mut self, _step: &mut Step<'_, Self>) {}
 
-    /// Called after a failover, with the number of the former owner's writes that the new owner repeats. Called again when
-    /// the number has decreased.
+    /// Called after a failover, with the number of the former owner's writes that the new owner
+    /// repeats. Called again when the number has decreased.
     fn on_takeover(&mut self, _writes: usize, _step: &mut Step<'_, Self>) {}
 
-    /// Called for each [open request](OpenRequest) of a former owner. Returns whether the request can run again.
+    /// Called for each [open request](OpenRequest) of a former owner. Returns whether the
+    /// request can run again.
     fn prepare_repetition(&mut self, _request: &Stanza) -> bool {
         true
     }
@@ -149,7 +156,8 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
     }
 }
 
-/// One step of a machine: its environment, and the result so far. A step dereferences to its [`Env`].
+/// One step of a machine: its environment, and the result so far. A step
+/// dereferences to its [`Env`].
 pub struct Step<'a, M: Machine> {
     /// The time, random bits and settings.
     pub env: Env<'a>,
@@ -171,7 +179,8 @@ pub struct Out<M: Machine> {
     pub changes: Vec<M::Change>,
     /// Whether there were changes.
     pub changed: bool,
-    /// Stanzas of clients were counted before the input was handled. The effects do not depend on these changes.
+    /// Stanzas of clients were counted before the input was handled. The effects do not
+    /// depend on these changes.
     pub counted: bool,
     /// The number of changes of clients' features that the next owner can derive again.
     pub derivable: usize,
@@ -253,7 +262,8 @@ pub enum Effect<M: Machine> {
     Ask(Box<Ask>, Then<M, Answer>),
     /// Send an order to another entity.
     Order(BareJid, Order),
-    /// Connect to another server. The machine of the remote domain gets either the connection or [`Order::Unreachable`].
+    /// Connect to another server. The machine of the remote domain gets either the connection or
+    /// [`Order::Unreachable`].
     Connect(Connect),
 }
 
@@ -325,13 +335,14 @@ impl<'a, M: Machine> Step<'a, M> {
         self.out.effects.push(Effect::Query(query.into(), then));
     }
 
-    /// Writes the data of an accepted input. The write cannot fail: it is repeated until the store has it, also by the
-    /// next owner. The input is acknowledged afterwards.
+    /// Writes the data of an accepted input. The write cannot fail: it is repeated until the store
+    /// has it, also by the next owner. The input is acknowledged afterwards.
     pub fn persist(&mut self, writes: Vec<Write>) {
         self.out.effects.push(Effect::Persist(writes, None));
     }
 
-    /// As [`Step::persist`]. Continues with `then` when these writes and all earlier persisted writes are stored.
+    /// As [`Step::persist`]. Continues with `then` when these writes and all earlier persisted
+    /// writes are stored.
     pub fn persist_then<F>(&mut self, writes: Vec<Write>, then: F)
     where
         F: FnOnce(&mut M, &mut Step<'_, M>) + Send + 'static,
@@ -341,8 +352,9 @@ impl<'a, M: Machine> Step<'a, M> {
         self.out.effects.push(Effect::Persist(writes, Some(then)));
     }
 
-    /// Writes the data of a request that is not answered yet. The write can fail, and `then` must give the requester that
-    /// error, an [`unknown_outcome`]. All other writes use [`Step::persist`].
+    /// Writes the data of a request that is not answered yet. The write can fail, and `then` must
+    /// give the requester that error, an [`unknown_outcome`]. All other writes use
+    /// [`Step::persist`].
     pub fn store<F>(&mut self, writes: Vec<Write>, then: F)
     where
         F: FnOnce(&mut M, Result<(), StanzaError>, &mut Step<'_, M>) + Send + 'static,
@@ -382,7 +394,8 @@ pub fn store_error(error: &StoreError) -> StanzaError {
 
 /// The error for a change that the store may have, or may still commit.
 ///
-/// Only the condition of RFC 6120 §8.3.3.17 does not say that the request was refused. XEP-0086 equates it with HTTP status 504.
+/// Only the condition of RFC 6120 §8.3.3.17 does not say that the request was refused. XEP-0086
+/// equates it with HTTP status 504.
 pub fn unknown_outcome() -> StanzaError {
     Condition::RemoteServerTimeout
         .text("This change may or may not be saved. Please try again later.")

@@ -1,12 +1,16 @@
-//! Maintenance: an import or a restore writes the records of an account, a room or a publish-subscribe node beside running nodes.
+//! Maintenance: an import or a restore writes the records of an account, a room or a
+//! publish-subscribe node beside running nodes.
 //!
-//! The writer stores a [`Mark`] among the states of the address, so a load finds it without a further query.
-//! No machine is built from records with a mark: each input gets the [`refusal`]. An account with a mark is neither created nor removed.
+//! The writer stores a [`Mark`] among the states of the address, so a load finds it without a
+//! further query. No machine is built from records with a mark: each input gets the [`refusal`]. An
+//! account with a mark is neither created nor removed.
 //!
-//! The writer then asks the nodes to end the machine that they have loaded before. It touches the records only after their confirmation.
-//! A mark never expires. Its writer removes it, or the command that continues or cancels that work.
+//! The writer then asks the nodes to end the machine that they have loaded before. It touches the
+//! records only after their confirmation. A mark never expires. Its writer removes it, or the
+//! command that continues or cancels that work.
 //!
-//! The owner of the address stores the idempotency keys of the ended machine beside the mark, in [`KEYS_FIELD`].
+//! The owner of the address stores the idempotency keys of the ended machine beside the mark,
+//! in [`KEYS_FIELD`].
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
@@ -18,7 +22,8 @@ use crate::store::{Codec, Select, Store, Write};
 
 /// The field of [`FEATURES`] that has the mark.
 pub const FIELD: &str = "maintenance";
-/// The field of [`FEATURES`] that has the idempotency keys of the address. It outlasts the mark, and backups omit it.
+/// The field of [`FEATURES`] that has the idempotency keys of the address. It outlasts the mark,
+/// and backups omit it.
 pub const KEYS_FIELD: &str = "maintenance-keys";
 /// The fields of [`FEATURES`] that are no data of their address.
 pub const OWN_FIELDS: [&str; 2] = [FIELD, KEYS_FIELD];
@@ -65,7 +70,8 @@ pub fn refusal() -> StanzaError {
         .of_type(ErrorType::Wait)
 }
 
-/// Fails if an account is in maintenance. The caller holds the lock of the name, and the writer of a new mark waits for that lock.
+/// Fails if an account is in maintenance. The caller holds the lock of the name, and the writer of
+/// a new mark waits for that lock.
 pub(crate) async fn check(store: &impl Store, address: &BareJid) -> Outcome {
     match Mark::select(address).read(store).await? {
         Some(_) => Err(AccountError::InMaintenance),

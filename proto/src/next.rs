@@ -1,6 +1,7 @@
-//! The records of the next version, for tests of upgrades (feature `next-version`). Each kind of record has an
-//! additional field and an additional variant, which are used all the time. An older node gets no such fields, and a
-//! snapshot of the machine instead of a change that it does not know.
+//! The records of the next version, for tests of upgrades (feature `next-version`). Each
+//! kind of record has an additional field and an additional variant, which are used all the
+//! time. An older node gets no such fields, and a snapshot of the machine instead of a
+//! change that it does not know.
 
 use jid::Jid;
 use serde::de::Error;
@@ -11,11 +12,13 @@ use crate::room::{self, Room};
 use crate::session::{self, Session};
 use crate::wire::{NEXT, version};
 
-/// A number that sometimes cannot be decoded after it has crossed a link, as if two nodes disagreed about its format.
+/// A number that sometimes cannot be decoded after it has crossed a link, as if two nodes
+/// disagreed about its format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Fragile(pub u64);
 
-/// The powers of two from this number on are broken. So the fault ends, and a test can wait until all replicas are complete.
+/// The powers of two from this number on are broken. So the fault ends, and a test can wait until
+/// all replicas are complete.
 const BROKEN_MIN: u64 = 8;
 
 impl<'de> Deserialize<'de> for Fragile {
@@ -40,8 +43,8 @@ fn counts(env: &Env<'_>) -> bool {
 
 /// After a step of a session.
 ///
-/// Only steps that change the session anyway are counted. The idempotency keys of the effects depend on whether a step changes its
-/// machine, so a repeated step must not differ in that.
+/// Only steps that change the session anyway are counted. The idempotency keys of the effects
+/// depend on whether a step changes its machine, so a repeated step must not differ in that.
 pub(crate) fn session(session: &mut Session, step: &mut Step<'_, Session>) {
     if !step.out.changed || !counts(step) || session.resources.is_empty() {
         return;

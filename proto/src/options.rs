@@ -26,7 +26,8 @@ use crate::upload::Upload;
 crate::with_defaults! {
     /// The part of the configuration that the state machines need.
     ///
-    /// It dereferences to the [`Registries`], because the rules for rights, homes and routes read both.
+    /// It dereferences to the [`Registries`], because the rules for rights, homes
+    /// and routes read both.
     #[derive(Clone, Debug)]
     pub struct Options {
         /// The data that changes while the server runs.
@@ -35,11 +36,14 @@ crate::with_defaults! {
         pub roles: ClusterRoles,
         /// Resource limits and rate limits.
         pub limits: Limits,
-        /// The secret that all nodes and sites share. Keys that seal or sign are derived from it: see [`crate::secret::derive`].
+        /// The secret that all nodes and sites share. Keys that seal or sign are derived from it:
+        /// see [`crate::secret::derive`].
         pub server_secret: LiveSecret<Vec<u8>> = Vec::new().into(),
-        /// The login key: the source of login tokens, device ids and the salts of unknown users. It can outlast a server secret.
+        /// The login key: the source of login tokens, device ids and the salts of unknown users. It
+        /// can outlast a server secret.
         pub sasl_secret: LiveSecret<[u8; 32]>,
-        /// PBKDF2 iterations for new passwords and for the fake keys of unknown users. At least [`crate::sasl::ITERATIONS_MIN`].
+        /// PBKDF2 iterations for new passwords and for the fake keys of unknown users. At least
+        /// [`crate::sasl::ITERATIONS_MIN`].
         pub sasl_iterations: u32 = crate::sasl::ITERATIONS,
         /// The lifetime of a login token in days (XEP-0484); 0: no tokens are issued.
         pub token_days_max: u64 = 30,
@@ -55,7 +59,8 @@ crate::with_defaults! {
         pub legal_hold: BTreeSet<String>,
         /// Whether users can search archives for words (XEP-0431).
         pub archive_search: bool = false,
-        /// Whether accounts have a list of conversations (XEP-0430), and private rooms notify absent members.
+        /// Whether accounts have a list of conversations (XEP-0430), and private rooms
+        /// notify absent members.
         pub inbox: bool = false,
         /// The configuration of new rooms.
         pub rooms: Defaults,
@@ -73,7 +78,8 @@ crate::with_defaults! {
         pub block_lists: Vec<crate::rules::block_lists::BlockList>,
         /// The limits of the logs to other sites.
         pub links: LinkLimits,
-        /// Whether the limits for failed logins apply to every relayed client, whatever the visited site says.
+        /// Whether the limits for failed logins apply to every relayed client, whatever the
+        /// visited site says.
         pub limits_relayed_logins: bool,
         /// The rules for communication with other servers.
         pub federation: Federation,
@@ -119,7 +125,8 @@ pub struct Domain {
     pub search: bool,
     /// The users who may invite others to register an account (XEP-0401).
     pub invitations: Inviters,
-    /// The public URL of the domain's HTTP listeners, such as `https://chat.example.org`. Empty if there is none.
+    /// The public URL of the domain's HTTP listeners, such as `https://chat.example.org`.
+    /// Empty if there is none.
     pub web_url: String,
     /// The contact addresses of the operators (XEP-0157): a purpose such as `abuse`, and URIs.
     pub contacts: Vec<(String, Vec<String>)>,
@@ -272,7 +279,8 @@ pub enum RemoteKind {
 }
 
 crate::with_defaults! {
-    /// The `[limits]` section: limits for each connection, IP address, account, room and node. `muster.toml` explains their costs.
+    /// The `[limits]` section: limits for each connection, IP address, account, room and node.
+    /// `muster.toml` explains their costs.
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(default, deny_unknown_fields)]
     pub struct Limits {
@@ -288,7 +296,8 @@ crate::with_defaults! {
         pub directed_presence_max: usize = 500,
         /// Seconds in which a disconnected client may resume its session (XEP-0198), before jitter.
         pub resume_seconds_max: u64 = 600,
-        /// Stanzas that wait for a disconnected client. A connected client may have 32 times as many unacknowledged.
+        /// Stanzas that wait for a disconnected client. A connected client may have 32 times as
+        /// many unacknowledged.
         pub resume_queue_max: usize = 1_000,
         /// Unacknowledged bytes of one client, connected or not.
         pub resume_queue_bytes_max: usize = 4 * 1024 * 1024,
@@ -301,9 +310,11 @@ crate::with_defaults! {
         pub failures_per_address_max: u32 = 60,
         /// Failed logins to one account from one IP address in a minute.
         pub failures_per_account_max: u32 = 10,
-        /// Failed logins to one account in a minute, from all addresses from which it has not recently logged in.
+        /// Failed logins to one account in a minute, from all addresses from which it has not
+        /// recently logged in.
         pub failures_from_new_addresses_max: u32 = 20,
-        /// New accounts from one IP address in a day, except those that an administrator has invited. It may be 0.
+        /// New accounts from one IP address in a day, except those that an administrator has
+        /// invited. It may be 0.
         pub registrations_per_address_max: u32 = 20,
         /// Networks in which many users share each address: see [`Limits::address_factor`].
         #[serde(deserialize_with = "crate::networks::deserialize")]
@@ -325,7 +336,8 @@ crate::with_defaults! {
         pub sent_bytes_per_minute_max: usize = 4 * 1024 * 1024,
         /// Bytes of messages that one account may send in a day.
         pub sent_bytes_per_day_max: usize = 256 * 1024 * 1024,
-        /// Work that one account may cause in a minute, in points. A small request is one point, a query of an archive 50.
+        /// Work that one account may cause in a minute, in points. A small request is one point, a
+        /// query of an archive 50.
         pub work_per_minute_max: usize = 30_000,
         /// Accounts without these three rate limits, and with a higher limit of directed presence.
         pub exempt_accounts: Vec<BareJid>,
@@ -338,7 +350,8 @@ crate::with_defaults! {
         pub room_affiliations_max: usize = 5_000,
         /// Messages in the history of one room.
         pub room_history_max: usize = 100,
-        /// Presences that a room sends in a minute for users who join or change their presence frequently.
+        /// Presences that a room sends in a minute for users who join or change their
+        /// presence frequently.
         pub room_presences_per_minute_max: usize = 30_000,
         /// Bytes that a room sends in a minute for messages: their size times the receivers.
         pub room_sent_bytes_per_minute_max: usize = 512 * 1024 * 1024,
@@ -396,7 +409,8 @@ impl Options {
         self.host(domain).is_none() && self.component(domain).is_none()
     }
 
-    /// The name under which quotas count a sender. Another server can invent users and subdomains, so they all count together.
+    /// The name under which quotas count a sender. Another server can invent users and subdomains,
+    /// so they all count together.
     pub fn quota_key<'a>(&self, jid: &'a Jid) -> &'a str {
         match self.is_foreign(jid) {
             true => parent_domain(jid.domain().as_str()),

@@ -1,4 +1,5 @@
-//! The tables of profiles and private XML. Features write them; exports, imports and lists also read them.
+//! The tables of profiles and private XML. Features write them; exports, imports and
+//! lists also read them.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The types of push notifications that the node needs: reports for metrics, and the notifications that it sends itself.
+//! The types of push notifications that the node needs: reports for metrics, and the notifications
+//! that it sends itself.
 
 use std::sync::Arc;
 
@@ -37,7 +38,8 @@ pub enum PushOutcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PushFailure {
-    /// Federation is off, or a rule or a block excludes the app server. The notification is not repeated.
+    /// Federation is off, or a rule or a block excludes the app server. The
+    /// notification is not repeated.
     NoRoute,
     /// No connection to the app server could be made.
     Unreachable,
@@ -112,9 +114,11 @@ pub struct Provider {
     pub has_content: bool,
     /// The private key that signs tokens, as DER.
     pub key: Vec<u8>,
-    /// The name of that key at the service. For Web Push it is the public key in base64url (RFC 8292 §3.2).
+    /// The name of that key at the service. For Web Push it is the public key in
+    /// base64url (RFC 8292 §3.2).
     pub key_id: String,
-    /// The sender that tokens name: Apple's team, Google's service account, or the contact URI of Web Push.
+    /// The sender that tokens name: Apple's team, Google's service account, or the
+    /// contact URI of Web Push.
     pub issuer: String,
     /// APNs: the bundle ids of the apps. The first is the default.
     pub topics: Vec<String>,
@@ -160,7 +164,8 @@ pub struct Device {
     pub is_sandbox: bool,
     /// APNs: the last time that the app has registered the token.
     pub registered: Option<Timestamp>,
-    /// Web Push: the public key and the authentication secret of the subscription, in base64url (RFC 8291 §2).
+    /// Web Push: the public key and the authentication secret of the subscription, in
+    /// base64url (RFC 8291 §2).
     pub keys: Option<[String; 2]>,
     /// Whether the app takes notifications that it does not show.
     pub takes_background: bool,
@@ -221,7 +226,8 @@ impl PushError {
 }
 
 impl DirectPush {
-    /// The stanza that reports the outcome to the account. It comes from the account itself, so no block list drops it.
+    /// The stanza that reports the outcome to the account. It comes from the account itself, so no
+    /// block list drops it.
     pub fn response(&self, outcome: Result<(), PushError>) -> Stanza {
         let failure = outcome
             .err()

@@ -51,13 +51,14 @@ impl Registries {
         self.domains.find(name).map(|(_, kind)| kind)
     }
 
-    /// Whether the address is a hosted domain or service, without a local part. Clients and other servers cannot have such an
-    /// address.
+    /// Whether the address is a hosted domain or service, without a local part. Clients and other
+    /// servers cannot have such an address.
     pub fn is_host_address(&self, jid: &Jid) -> bool {
         jid.node().is_none() && self.host(jid.domain().as_str()).is_some()
     }
 
-    /// Whether a node has sent this request for its administration. Only such a request comes from a resource of a host.
+    /// Whether a node has sent this request for its administration. Only such a request comes from
+    /// a resource of a host.
     pub fn is_node_request(&self, iq: &Stanza) -> bool {
         iq.is_request()
             && iq

@@ -1,7 +1,9 @@
-//! The history of all settings: keys of the cluster, delivery rules, hosted domains, and the settings of XEP-0133.
+//! The history of all settings: keys of the cluster, delivery rules, hosted domains, and the
+//! settings of XEP-0133.
 //!
-//! One counter numbers all revisions of a site. Each revision is stored together with its values: in the document of the cluster's
-//! keys, or else in one batch with [`REVISIONS`]. Each domain has its own limits there, so no tenant displaces a foreign revision.
+//! One counter numbers all revisions of a site. Each revision is stored together with its values:
+//! in the document of the cluster's keys, or else in one batch with [`REVISIONS`]. Each domain has
+//! its own limits there, so no tenant displaces a foreign revision.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +18,8 @@ table! {
     /// The number of the last revision, and a random number of its writer.
     pub REVISION_NUMBER: Document<(u64, u64)> = "revision-number", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
-    /// The revisions of a domain or of the cluster. The name of a field has the kind of author, the number and the size.
+    /// The revisions of a domain or of the cluster. The name of a field has the kind of author, the
+    /// number and the size.
     pub REVISIONS: Map<str, Revision> = "revisions", Codec::JSON,
     owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
     /// The number of the last revision, by kind of author and record owner in [`REVISIONS`].
@@ -80,7 +83,8 @@ pub struct Revision {
     /// Whether the author has rights only in a hosted domain.
     #[serde(default)]
     pub is_tenant: bool,
-    /// Whether a join has stored these keys. The new node has no other source for them, so their undo needs the number.
+    /// Whether a join has stored these keys. The new node has no other source for them, so their
+    /// undo needs the number.
     #[serde(default)]
     pub is_join: bool,
     /// The kind of settings.
@@ -88,7 +92,8 @@ pub struct Revision {
     pub subject: Subject,
     /// Their domain. `None`: the cluster.
     pub domain: Option<String>,
-    /// The revision that this one reverts. The draft of an undo has the values that it expects to change.
+    /// The revision that this one reverts. The draft of an undo has the values that it
+    /// expects to change.
     pub undoes: Option<u64>,
     /// The old and the new value of each key.
     pub values: BTreeMap<String, [Option<Stored>; 2]>,
@@ -122,7 +127,8 @@ impl Revision {
         Ok(values)
     }
 
-    /// Completes a draft with the differences, and returns the writes that keep it under `owner`. Equal values give no writes.
+    /// Completes a draft with the differences, and returns the writes that keep it under `owner`.
+    /// Equal values give no writes.
     ///
     /// # Errors
     /// The store failed, or an undo would make other changes than it expects.
@@ -237,7 +243,8 @@ pub async fn of(store: &(impl Store + ?Sized), owner: &str) -> Result<Vec<Revisi
         .collect())
 }
 
-/// The revisions of the cluster and of the domains that changed last. Those of operators are complete above the returned number.
+/// The revisions of the cluster and of the domains that changed last. Those of operators are
+/// complete above the returned number.
 pub async fn overview(store: &(impl Store + ?Sized)) -> Result<(Vec<Revision>, u64), StoreError> {
     let (mut all, mut last) = (
         of(store, CLUSTER).await?,

@@ -1,5 +1,5 @@
-//! Settings that administrators change while the server runs (XEP-0133): notices, lists of addresses, and
-//! administrators.
+//! Settings that administrators change while the server runs (XEP-0133): notices, lists of
+//! addresses, and administrators.
 //!
 //! They are stored for each domain, and each node keeps a copy in [`LiveSettings`].
 
@@ -17,7 +17,8 @@ use crate::stanza::Stanza;
 use crate::store::table;
 
 table! {
-    /// The settings that administrators have changed at run time (XEP-0133). Each field has JSON of its own type.
+    /// The settings that administrators have changed at run time (XEP-0133). Each field has
+    /// JSON of its own type.
     pub SETTINGS: Map<str, String> = "settings", Codec::TEXT,
     owner: Domain, removal: Keep, moved: No, readers: All, damaged: Fail, flags: [Access];
 }
@@ -62,7 +63,8 @@ pub struct Notice {
 pub enum NodeBroadcast {
     /// A message for each connected user of the domain.
     Announce(Box<str>, Stanza),
-    /// A field of [`Settings`] has changed: the domain, its name, and its JSON; `None`: it is removed.
+    /// A field of [`Settings`] has changed: the domain, its name, and its JSON;
+    /// `None`: it is removed.
     Changed(Box<str>, Box<str>, Option<Box<str>>),
 }
 
@@ -218,10 +220,11 @@ impl LiveSettings {
         });
     }
 
-    /// Replaces all fields of a domain with the stored ones. Has no effect if the domain has changed since `revision`, when
-    /// the read began.
+    /// Replaces all fields of a domain with the stored ones. Has no effect if the domain has
+    /// changed since `revision`, when the read began.
     ///
-    /// A damaged field keeps its known value. A list without one forbids each address that it could have forbidden.
+    /// A damaged field keeps its known value. A list without one forbids each address that it
+    /// could have forbidden.
     pub fn replace(&self, domain: &str, revision: u64, stored: Vec<(String, Vec<u8>)>) {
         self.update(domain, |known| {
             if known.revision != revision {

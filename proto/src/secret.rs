@@ -6,7 +6,8 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use sha2::{Digest, Sha256};
 
-/// The secret in use, followed by those that are also accepted during a rotation. All clones see a replacement.
+/// The secret in use, followed by those that are also accepted during a rotation. All clones
+/// see a replacement.
 #[derive(Clone, Default)]
 pub struct LiveSecret<T>(Arc<ArcSwap<Vec<T>>>);
 

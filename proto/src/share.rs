@@ -22,7 +22,8 @@ pub struct Share<'a> {
 }
 
 impl<'a> Share<'a> {
-    /// The share of a bare address. Guests and other servers can invent addresses, so each of the two counts as one domain.
+    /// The share of a bare address. Guests and other servers can invent addresses, so each of the
+    /// two counts as one domain.
     pub fn of(address: &'a str, options: &Options) -> Self {
         let (name, host) = address.split_once('@').unwrap_or(("", address));
         let is_random =

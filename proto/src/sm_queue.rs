@@ -1,5 +1,5 @@
-//! The queue of a managed stream (XEP-0198): two counters and the unacknowledged stanzas. It outlives its connection.
-//! Clients, other servers and components all use it.
+//! The queue of a managed stream (XEP-0198): two counters and the unacknowledged stanzas. It
+//! outlives its connection. Clients, other servers and components all use it.
 
 use std::collections::VecDeque;
 
@@ -19,16 +19,18 @@ pub(crate) const DELIVERED_ELSEWHERE: u64 = u64::MAX;
 /// The capacity that the queue keeps for a client with little traffic.
 const CAPACITY_MIN: usize = 8;
 
-/// A connected peer can have this many times more unacknowledged stanzas than a disconnected one. It is asked for
-/// acknowledgements, but thousands of contacts or occupants can send their presence at once.
+/// A connected peer can have this many times more unacknowledged stanzas than a disconnected
+/// one. It is asked for acknowledgements, but thousands of contacts or occupants can send
+/// their presence at once.
 pub(crate) const ATTACHED_FACTOR: usize = 32;
-/// The same factor for bytes, if the peer acknowledges stanzas from time to time: the answer to one request can be
-/// large.
+/// The same factor for bytes, if the peer acknowledges stanzas from time to time: the answer to one
+/// request can be large.
 pub(crate) const ATTACHED_BYTES_FACTOR: usize = 2;
-/// From this number of queues on, an entity shares the limit for unacknowledged bytes among them. So its snapshot stays
-/// small enough to be sent to another node.
+/// From this number of queues on, an entity shares the limit for unacknowledged bytes among them.
+/// So its snapshot stays small enough to be sent to another node.
 const QUEUES_WITH_OWN_LIMIT: usize = 4;
-/// The maximum time between acknowledgements of a peer with many unacknowledged bytes, in milliseconds.
+/// The maximum time between acknowledgements of a peer with many unacknowledged
+/// bytes, in milliseconds.
 const PROGRESS_MILLIS: u64 = 30_000;
 
 /// The state of a managed stream. "Client" stands for any peer.
@@ -53,7 +55,8 @@ pub struct SmQueue {
     pub pending: PendingInbound,
 }
 
-/// Received stanzas of a managed stream. They count as handled when all their effects survive a failover.
+/// Received stanzas of a managed stream. They count as handled when all their effects
+/// survive a failover.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PendingInbound {
     /// The number of the last stanza, if there are any.
@@ -78,10 +81,11 @@ pub struct UnackedStanza {
     pub stanza: Stanza,
     /// When it was sent.
     pub at: ClusterTime,
-    /// A number that all copies of one message to several clients of the account share; 0: only one client got the
-    /// message.
+    /// A number that all copies of one message to several clients of the account share; 0: only one
+    /// client got the message.
     pub copy_group: u64,
-    /// The id of a stored message, which stays in the store until it is acknowledged; 0: the message was not stored.
+    /// The id of a stored message, which stays in the store until it is acknowledged; 0: the
+    /// message was not stored.
     pub offline_id: u64,
 }
 
@@ -113,7 +117,8 @@ impl UnackedStanza {
         self.copy_group == DELIVERED_ELSEWHERE
     }
 
-    /// Whether the end of the session only drops the stanza. Other stanzas are delivered again or answered with an error.
+    /// Whether the end of the session only drops the stanza. Other stanzas are delivered again or
+    /// answered with an error.
     pub(crate) fn ends_with_session(&self) -> bool {
         self.offline_id == 0 && ends_with_session(&self.stanza)
     }
@@ -140,7 +145,8 @@ impl SmQueue {
         self.detached.is_none()
     }
 
-    /// The number of stanzas since the connection was lost; `None` while the resource has a connection.
+    /// The number of stanzas since the connection was lost; `None` while the
+    /// resource has a connection.
     pub(crate) fn missed(&self) -> Option<usize> {
         Some(usize::try_from(self.sent.wrapping_sub(self.detached?.sent)).unwrap_or(usize::MAX))
     }
@@ -151,8 +157,8 @@ impl SmQueue {
             .wrapping_sub(u32::try_from(self.queue.len()).unwrap_or(u32::MAX))
     }
 
-    /// The number of queued stanzas that an acknowledgement of `h` covers. Numbers wrap at 2^32, so a number less than
-    /// half of that behind is old.
+    /// The number of queued stanzas that an acknowledgement of `h` covers. Numbers wrap at 2^32, so
+    /// a number less than half of that behind is old.
     ///
     /// # Errors
     /// The client was sent fewer stanzas.
@@ -165,8 +171,9 @@ impl SmQueue {
         }
     }
 
-    /// Whether a failover may lose a client's acknowledgement of the oldest `count` stanzas. The connection or the resumption
-    /// repeats it. If the client never returns, no other client must get these stanzas.
+    /// Whether a failover may lose a client's acknowledgement of the oldest `count` stanzas. The
+    /// connection or the resumption repeats it. If the client never returns, no other client must
+    /// get these stanzas.
     pub(crate) fn may_lose_ack(&self, count: usize) -> bool {
         self.queue
             .iter()
@@ -191,7 +198,8 @@ impl SmQueue {
         self.queue.push_back(queued);
     }
 
-    /// Removes acknowledged stanzas. A replica never gets some of them, and then only advances its count.
+    /// Removes acknowledged stanzas. A replica never gets some of them, and then only
+    /// advances its count.
     pub(crate) fn trim(&mut self, h: u32) -> AckResult {
         let count = self.newly_acked(h).unwrap_or_else(|AckTooHigh| {
             self.sent = h;
@@ -209,7 +217,8 @@ impl SmQueue {
                     .filter(|share| *share != 0 && *share != DELIVERED_ELSEWHERE),
             );
         }
-        // A client that acknowledged many stanzas at once will soon have many again, so the queue keeps its capacity.
+        // A client that acknowledged many stanzas at once will soon have many again, so the queue
+        // keeps its capacity.
         if self.queue.is_empty() && count <= CAPACITY_MIN {
             self.queue.shrink_to(CAPACITY_MIN);
         }
@@ -230,7 +239,8 @@ impl SmQueue {
         has
     }
 
-    /// Records that another client has the messages with these share numbers, which are in ascending order.
+    /// Records that another client has the messages with these share numbers, which are
+    /// in ascending order.
     pub(crate) fn mark_delivered_elsewhere(&mut self, shares: &[u64]) {
         for queued in &mut self.queue {
             if shares.binary_search(&queued.copy_group).is_ok() {
@@ -247,7 +257,8 @@ impl SmQueue {
 
 /// Stanzas from the peer.
 impl SmQueue {
-    /// The number of the last stanza that was received in order. It is [`Self::inbound_handled`] or higher.
+    /// The number of the last stanza that was received in order. It is
+    /// [`Self::inbound_handled`] or higher.
     pub(crate) fn received(&self) -> u32 {
         self.pending
             .last
@@ -255,15 +266,16 @@ impl SmQueue {
             .unwrap_or(self.inbound_handled)
     }
 
-    /// Whether stanzas are missing before an event. `earlier` is the number of the stanza before it, if the event tells it.
+    /// Whether stanzas are missing before an event. `earlier` is the number of the stanza before
+    /// it, if the event tells it.
     pub fn has_gap(&self, earlier: Option<u32>) -> bool {
         earlier.map_or(self.pending.is_repeat_requested, |earlier| {
             is_ahead(earlier, self.received())
         })
     }
 
-    /// Whether this is the next stanza. A repeated stanza is not handled again. After a gap no stanza is handled, and
-    /// the connection must repeat the missing ones.
+    /// Whether this is the next stanza. A repeated stanza is not handled again. After a gap no
+    /// stanza is handled, and the connection must repeat the missing ones.
     pub(crate) fn accept<M: Machine>(
         &mut self,
         number: u32,
@@ -302,7 +314,8 @@ impl SmQueue {
         self.pending.is_repeat_requested = true;
     }
 
-    /// Whether the count of handled stanzas can advance to `number`. Stanzas of an abandoned connection are not counted.
+    /// Whether the count of handled stanzas can advance to `number`. Stanzas of an abandoned
+    /// connection are not counted.
     pub(crate) fn can_count(&self, number: u32) -> bool {
         is_ahead(number, self.inbound_handled) && !is_ahead(number, self.received())
     }
@@ -310,7 +323,8 @@ impl SmQueue {
 
 /// Stanzas to the peer.
 impl SmQueue {
-    /// Sends the next stanza to the connection, if there is one. The caller then commits it to the queue.
+    /// Sends the next stanza to the connection, if there is one. The caller then
+    /// commits it to the queue.
     pub(crate) fn send<M: Machine>(
         &self,
         stanza: &Stanza,
@@ -325,7 +339,8 @@ impl SmQueue {
         }
     }
 
-    /// Tells a new connection that it continues the stream, and sends it all queued stanzas in order.
+    /// Tells a new connection that it continues the stream, and sends it all
+    /// queued stanzas in order.
     pub(crate) fn replay<M: Machine>(
         &self,
         (sid, jid): (SessionId, FullJid),
@@ -344,7 +359,8 @@ impl SmQueue {
         self.resend(self.acked(), socket, stanza, step);
     }
 
-    /// After a failover, sends the stanzas that the connection has not written. Returns whether it can continue.
+    /// After a failover, sends the stanzas that the connection has not written. Returns
+    /// whether it can continue.
     pub(crate) fn reattach<M: Machine>(
         &self,
         wrote: Option<u32>,
@@ -377,8 +393,8 @@ impl SmQueue {
         }
     }
 
-    /// Whether the queue exceeds its limits. A disconnected peer is allowed `count` more stanzas, and a disconnected or
-    /// stalled peer `bytes` more bytes. See [`bytes_max`].
+    /// Whether the queue exceeds its limits. A disconnected peer is allowed `count` more stanzas,
+    /// and a disconnected or stalled peer `bytes` more bytes. See [`bytes_max`].
     pub(crate) fn overflows(
         &self,
         bytes_max: usize,
@@ -400,7 +416,8 @@ impl SmQueue {
     }
 }
 
-/// The bytes that each queue may hold without a connection, in an entity with this number of queues.
+/// The bytes that each queue may hold without a connection, in an entity with
+/// this number of queues.
 pub(crate) fn bytes_max(queues: usize, limits: &Limits) -> usize {
     match queues > QUEUES_WITH_OWN_LIMIT {
         true => {

@@ -1,11 +1,13 @@
-//! A map for data that exists many times and rarely changes. A `BTreeMap` of the same entries needs up to twice the memory.
+//! A map for data that exists many times and rarely changes. A `BTreeMap` of the same entries needs
+//! up to twice the memory.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A vector that is sorted by key. An insertion or a removal takes linear time. It is serialised as a map.
+/// A vector that is sorted by key. An insertion or a removal takes linear time. It is
+/// serialised as a map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SortedMap<K, V>(Vec<(K, V)>);
 

@@ -7,7 +7,8 @@ use crate::secret::LiveSecret;
 pub struct CallServers {
     /// In the order in which clients should try them.
     pub servers: Vec<CallServer>,
-    /// The secret that this server shares with the TURN servers. `None`: clients get no credentials.
+    /// The secret that this server shares with the TURN servers. `None`: clients
+    /// get no credentials.
     pub secret: Option<LiveSecret<Vec<u8>>>,
 }
 

@@ -39,7 +39,8 @@ impl Rate {
 
 // Each read of a socket uses a bucket. With a constant rate, the inlined methods need no division.
 impl TokenBucket {
-    /// The time until `tokens` are available. A request above the capacity succeeds when the bucket is full.
+    /// The time until `tokens` are available. A request above the capacity succeeds when
+    /// the bucket is full.
     #[inline]
     pub fn wait_time(&self, tokens: u64, rate: &Rate, now: Duration) -> Duration {
         let spare = micros(rate.period).saturating_sub(rate.micros(tokens));

@@ -1,7 +1,7 @@
 //! The state of a node's queue of writes, and the stanzas that are refused in each state.
 //!
-//! The write of an accepted stanza is never given up. So the queue stays bounded only if stanzas are refused before they
-//! have any effect.
+//! The write of an accepted stanza is never given up. So the queue stays bounded only if stanzas
+//! are refused before they have any effect.
 
 use jid::Jid;
 pub use muster_store::QueueState;
@@ -10,11 +10,12 @@ use crate::stanza::{
     Condition, ErrorType, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError,
 };
 
-/// The bytes of two bare addresses that form a key in the store. An index of PostgreSQL takes 2,704.
+/// The bytes of two bare addresses that form a key in the store. An index of
+/// PostgreSQL takes 2,704.
 const PAIR_BYTES_MAX: usize = 2_600;
 
-/// Checks that the store can take the writes that a new stanza may cause. `record_refusal` must commit a change, so that
-/// the next owner does not accept a repetition of the stanza.
+/// Checks that the store can take the writes that a new stanza may cause. `record_refusal` must
+/// commit a change, so that the next owner does not accept a repetition of the stanza.
 pub(crate) fn check(
     stanza: &Stanza,
     queue: QueueState,

@@ -18,7 +18,8 @@ const HALL: &str = "hall@conference.capulet.lit";
 const OF_MOVES: [&str; 3] = ["home", "move-held", "moved-room"];
 
 table! {
-    /// The server's own tables with `Keep` have code that can remove their records. This one has none.
+    /// The server's own tables with `Keep` have code that can remove their records.
+    /// This one has none.
     KEPT: Document<()> = "kept", Codec::EMPTY,
     owner: Address, removal: Keep, moved: No, readers: None, damaged: Skip
 }

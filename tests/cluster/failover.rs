@@ -1,4 +1,5 @@
-//! A node is killed. The others detect this and take over, and clients on other nodes notice nothing.
+//! A node is killed. The others detect this and take over, and clients on other
+//! nodes notice nothing.
 
 use muster_tests::setup::{configure, enter_room, gather, listen_for};
 use muster_tests::stage::SimulatedNodes;
@@ -110,7 +111,8 @@ impl FailoverFixture {
             .collect()
     }
 
-    /// Persistent rooms, wherever they are, and a temporary one of the node that will die, with two who will stay.
+    /// Persistent rooms, wherever they are, and a temporary one of the node that will die, with
+    /// two who will stay.
     fn makes_rooms(&self) -> String {
         self.stage.scene("They make rooms");
         let stay = self.those_who_stay();
@@ -189,8 +191,8 @@ impl FailoverFixture {
         }
     }
 
-    /// Checks all sessions, including those that the dead node owned. Each client receives its own message, and nothing
-    /// else.
+    /// Checks all sessions, including those that the dead node owned. Each client receives its own
+    /// message, and nothing else.
     fn goes_on(&self) {
         self.stage.scene("They go on");
         for (person, account) in self.people.iter().zip(&self.accounts) {

@@ -22,7 +22,8 @@ fn the_new_owner_of_a_member_withdraws_the_contacts_that_the_dead_owner_has_push
     nodes.kill(2);
     nodes.wait_for(2);
     stage.group(&["juliet@capulet.lit"], &[]);
-    // The two come in any order. Without stream management, the new owner can also repeat the last answer of the dead one.
+    // The two come in any order. Without stream management, the new owner can also repeat the last
+    // answer of the dead one.
     for player in &players {
         let (mut is_removed, mut is_unavailable) = (false, false);
         while !(is_removed && is_unavailable) {

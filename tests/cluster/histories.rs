@@ -1,4 +1,5 @@
-//! A few simulated histories for `make test`. Clients chat while one of three nodes fails, and the simulation checks all guarantees.
+//! A few simulated histories for `make test`. Clients chat while one of three nodes fails, and the
+//! simulation checks all guarantees.
 //!
 //! `tests/simulation` plays many more in `make test-all`.
 

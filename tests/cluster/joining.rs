@@ -1,4 +1,5 @@
-//! A node joins while accounts and rooms are in use. Some of them move to it, and no client notices.
+//! A node joins while accounts and rooms are in use. Some of them move to it, and
+//! no client notices.
 
 use muster_tests::stage::SimulatedNodes;
 

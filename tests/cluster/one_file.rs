@@ -1,4 +1,5 @@
-//! One file adds a table, a task and a request, as `CONTRIBUTING.md` describes. No other file names them.
+//! One file adds a table, a task and a request, as `CONTRIBUTING.md` describes. No
+//! other file names them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -272,7 +272,8 @@ fn the_primary_site_administers_all_sites() {
     );
 }
 
-/// Romeo's home is Mantua, and he uses the pages of Verona. Returns the cookie of his session of the dashboard.
+/// Romeo's home is Mantua, and he uses the pages of Verona. Returns the cookie of his
+/// session of the dashboard.
 fn pages_work_at_another_site(verona: &Nodes) -> String {
     let log_in = |password: &str| {
         browse(

@@ -1,4 +1,5 @@
-//! Clusters become sites, replace their certificates and are removed, through the admin API and real TLS.
+//! Clusters become sites, replace their certificates and are removed, through the
+//! admin API and real TLS.
 
 use std::time::Duration;
 

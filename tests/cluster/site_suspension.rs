@@ -1,4 +1,5 @@
-//! Disabled accounts and suspended domains at two sites, with passwords and with certificates (SASL EXTERNAL).
+//! Disabled accounts and suspended domains at two sites, with passwords and with
+//! certificates (SASL EXTERNAL).
 
 use muster_kit::client::Client;
 use muster_kit::poll_until;
@@ -96,7 +97,8 @@ fn add_users<'a>(verona: &'a Nodes, mantua: &'a Nodes, domain: &'static str) -> 
         .into()
 }
 
-/// Checks that `suspend` ends the sessions and refuses the logins with the reason. A wrong password does not reveal the reason.
+/// Checks that `suspend` ends the sessions and refuses the logins with the reason. A wrong password
+/// does not reveal the reason.
 fn assert_suspends(logins: &[Login<'_>], suspend: impl FnOnce()) {
     let sessions = Vec::from_iter(logins.iter().map(Login::enter));
     suspend();

@@ -1,5 +1,6 @@
-//! Random stanzas in random order. Nothing panics, the server's output is XML, the replica of each machine stays equal
-//! (the test environment checks that at every step), and clients that sent nothing invalid are still served.
+//! Random stanzas in random order. Nothing panics, the server's output is XML, the replica of each
+//! machine stays equal (the test environment checks that at every step), and clients that sent
+//! nothing invalid are still served.
 //!
 //! Each test runs for a moment; `make fuzz SECONDS=600` runs longer. A failure
 //! names its seed, and `FUZZ_SEED` plays it again.
@@ -49,7 +50,8 @@ fn whatever_people_say_those_who_say_nothing_wrong_are_served() {
             "juliet@capulet.lit/phone",
         ];
         let enter = |stage: &mut Stage, name: &str| {
-            // Not `Stage::enter`: it asks things of everybody, and some are in the middle of a word.
+            // Not `Stage::enter`: it asks things of everybody, and some are in
+            // the middle of a word.
             let player = stage.bind(name);
             player.says("<presence/>");
             player

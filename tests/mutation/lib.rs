@@ -1,4 +1,5 @@
-//! Fuzzes a reader with mutated samples, under an allocation limit. A program that uses this crate gets a counting allocator.
+//! Fuzzes a reader with mutated samples, under an allocation limit. A program that uses this crate
+//! gets a counting allocator.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
@@ -9,7 +10,8 @@ use rand::{Rng, SeedableRng};
 /// The number of inputs that even a slow machine tries.
 const INPUTS_MIN: u64 = 200;
 
-/// Runs `work`, and panics if this thread held more than `bytes_max` additional bytes at any moment.
+/// Runs `work`, and panics if this thread held more than `bytes_max` additional
+/// bytes at any moment.
 pub fn within<T>(bytes_max: usize, work: impl FnOnce() -> T) -> T {
     let mut result = None;
     let peak = allocation_counter::measure(|| result = Some(work())).bytes_max;
@@ -20,9 +22,11 @@ pub fn within<T>(bytes_max: usize, work: impl FnOnce() -> T) -> T {
     result.expect("the work has run")
 }
 
-/// Calls `read` with the index of a sample and a mutation of it, for a second or for `FUZZ_SECONDS`.
+/// Calls `read` with the index of a sample and a mutation of it, for a second or
+/// for `FUZZ_SECONDS`.
 ///
-/// `read` returns whether it has accepted the input. It must accept some inputs, refuse others, and stay [`within`] `bytes_max`.
+/// `read` returns whether it has accepted the input. It must accept some inputs, refuse others, and
+/// stay [`within`] `bytes_max`.
 pub fn fuzz(
     samples: &[impl AsRef<[u8]>],
     bytes_max: usize,
@@ -59,7 +63,8 @@ pub fn fuzz(
     assert!(!counts.contains(&0), "the reader treats all inputs alike");
 }
 
-/// Replaces, inserts, removes or repeats some bytes. A repetition adds up to 512 KiB, and produces long lists and deep nesting.
+/// Replaces, inserts, removes or repeats some bytes. A repetition adds up to 512 KiB, and produces
+/// long lists and deep nesting.
 fn mutate(random: &mut StdRng, bytes: &mut Vec<u8>) {
     const EXTREMES: [&[u8]; 5] = [
         b"\0",

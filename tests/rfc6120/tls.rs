@@ -1,4 +1,5 @@
-//! TLS by STARTTLS (RFC 6120 §5) and from the first byte (XEP-0368), and login that is bound to it or made by a certificate.
+//! TLS by STARTTLS (RFC 6120 §5) and from the first byte (XEP-0368), and login that is bound to it
+//! or made by a certificate.
 
 use muster_kit::client::login::Outcome;
 use muster_kit::client::pipe::Tcp;

@@ -1,8 +1,10 @@
-//! Restricted XML (RFC 6120 §11) and limits of clients: the stream ends, and no other client notices.
+//! Restricted XML (RFC 6120 §11) and limits of clients: the stream ends, and no
+//! other client notices.
 
 use muster_tests::{Player, Stage, on_every_stage};
 
-/// Sends it as the first thing on a stream, and as something between stanzas: the stream ends with one of these.
+/// Sends it as the first thing on a stream, and as something between stanzas: the stream ends
+/// with one of these.
 fn is_refused(stage: &mut Stage, bytes: &[u8], conditions: &[&str]) {
     let witness = stage.enter("benvolio@montague.lit/street");
     let visitor = stage.visit();

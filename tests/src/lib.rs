@@ -1,8 +1,9 @@
-//! Conversations with the server, written as scenes and played on four stages: machines in memory, one node, a
-//! cluster of three, and two sites. The nodes are simulated. The feature `real-nodes` adds the same stages with real nodes.
+//! Conversations with the server, written as scenes and played on four stages: machines in memory,
+//! one node, a cluster of three, and two sites. The nodes are simulated. The feature `real-nodes`
+//! adds the same stages with real nodes.
 //!
-//! A scene uses the server as clients do: through connections. Sent and received XML is compared as trees by the rules
-//! of [`pattern`].
+//! A scene uses the server as clients do: through connections. Sent and received XML is compared as
+//! trees by the rules of [`pattern`].
 
 pub mod pattern;
 pub mod player;

@@ -1,14 +1,17 @@
 //! What a player hears is compared with a pattern as trees of XML:
 //!
 //! - Names, namespaces and attributes must be equal; the order of attributes does not matter.
-//! - Children must be the same, in any order; none may be missing and none too many. Text must be equal.
-//! - `{any}` as the value of an attribute is any value, but there must be one. `{any}` as content is any further content, or none.
-//! - An attribute `_='{any}'` in the pattern says that the element may have attributes that are not listed.
-//! - At the stanza itself the pattern may leave out: `to` if it is the hearer's own address, and `from` of an IQ that answers
-//!   if it is the hearer's own account or its server. At every stanza, and at a stream's header, it
-//!   may leave out `xml:lang`.
-//! - `{error cancel service-unavailable}` is a stanza error of that type and condition (RFC 6120 §8.3), with any further
-//!   content of the error and of the stanza.
+//! - Children must be the same, in any order; none may be missing and none too many.
+//!   Text must be equal.
+//! - `{any}` as the value of an attribute is any value, but there must be one. `{any}` as content
+//!   is any further content, or none.
+//! - An attribute `_='{any}'` in the pattern says that the element may have attributes
+//!   that are not listed.
+//! - At the stanza itself the pattern may leave out: `to` if it is the hearer's own address, and
+//!   `from` of an IQ that answers if it is the hearer's own account or its server. At every stanza,
+//!   and at a stream's header, it may leave out `xml:lang`.
+//! - `{error cancel service-unavailable}` is a stanza error of that type and condition
+//!   (RFC 6120 §8.3), with any further content of the error and of the stanza.
 //! - `{romeo}` is the full JID of the player of that name; `{romeo/phone}` names one of several.
 
 use minidom::rxml::{Namespace, NcName};

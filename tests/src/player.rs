@@ -153,21 +153,23 @@ impl Player {
         self.hears(answer)
     }
 
-    /// Asserts that nothing else has arrived, and that nothing will arrive for earlier stanzas of any player.
+    /// Asserts that nothing else has arrived, and that nothing will arrive for earlier
+    /// stanzas of any player.
     ///
-    /// Every player sends this one a fence: an answer to no request, which takes the same way as earlier stanzas (RFC
-    /// 6120 §10.1). Stanzas through a room or for an account take another way; see [`Player::hears_nothing_more_in`]
-    /// and [`Player::reaches`].
+    /// Every player sends this one a fence: an answer to no request, which takes the same way as
+    /// earlier stanzas (RFC 6120 §10.1). Stanzas through a room or for an account take another way;
+    /// see [`Player::hears_nothing_more_in`] and [`Player::reaches`].
     ///
-    /// In the simulation, time passes first. So the check also sees a stanza that takes another way.
+    /// In the simulation, time passes first. So the check also sees a stanza that
+    /// takes another way.
     pub fn hears_nothing_more(&self) {
         self.0.play.backend().wait_until_quiet();
         self.settles();
         self.assert_nothing_arrived();
     }
 
-    /// Asserts that the player's account has sent it nothing else so far. Other players send no fences, so this also
-    /// works if the account blocks them.
+    /// Asserts that the player's account has sent it nothing else so far. Other players send no
+    /// fences, so this also works if the account blocks them.
     pub fn hears_nothing_so_far(&self) {
         self.0.play.backend().wait_until_quiet();
         self.reaches(&self.account());
@@ -202,7 +204,8 @@ impl Player {
         self.reaches(&self.account());
     }
 
-    /// Waits until everything that this player has said to an account or a room has been taken there, and is stored.
+    /// Waits until everything that this player has said to an account or a room has been taken
+    /// there, and is stored.
     pub fn reaches(&self, address: &str) {
         let id = format!("{FENCE}{}", self.0.play.number());
         let question = match address.contains("@conference.") {
@@ -215,7 +218,8 @@ impl Player {
         self.awaits([id].into());
     }
 
-    /// Asserts that nothing else has arrived, and that nothing will arrive for earlier messages in this room.
+    /// Asserts that nothing else has arrived, and that nothing will arrive for earlier
+    /// messages in this room.
     pub fn hears_nothing_more_in(&self, room: &str) {
         for player in self.0.play.cast() {
             if player.jid().is_some() {

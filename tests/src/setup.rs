@@ -54,7 +54,8 @@ pub fn befriend(one: &Player, other: &Player) {
     other.forgets();
 }
 
-/// Waits until a player's roster says that the two see each other, and the presence has come that is still to come.
+/// Waits until a player's roster says that the two see each other, and the presence has come
+/// that is still to come.
 fn waits_for_friend(player: &Player, presence: Option<Jid>) {
     let mut is_seen = presence.is_none();
     let mut is_pushed = false;
@@ -69,8 +70,8 @@ fn waits_for_friend(player: &Player, presence: Option<Jid>) {
     });
 }
 
-/// Enters a room that is there and is open; `seat` is the room's address, a slash and a nickname. All that is heard up to
-/// the subject (XEP-0045 §7.1) is returned.
+/// Enters a room that is there and is open; `seat` is the room's address, a slash and a nickname.
+/// All that is heard up to the subject (XEP-0045 §7.1) is returned.
 pub fn enter_room(player: &Player, seat: &str) -> Vec<Element> {
     player.says(&format!(
         "<presence to='{seat}'><x xmlns='http://jabber.org/protocol/muc'/></presence>"
@@ -86,8 +87,8 @@ pub fn enter_room(player: &Player, seat: &str) -> Vec<Element> {
     }
 }
 
-/// Creates an instant room (XEP-0045 §10.1.2) with these players as occupants; the first is its owner. Received stanzas
-/// are removed.
+/// Creates an instant room (XEP-0045 §10.1.2) with these players as occupants; the first is its
+/// owner. Received stanzas are removed.
 pub fn gather(room: &str, occupants: &[(&Player, &str)]) {
     for (index, (player, nick)) in occupants.iter().enumerate() {
         enter_room(player, &format!("{room}/{nick}"));
@@ -102,7 +103,8 @@ pub fn gather(room: &str, occupants: &[(&Player, &str)]) {
     }
 }
 
-/// Configures a room as its owner; without fields it takes the defaults. The room's word about it is forgotten.
+/// Configures a room as its owner; without fields it takes the defaults. The room's word
+/// about it is forgotten.
 pub fn configure(owner: &Player, room: &str, fields: &[(&str, &str)]) {
     let fields: String = fields
         .iter()

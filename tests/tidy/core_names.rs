@@ -1,16 +1,18 @@
-//! The core (`proto/src`, `actors/src`) names no feature: neither its namespaces nor its name. Comments may cite any specification.
+//! The core (`proto/src`, `actors/src`) names no feature: neither its namespaces nor its name.
+//! Comments may cite any specification.
 
 use super::{assert_none, root, sources};
 
-/// Features whose names are also common words, or parts of the core. Only their namespaces are checked.
-/// The core has some types of these features, because other layers use them:
+/// Features whose names are also common words, or parts of the core. Only their namespaces are
+/// checked. The core has some types of these features, because other layers use them:
 /// - Metrics use the outcomes of push notifications and the count of sleeping devices.
 /// - HTTP uses the signed upload URLs.
 /// - The configuration uses the STUN and TURN settings.
 /// - The creation of an account sets the mark that `notices` reads.
 const COMMON_WORDS: &str = "archive blocking caps client_state delay disco inbox interests notices ping private pubsub push register reports sleep time upload version";
 
-/// The beginning of a path, what its files may name, and the reason. An empty path stands for the whole core.
+/// The beginning of a path, what its files may name, and the reason. An empty path stands
+/// for the whole core.
 const EXCEPTIONS: &[(&str, &str, &str)] = &[
     (
         "",
@@ -124,7 +126,8 @@ fn xep(line: &str) -> Option<&str> {
     line.get(line.find("XEP-")?..)?.get(.."XEP-0000".len())
 }
 
-/// The constants in `ns.rs` for the XEPs of features. A constant without a citation continues the one before it.
+/// The constants in `ns.rs` for the XEPs of features. A constant without a citation continues
+/// the one before it.
 fn namespaces(features: &str) -> Vec<String> {
     let declares = |line: &&str| line.contains("Spec::xep(") || line.contains("name: \"XEP-");
     let xeps: Vec<_> = features.lines().filter(declares).filter_map(xep).collect();

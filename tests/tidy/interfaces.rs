@@ -1,7 +1,9 @@
-//! Each stable interface has a snapshot in `snapshots/`, with one fact in each line. So a review sees what has changed.
+//! Each stable interface has a snapshot in `snapshots/`, with one fact in each line. So a review
+//! sees what has changed.
 //!
-//! The snapshots have names, types and defaults, and little prose. Other tests compare their sources with the code.
-//! The golden files are the snapshots of stored records and of the protocol between nodes.
+//! The snapshots have names, types and defaults, and little prose. Other tests compare their
+//! sources with the code. The golden files are the snapshots of stored records and of the
+//! protocol between nodes.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +41,8 @@ fn settings(file: &str) -> Facts {
     facts
 }
 
-/// The sections of a generated page, without prose. The last column of a table is prose, except for values and defaults.
+/// The sections of a generated page, without prose. The last column of a table is prose, except for
+/// values and defaults.
 fn reference(page: &str) -> Facts {
     let fact = |line: &str| match line.rsplit_once(" | ") {
         Some((cells, help)) if line.starts_with("| `") => {
@@ -81,7 +84,8 @@ fn reference(page: &str) -> Facts {
     facts
 }
 
-/// The commands, and the introduction of their page, which has the common options and the exit codes.
+/// The commands, and the introduction of their page, which has the common options
+/// and the exit codes.
 fn commands(page: &str) -> Facts {
     let introduction = page.split("\n## ").next().unwrap();
     reference(page)
@@ -169,7 +173,8 @@ fn stored_data() -> Facts {
     facts
 }
 
-/// The facts that differ from the snapshot, in the form of a diff. `MUSTER_BLESS=1` first rewrites the snapshot.
+/// The facts that differ from the snapshot, in the form of a diff. `MUSTER_BLESS=1` first
+/// rewrites the snapshot.
 fn differences(name: &str, facts: &Facts) -> Vec<String> {
     let path = format!("tests/tidy/snapshots/{name}.txt");
     let current: BTreeSet<&str> = facts

@@ -1,11 +1,13 @@
-//! The order of the modules in `actors`, and the places of methods. `--nocapture` prints the figures.
+//! The order of the modules in `actors`, and the places of methods. `--nocapture`
+//! prints the figures.
 
 use std::collections::HashMap;
 
 use crate::mechanisms::server_sources;
 use crate::{assert_none, root};
 
-/// The modules of `actors/src`. Each imports only from those before it. A group follows its members.
+/// The modules of `actors/src`. Each imports only from those before it. A group
+/// follows its members.
 const ACTORS_LAYERS: &[&str] = &[
     "storage",
     "runtime/clock",
@@ -88,7 +90,8 @@ fn layer_of(layers: &[&str], path: &str) -> Option<usize> {
         .position(|layer| layer.split('/').eq(names().take(layer.split('/').count())))
 }
 
-/// The imports of a file that name no permitted layer. `path` is relative to the `src` of its crate.
+/// The imports of a file that name no permitted layer. `path` is relative to the
+/// `src` of its crate.
 fn upward_imports(layers: &[&str], path: &str, text: &str) -> Vec<String> {
     let permitted = &layers[..layer_of(layers, path).map_or(0, |own| own + 1)];
     // So many `super` lead from this file to the root of the crate.
@@ -248,7 +251,8 @@ fn declares(text: &str, name: &str) -> bool {
     })
 }
 
-/// The directory of a file's module: `system/` for `system.rs` if it exists, and otherwise the directory of the file.
+/// The directory of a file's module: `system/` for `system.rs` if it exists, and otherwise the
+/// directory of the file.
 fn own_directory(name: &str) -> String {
     let module = name.trim_end_matches(".rs");
     format!(

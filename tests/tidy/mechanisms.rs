@@ -1,4 +1,5 @@
-//! Each job has one mechanism. These rules refuse a second one in the server's code, and print the figures with `--nocapture`.
+//! Each job has one mechanism. These rules refuse a second one in the server's code, and print the
+//! figures with `--nocapture`.
 
 use crate::{assert_none, sources};
 
@@ -16,7 +17,8 @@ const REPLY_PRODUCERS: &[&str] = &[
     "actors/sites/src/links/reads.rs",
 ];
 
-/// The code whose compare-and-set shares a batch with other writes, or must not be repeated after a conflict.
+/// The code whose compare-and-set shares a batch with other writes, or must not be
+/// repeated after a conflict.
 const SINGLE_SWAPS: &[&str] = &[
     "proto/store/",
     "proto/src/accounts/stored.rs",
@@ -24,7 +26,8 @@ const SINGLE_SWAPS: &[&str] = &[
     "node/admin/src/totp.rs",
 ];
 
-/// The code that reads the system's date directly: for certificates, files, reports and comparisons of clocks.
+/// The code that reads the system's date directly: for certificates, files, reports and
+/// comparisons of clocks.
 const DATE_READERS: &[&str] = &[
     "cluster/src/simulation.rs",
     "actors/storage/src/clock.rs",
@@ -40,7 +43,8 @@ const DATE_READERS: &[&str] = &[
     "node/runtime/src/metrics.rs",
 ];
 
-/// A text, the beginnings of the paths that may contain it, and the mechanism that all other files use.
+/// A text, the beginnings of the paths that may contain it, and the mechanism that
+/// all other files use.
 const MECHANISMS: &[(&str, &[&str], &str)] = &[
     // Tables.
     (" Reply::", REPLY_PRODUCERS, "the `Select` of a table"),
@@ -217,7 +221,8 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ),
 ];
 
-/// The limit of tasks and threads that start without `Tasks` and `critical`, by the beginning of the path. The first match counts.
+/// The limit of tasks and threads that start without `Tasks` and `critical`, by the beginning of
+/// the path. The first match counts.
 const SPAWNS: &[(&str, usize)] = &[
     // The supervisor.
     ("actors/src/tasks/", 3),

@@ -1,6 +1,8 @@
-//! Writes `docs/queues.md` from the comments that begin with `// queue:`, and checks that each `Backoff` has such a comment.
+//! Writes `docs/queues.md` from the comments that begin with `// queue:`, and checks that each
+//! `Backoff` has such a comment.
 //!
-//! A comment has the first five cells of a row. `{NAME}` stands for the value of a constant of the same file.
+//! A comment has the first five cells of a row. `{NAME}` stands for the value of a
+//! constant of the same file.
 
 use crate::mechanisms::server_sources;
 use crate::{assert_none, root};

@@ -1,14 +1,19 @@
-//! Tests take launchers, clients, waiting and free ports from `node/dev` and `tests/kit`, and define none of their own.
+//! Tests take launchers, clients, waiting and free ports from `node/dev` and `tests/kit`, and
+//! define none of their own.
 //!
-//! Four tools have other jobs. The shared proxy only delays and holds bytes, and the shared client panics at an error.
+//! Four tools have other jobs. The shared proxy only delays and holds bytes, and the shared client
+//! panics at an error.
 //! - The proxy of `cluster/tests` loses bytes within a connection.
 //! - The proxy of `tests/src/stage` closes connections, so a scene waits for no timeout.
-//! - The testbed's `LinkProxy` identifies the dialling process, limits the throughput, and closes its port with its node.
-//! - The testbed's `BlockingClient` returns errors, because a chaos run repeats or reports a failed login.
+//! - The testbed's `LinkProxy` identifies the dialling process, limits the throughput, and closes
+//!   its port with its node.
+//! - The testbed's `BlockingClient` returns errors, because a chaos run repeats or
+//!   reports a failed login.
 
 use crate::{assert_none, root, sources};
 
-/// A text, the beginning of the paths that are checked, and the only file that may contain the text.
+/// A text, the beginning of the paths that are checked, and the only file that
+/// may contain the text.
 const TOOLS: &[(&str, &str, &str)] = &[
     ("\"initdb", "", "node/dev/src/postgres.rs"),
     ("new(\"redis-server\")", "", "node/dev/src/redis.rs"),

@@ -352,7 +352,8 @@ fn crates_import_only_what_the_arrows_allow() {
             continue;
         };
         for dependency in dependencies.keys().map(String::as_str) {
-            // Each crate may import the backoff and the identifiers, which import none of our crates.
+            // Each crate may import the backoff and the identifiers, which import
+            // none of our crates.
             let is_ours = dependency.starts_with("muster")
                 && !matches!(dependency, "muster-backoff" | "muster-ids");
             if (is_ours && !ours.contains(&dependency)) || never.contains(&dependency) {

@@ -24,14 +24,16 @@ const ERROR_FILES: [&str; 3] = [
     "proto/src/accounts/quota.rs",
     "actors/src/services/registration.rs",
 ];
-/// HTML that contains one of these texts stays in English: the names of apps, a command, and a note for developers.
+/// HTML that contains one of these texts stays in English: the names of apps, a command, and a
+/// note for developers.
 const UNTRANSLATED: [&str; 3] = [
     "conversations.im",
     "muster user reset-link",
     "This build has no chat",
 ];
 
-/// An English text, with the `msgctxt` of its entry: `error`, `chat`, or an empty one for the text of a page.
+/// An English text, with the `msgctxt` of its entry: `error`, `chat`, or an empty one for
+/// the text of a page.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Text {
     context: String,
@@ -39,7 +41,8 @@ struct Text {
 }
 
 impl Text {
-    /// The placeholders of an error lose their names, because the code and the catalogue need not agree on them.
+    /// The placeholders of an error lose their names, because the code and the catalogue need
+    /// not agree on them.
     fn new(context: &str, english: &str) -> Self {
         let english = if context == "error" {
             fixed_parts(english).join("{}")
@@ -218,7 +221,8 @@ fn each_catalogue_has_exactly_the_texts_of_the_pages() {
         catalogues.push((name, texts));
     }
 
-    // An error of any other file is needed in all catalogues if one has it, and as long as the code has it.
+    // An error of any other file is needed in all catalogues if one has it, and as long
+    // as the code has it.
     let in_lower_case = Vec::from_iter(sources.iter().map(|(_, code)| code.to_lowercase()));
     let is_error_of_server = |text: &&Text| {
         let english = text.english.trim_end_matches('.').to_lowercase();

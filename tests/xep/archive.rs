@@ -1,4 +1,5 @@
-//! Message archives of accounts and rooms (XEP-0313), with stanza ids (XEP-0359) and preferences (XEP-0441).
+//! Message archives of accounts and rooms (XEP-0313), with stanza ids (XEP-0359) and
+//! preferences (XEP-0441).
 
 use muster_proto::Element;
 use muster_tests::setup::{chat, configure, form, gather};
@@ -23,7 +24,8 @@ fn request(archive: &str, content: &str) -> String {
     )
 }
 
-/// Queries an archive. The results must precede `<fin/>`, which must name the first and the last of them (§4.3).
+/// Queries an archive. The results must precede `<fin/>`, which must name the first and the
+/// last of them (§4.3).
 fn query(player: &Player, archive: &str, content: &str) -> Page {
     player.says(&request(archive, content));
     let mut page = Page::default();

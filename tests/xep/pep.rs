@@ -17,7 +17,8 @@ fn features() -> Info {
     Info::new("client", "pc", "").with_features([format!("{}+notify", POEMS.name)])
 }
 
-/// Announces [`features`] under this hash, and returns the beginning of an answer to the server's query.
+/// Announces [`features`] under this hash, and returns the beginning of an answer to
+/// the server's query.
 fn announces(player: &Player, ver: &str) -> String {
     player.says(&format!(
         "<presence><c xmlns='http://jabber.org/protocol/caps' hash='sha-1' node='urn:example:client' ver='{ver}'/></presence>",

@@ -108,7 +108,8 @@ impl Node {
         )
     }
 
-    /// The pattern of an error. `error` is its type, its condition and optionally a condition of XEP-0060.
+    /// The pattern of an error. `error` is its type, its condition and optionally a
+    /// condition of XEP-0060.
     pub fn refusal(&self, error: &str) -> String {
         let words: Vec<_> = error.split(' ').collect();
         let detail = words

@@ -1,4 +1,5 @@
-//! Push notifications (XEP-0357). A client plays the app server, so the scenes see and answer each notification.
+//! Push notifications (XEP-0357). A client plays the app server, so the scenes see and answer
+//! each notification.
 
 use muster_tests::setup::{befriend, chat, form};
 use muster_tests::{Player, Stage, on_every_stage};
@@ -48,7 +49,8 @@ fn confirms(phone: &Player) {
     phone.reaches(&phone.account());
 }
 
-/// Expects one notification with the publish options, and without sender or text (§7). Returns its id.
+/// Expects one notification with the publish options, and without sender or text
+/// (§7). Returns its id.
 fn is_notified(app: &Player, node: &str) -> String {
     let field =
         |name, value| format!("<field var='{name}' _='{{any}}'><value>{value}</value></field>");

@@ -1,6 +1,7 @@
 //! Login in one round trip: SASL2 (XEP-0388), Bind 2 (XEP-0386) and tokens (FAST, XEP-0484).
 //!
-//! In the cluster each connection goes to the next node, so another node checks a token or resumes a session.
+//! In the cluster each connection goes to the next node, so another node checks a token or
+//! resumes a session.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use muster_kit::client::scram::Scram;
@@ -67,7 +68,8 @@ fn hmac(token: &str, text: &str) -> Vec<u8> {
         .unwrap()
 }
 
-/// Expects `<success/>` with these answers and a full JID. Stream features follow, unless a session was resumed.
+/// Expects `<success/>` with these answers and a full JID. Stream features follow, unless a
+/// session was resumed.
 fn succeeds(player: &Player, answers: &str) -> Element {
     let success = player.hears(&format!(
         "<success xmlns='{SASL2}'>{answers}{{any}}</success>"

@@ -1,5 +1,5 @@
-//! Acknowledgements and resumption (XEP-0198). In the cluster each connection goes to the next node, so a session resumes at another
-//! node.
+//! Acknowledgements and resumption (XEP-0198). In the cluster each connection goes to the next
+//! node, so a session resumes at another node.
 
 use muster_tests::stage::PASSWORD;
 use muster_tests::{Player, Stage, on_every_stage};
@@ -31,7 +31,8 @@ fn resume(player: &Player, id: &str, h: u32, answer: &str) {
     );
 }
 
-/// Hears that `h` stanzas are acknowledged. A real node first acknowledges fewer if its store is slow.
+/// Hears that `h` stanzas are acknowledged. A real node first acknowledges fewer if
+/// its store is slow.
 fn hears_ack(stage: &Stage, player: &Player, h: u32) {
     let next = || {
         player

@@ -1,6 +1,8 @@
-//! Safe wrappers for the session tickets of OpenSSL 3, which the crate `openssl` lacks, and for fatal signals.
+//! Safe wrappers for the session tickets of OpenSSL 3, which the crate `openssl` lacks, and
+//! for fatal signals.
 //!
-//! This is the only unsafe code of the project. It decides nothing, and parses no input in an unsafe block.
+//! This is the only unsafe code of the project. It decides nothing, and parses no input
+//! in an unsafe block.
 
 mod signals;
 
@@ -19,7 +21,8 @@ pub use signals::{CrashRecord, record_fatal_signals};
 
 /// The number of the extension `server_name` (RFC 6066 §3).
 const SERVER_NAME: c_uint = 0;
-/// The bytes of that extension before the name: the length of the list, the type, and the length of the name.
+/// The bytes of that extension before the name: the length of the list, the type, and the
+/// length of the name.
 const SERVER_NAME_HEAD_BYTES: usize = 5;
 
 /// Identifies the key of a ticket. It is not secret.
@@ -28,7 +31,8 @@ pub type KeyName = [u8; 16];
 /// The keys of AES-256-CBC and of HMAC-SHA-256 (RFC 5077 §4).
 pub type KeySecret = [[u8; 32]; 2];
 
-/// Supplies the keys and the application data of session tickets. A panic in a method ends the process.
+/// Supplies the keys and the application data of session tickets. A panic in a
+/// method ends the process.
 pub trait Tickets: Send + Sync {
     /// The key for a new ticket of this connection.
     fn issuing_key(&self, ssl: &SslRef) -> (KeyName, KeySecret);
@@ -111,7 +115,8 @@ pub fn set_tickets(
     }
 }
 
-/// Lets a connection resume only sessions with the same id. Call it before OpenSSL handles the ClientHello, or in its callback.
+/// Lets a connection resume only sessions with the same id. Call it before OpenSSL handles the
+/// ClientHello, or in its callback.
 ///
 /// # Errors
 /// OpenSSL refuses the id.
@@ -120,10 +125,12 @@ pub fn set_session_id_context(ssl: &mut SslRef, id: &[u8; 32]) -> Result<(), Err
     check(unsafe { SSL_set_session_id_context(ssl.as_ptr(), id.as_ptr(), 32) })
 }
 
-/// The name in the ClientHello (SNI), before OpenSSL has checked it. It is available only in the callback for the ClientHello.
+/// The name in the ClientHello (SNI), before OpenSSL has checked it. It is available only in the
+/// callback for the ClientHello.
 pub fn client_hello_name(ssl: &SslRef) -> Option<&str> {
     let (mut bytes, mut length) = (null(), 0);
-    // SAFETY: The connection owns the bytes until its handshake continues, which needs a mutable reference.
+    // SAFETY: The connection owns the bytes until its handshake continues, which needs a
+    // mutable reference.
     let extension = unsafe {
         openssl_sys::SSL_client_hello_get0_ext(ssl.as_ptr(), SERVER_NAME, &mut bytes, &mut length);
         (!bytes.is_null()).then(|| std::slice::from_raw_parts(bytes, length))
@@ -201,13 +208,15 @@ unsafe extern "C" fn on_key_needed(
         }
         secret
     } else {
-        // SAFETY: OpenSSL refuses a ticket that is shorter than a name and an initialisation vector.
+        // SAFETY: OpenSSL refuses a ticket that is shorter than a name and an
+        // initialisation vector.
         let Some(secret) = tickets.accepted_key(&unsafe { name.read() }) else {
             return 0;
         };
         secret
     };
-    // SAFETY: OpenSSL passes valid contexts. The keys and the vector have the lengths of the cipher, and OpenSSL copies them.
+    // SAFETY: OpenSSL passes valid contexts. The keys and the vector have the lengths of the
+    // cipher, and OpenSSL copies them.
     let is_ready = unsafe {
         let digest = OSSL_PARAM_construct_utf8_string(c"digest".as_ptr(), c"SHA256".as_ptr(), 0);
         let (parameters, aes) = (
@@ -228,7 +237,8 @@ unsafe extern "C" fn on_key_needed(
     match (is_ready, encrypts) {
         (false, _) => -1,
         (true, 1) => 1,
-        // This accepts the ticket and requests a new one, because many clients use a ticket only once.
+        // This accepts the ticket and requests a new one, because many clients use
+        // a ticket only once.
         (true, _) => 2,
     }
 }

@@ -1,4 +1,5 @@
-//! Records the signals by which a process ends itself: after a failed allocation, a stack overflow or an invalid access.
+//! Records the signals by which a process ends itself: after a failed allocation, a stack overflow
+//! or an invalid access.
 
 use std::ffi::c_int;
 use std::fs::File;
@@ -35,10 +36,12 @@ impl CrashRecord {
     }
 }
 
-/// Saves the record at a fatal signal, before the signal has its usual effect. Only the first call in a process has an effect.
+/// Saves the record at a fatal signal, before the signal has its usual effect. Only the first call
+/// in a process has an effect.
 pub fn record_fatal_signals(record: Arc<CrashRecord>) {
     let install = |signal| {
-        // SAFETY: `sigaction` is plain data, for which zeros are valid. The handler calls only async-signal-safe functions.
+        // SAFETY: `sigaction` is plain data, for which zeros are valid. The handler calls only
+        // async-signal-safe functions.
         unsafe {
             let [mut new, mut former]: [libc::sigaction; 2] = std::mem::zeroed();
             new.sa_sigaction = on_signal as extern "C" fn(c_int) as libc::sighandler_t;
@@ -51,7 +54,8 @@ pub fn record_fatal_signals(record: Arc<CrashRecord>) {
     STATE.get_or_init(|| (record, SIGNALS.map(install)));
 }
 
-/// After the return, the instruction that has caused a fault runs again and meets the former action.
+/// After the return, the instruction that has caused a fault runs again and meets
+/// the former action.
 extern "C" fn on_signal(signal: c_int) {
     let Some(((record, former), index)) =
         STATE.get().zip(SIGNALS.iter().position(|it| *it == signal))
@@ -63,7 +67,8 @@ extern "C" fn on_signal(signal: c_int) {
     // SAFETY: the pointer is valid during the call.
     unsafe {
         libc::sigaction(signal, &raw const former[index], null_mut());
-        // Another process can have sent the signal. The action of SIGSEGV needs the original fault to report a stack overflow.
+        // Another process can have sent the signal. The action of SIGSEGV needs the original fault
+        // to report a stack overflow.
         if signal != libc::SIGSEGV {
             libc::raise(signal);
         }

@@ -21,10 +21,12 @@ use crate::links::reads::LIST_TIME_MAX;
 
 /// The time limit for a site to confirm an announcement. Its own nodes have three seconds.
 const ANNOUNCE_TIME_MAX: Duration = Duration::from_secs(5);
-/// The number of calls that the API has not taken yet. It fits all open requests, because the API limits each class of calls itself.
+/// The number of calls that the API has not taken yet. It fits all open requests, because the API
+/// limits each class of calls itself.
 const CALLS_WAITING_MAX: usize = 4_096;
 
-/// An announcement for the connected users of a domain. The response is the number of nodes that have not confirmed it.
+/// An announcement for the connected users of a domain. The response is the number of nodes that
+/// have not confirmed it.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Announce {
     domain: Box<str>,
@@ -98,7 +100,8 @@ impl Request for IsNamedHome {
 
 /// A call whose content only the administration API knows.
 ///
-/// A queue passes it on, because the HTTP routes cannot leave their thread. They also start after the links announce this request.
+/// A queue passes it on, because the HTTP routes cannot leave their thread. They also start after
+/// the links announce this request.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct CallApi(Value);
 
@@ -128,7 +131,8 @@ impl Request for CallApi {
 }
 
 impl LocalSite {
-    /// Sends an announcement to the other sites. Returns the number of sites that have not confirmed it.
+    /// Sends an announcement to the other sites. Returns the number of sites that
+    /// have not confirmed it.
     pub(crate) async fn announce(&self, domain: &str, message: &Stanza) -> usize {
         let ask = |site| {
             let xml = String::from_utf8_lossy(&message.to_xml()).into_owned();
@@ -146,7 +150,8 @@ impl LocalSite {
         self.links.ask_peers(ANNOUNCE_TIME_MAX, ask).await.1.len()
     }
 
-    /// The online users of a domain at each other site, and the names of the sites that have not answered in time.
+    /// The online users of a domain at each other site, and the names of the sites that have
+    /// not answered in time.
     pub(crate) async fn count_online_users(&self, domain: &str) -> (Vec<OnlineUsers>, Vec<String>) {
         let ask = |site| {
             self.sites.ask(
@@ -198,7 +203,8 @@ impl LocalSite {
     }
 }
 
-/// Passes a call to [`LocalSite::site_calls`] at any node of a site, and waits at most two minutes for the result.
+/// Passes a call to [`LocalSite::site_calls`] at any node of a site, and waits at most two
+/// minutes for the result.
 ///
 /// # Errors
 /// The site has refused the call or has not answered, or no node runs. The text is for users.

@@ -1,6 +1,7 @@
 //! Keeps this site's copy of the primary site's data up to date ([`muster_proto::site::copy`]).
 //!
-//! The owner of one name runs the passes: when the primary site reports a change, and at an interval.
+//! The owner of one name runs the passes: when the primary site reports a change,
+//! and at an interval.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -29,7 +30,8 @@ use crate::repair::Repairs;
 const TASK: &str = "primary-copy";
 /// The interval of the passes that find the changes whose report was lost.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// The number of domains whose settings such a pass compares. The next pass continues with the following ones.
+/// The number of domains whose settings such a pass compares. The next pass continues with
+/// the following ones.
 const DOMAINS_PER_POLL: usize = 128;
 /// The time for which a change waits until another site has it.
 pub const COPY_TIME_MAX: Duration = Duration::from_secs(5);
@@ -38,7 +40,8 @@ crate::parts::part! {
     /// This site's copy of the primary site's data.
     pub struct PrimaryCopy(links: Arc<Links>, repairs: Arc<Repairs>)
     uses cluster, executors, membership, options, requests, sites, storage, tasks {
-        /// Starts the task that copies. The primary site, and a cluster that is no site, have no such task.
+        /// Starts the task that copies. The primary site, and a cluster that is no site,
+        /// have no such task.
         start: OnceLock<()>,
         /// Requests a pass. The key is the domain whose settings have changed, or an empty name.
         pub(crate) refresher: Refresher<Box<str>>,
@@ -63,7 +66,8 @@ impl Request for CopyChanges {
     }
 }
 
-/// The node that keeps the copy runs a pass, also for the settings of this domain. The response says whether it has succeeded.
+/// The node that keeps the copy runs a pass, also for the settings of this domain. The response
+/// says whether it has succeeded.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RunPass(Box<str>);
 
@@ -155,7 +159,8 @@ impl PrimaryCopy {
         self.requests.ask(owner, &RunPass(settings)).await == Ok(true)
     }
 
-    /// Reports a change of the settings to the other sites. Returns the number of sites that have not copied it in time.
+    /// Reports a change of the settings to the other sites. Returns the number of sites that have
+    /// not copied it in time.
     pub(crate) async fn share_settings(self: &Arc<Self>, domain: &str) -> usize {
         let ask = |site| {
             let copied = self.sites.ask(
@@ -191,7 +196,8 @@ impl PrimaryCopy {
         });
     }
 
-    /// Brings this site's copy of the primary site's domains and groups up to date. Returns whether that has succeeded in time.
+    /// Brings this site's copy of the primary site's domains and groups up to date. Returns whether
+    /// that has succeeded in time.
     pub async fn copy_shared(self: &Arc<Self>) -> bool {
         self.options.sites.is_primary() || self.copy_now("".into()).await
     }
@@ -244,7 +250,8 @@ fn follow_primary(node: &Arc<PrimaryCopy>) {
                 .take()
                 .is_some_and(|before| before != copy.options.groups.generation())
             {
-                // This site has refused the probes of new members, so their sites must ask for its presence again.
+                // This site has refused the probes of new members, so their sites must ask for
+                // its presence again.
                 copy.repairs.report_lost_state();
             }
             if is_all {

@@ -96,14 +96,16 @@ impl LocalSite {
         }
     }
 
-    /// Runs on each node that has received another table of sites, and at the start of a node of a site.
+    /// Runs on each node that has received another table of sites, and at the start
+    /// of a node of a site.
     pub(crate) fn on_site_table(self: &Arc<Self>) {
         self.homes.start_homes();
         self.copy.start_copy();
         self.repairs.repair_after_site_table();
     }
 
-    /// Runs on each node when it has connected to a site: after its own start, and after every interruption.
+    /// Runs on each node when it has connected to a site: after its own start, and after
+    /// every interruption.
     pub(crate) fn on_site_connected(self: &Arc<Self>, site: SiteId) {
         self.homes.compare_homes_with(site);
         self.copy.refresher.request(Some("".into()));

@@ -1,7 +1,8 @@
 //! The traffic between sites. [`muster_proto::site`] has the decisions.
 //!
-//! Each part holds only earlier ones: [`Links`], [`Logs`], the repairs, [`PrimaryCopy`] and [`Homes`].
-//! [`LocalSite`] owns them, handles the events of the links, and implements [`muster_actors::other_sites::OtherSites`].
+//! Each part holds only earlier ones: [`Links`], [`Logs`], the repairs, [`PrimaryCopy`] and
+//! [`Homes`]. [`LocalSite`] owns them, handles the events of the links, and implements
+//! [`muster_actors::other_sites::OtherSites`].
 
 mod administration;
 mod copy;

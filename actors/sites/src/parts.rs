@@ -1,4 +1,5 @@
-//! Handles to the parts of a node. A type of this crate lists its handles in `part!`, and reaches nothing else of the node.
+//! Handles to the parts of a node. A type of this crate lists its handles in `part!`, and reaches
+//! nothing else of the node.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
 use muster_proto::site::{Location, SiteId};
 use muster_proto::stanza::{Stanza, StanzaError};
 
-/// Declares a struct and its `new`. The fields are the arguments of `new`, the handles after `uses`, and state with default values.
+/// Declares a struct and its `new`. The fields are the arguments of `new`, the handles after
+/// `uses`, and state with default values.
 macro_rules! part {
     ($(#[$meta:meta])* pub struct $name:ident($($(#[$arg_meta:meta])* $arg_vis:vis $arg:ident: $arg_type:ty),*)
      $handle_vis:vis uses $($handle:ident),* { $($(#[$field_meta:meta])* $vis:vis $field:ident: $type:ty,)* }) => {
@@ -35,7 +37,8 @@ macro_rules! part {
 }
 pub(crate) use part;
 
-/// Declares `name::Handle` for each name. A handle with a type dereferences to the node's field of that name.
+/// Declares `name::Handle` for each name. A handle with a type dereferences to the node's
+/// field of that name.
 macro_rules! handles {
     ($($name:ident $(: $type:ty)?,)*) => {$(
         pub(crate) mod $name {

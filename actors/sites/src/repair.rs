@@ -1,7 +1,9 @@
-//! Drives the repair of presence and rooms with another site. [`muster_proto::site::repair`] explains its steps.
+//! Drives the repair of presence and rooms with another site. [`muster_proto::site::repair`]
+//! explains its steps.
 //!
-//! A node that may have dropped presence appends [`Resync`] to each partition. The other site doubts the senders of that
-//! partition, and answers with [`Refresh`]. Each node visits its own entities at a limited rate, and merges requests that overlap.
+//! A node that may have dropped presence appends [`Resync`] to each partition. The other site
+//! doubts the senders of that partition, and answers with [`Refresh`]. Each node visits its own
+//! entities at a limited rate, and merges requests that overlap.
 
 pub(crate) mod lost_rooms;
 
@@ -33,13 +35,15 @@ use crate::logs::{SiteNotice, partition_of};
 
 /// The interval at which a node visits entities.
 const TICK: Duration = Duration::from_millis(100);
-/// Requests are collected for this number of ticks, because every node and every partition of the other site sends one.
+/// Requests are collected for this number of ticks, because every node and every partition of the
+/// other site sends one.
 const COLLECTING_TICKS: u32 = 10;
 /// The sessions of one node that doubt their contacts in one tick.
 const DOUBTS_PER_TICK: usize = 500;
 /// The entities of a whole site that refresh in one tick. Each adds about one entry to the link.
 const REFRESHES_PER_TICK: usize = 300;
-/// The accounts of a whole site that send their skipped probes in one tick. Each causes as many answers as a login.
+/// The accounts of a whole site that send their skipped probes in one tick. Each causes as many
+/// answers as a login.
 const PROBES_PER_TICK: usize = 20;
 /// A new view repeats a repair, because a node may have died before it had done its part.
 /// That ends after this time without work, and when all other members have confirmed their parts.
@@ -165,7 +169,8 @@ struct RepairState {
     generations: BTreeMap<SiteId, u64>,
 }
 
-/// Presence of this partition's senders may be missing before this entry, or these senders may have lost their state.
+/// Presence of this partition's senders may be missing before this entry, or these senders may
+/// have lost their state.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Resync {
@@ -201,7 +206,8 @@ impl SiteNotice for Resync {
             return local.repairs.request_repair_everywhere(from, work).await;
         }
 
-        // A client may have left a room without effect. Only the checks of all rooms find such an occupant.
+        // A client may have left a room without effect. Only the checks of all rooms
+        // find such an occupant.
         local
             .repairs
             .request_repair_everywhere(
@@ -258,7 +264,8 @@ impl Repairs {
         );
     }
 
-    /// Forgets removed sites, and repairs with recovered ones. A recovered site gets old presence again from the replayed logs.
+    /// Forgets removed sites, and repairs with recovered ones. A recovered site gets old presence
+    /// again from the replayed logs.
     pub(crate) fn repair_after_site_table(self: &Arc<Self>) {
         let Some(table) = self.options.sites.table() else {
             return;
@@ -294,7 +301,8 @@ impl Repairs {
         }
     }
 
-    /// Lets a room of this node check its occupants of all sites. No repair visits a room while a move copies it.
+    /// Lets a room of this node check its occupants of all sites. No repair visits a room
+    /// while a move copies it.
     pub(crate) fn check_occupants(&self, room: &BareJid) {
         let Some(table) = self.options.sites.table() else {
             return;
@@ -487,7 +495,8 @@ impl RepairTask {
                 .extend(repairs.senders_in::<Session>(refresh));
             repairs.kinds.of::<Session>().request_check();
         }
-        // A session can have skipped its probes on another node. The end of that node's cut causes a refresh here.
+        // A session can have skipped its probes on another node. The end of that node's cut
+        // causes a refresh here.
         if work.resyncs || refresh != Partitions::default() {
             self.probes = Arc::default();
             let probes = self.probes.clone();

@@ -22,7 +22,8 @@ pub async fn node() -> Arc<LocalSite> {
     )
 }
 
-/// As [`node`], at the first of two sites. The node has not loaded the home registry, and reaches no other site.
+/// As [`node`], at the first of two sites. The node has not loaded the home registry, and
+/// reaches no other site.
 pub async fn site() -> Arc<LocalSite> {
     let local = node().await;
     let site = |name: &str| Site {

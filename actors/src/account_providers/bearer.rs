@@ -9,13 +9,15 @@ use crate::overload::ShareKey;
 
 /// Checks the bearer tokens of one domain. Every method answers within a limited time.
 ///
-/// `share` names the client's network. If requests wait in a queue, the shares must take turns there.
+/// `share` names the client's network. If requests wait in a queue, the shares
+/// must take turns there.
 #[async_trait]
 pub trait TokenVerifier: Send + Sync {
     /// The mechanisms in which the domain accepts tokens.
     fn support(&self) -> BearerSupport;
 
-    /// The URL of the discovery document of the domain's OpenID provider (RFC 8414). `None`: the domain has no such provider.
+    /// The URL of the discovery document of the domain's OpenID provider (RFC 8414). `None`: the
+    /// domain has no such provider.
     fn discovery_url(&self) -> Option<String>;
 
     /// The user of an access token. The token is not empty.
@@ -24,7 +26,8 @@ pub trait TokenVerifier: Send + Sync {
     /// The URL at which a browser begins a login at the OpenID provider.
     async fn authorization_url(&self, flow: &CodeFlow) -> Result<String, BearerError>;
 
-    /// The user of an authorisation code. `issuer` is the parameter `iss` of the response (RFC 9207).
+    /// The user of an authorisation code. `issuer` is the parameter `iss` of the
+    /// response (RFC 9207).
     async fn redeem(
         &self,
         flow: &CodeFlow,

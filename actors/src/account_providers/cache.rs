@@ -1,6 +1,6 @@
-//! Caches credentials of recently used accounts, so that they can log in while their provider is unavailable. It holds SCRAM
-//! keys only, never passwords, and is bounded in number and time. When credentials change, this node and all others
-//! remove them from the cache.
+//! Caches credentials of recently used accounts, so that they can log in while their provider is
+//! unavailable. It holds SCRAM keys only, never passwords, and is bounded in number and time. When
+//! credentials change, this node and all others remove them from the cache.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,7 +48,8 @@ struct CacheEntries {
     confirmations: u64,
 }
 
-/// A change of an account in progress. Dropping it removes the account from the caches of all nodes.
+/// A change of an account in progress. Dropping it removes the account from the
+/// caches of all nodes.
 pub(super) struct Invalidation<'a>(&'a CredentialCache, Box<str>);
 
 impl Drop for Invalidation<'_> {
@@ -71,7 +72,8 @@ impl CredentialCache {
         }
     }
 
-    /// Calls `changed` from now on with each account that this node changes. Only the first call has an effect.
+    /// Calls `changed` from now on with each account that this node changes. Only the first
+    /// call has an effect.
     pub(crate) fn on_change(&self, changed: impl Fn(&str) + Send + Sync + 'static) {
         drop(self.listener.set(Box::new(changed)));
     }
@@ -124,7 +126,8 @@ impl CredentialCache {
         answer
     }
 
-    /// Records the answer of a provider. `revision` is [`CredentialCache::revision`] from before the request.
+    /// Records the answer of a provider. `revision` is [`CredentialCache::revision`] from
+    /// before the request.
     pub(super) fn record(
         &self,
         account: &str,

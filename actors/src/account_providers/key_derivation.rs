@@ -1,4 +1,5 @@
-//! Derives credentials from passwords on blocking threads. Arbiters stay responsive, and some cores stay free.
+//! Derives credentials from passwords on blocking threads. Arbiters stay responsive, and
+//! some cores stay free.
 
 use std::sync::LazyLock;
 use std::task::Poll;
@@ -15,13 +16,15 @@ use crate::overload::{FairSemaphore, ShareKey};
 
 // queue: Password hashes of logins | half of the cores; {LOGIN_WAIT_MAX} of waiting | FIFO, domains and their networks in turn | – | The login gets `temporary-auth-failure`. A client that leaves causes no hash.
 
-/// Derivations that run at once. One domain can use half of the cores, and one more permit is left for the others.
+/// Derivations that run at once. One domain can use half of the cores, and one more permit is
+/// left for the others.
 static PERMITS: LazyLock<FairSemaphore> = LazyLock::new(|| {
     let half = available_parallelism().map_or(1, usize::from).div_ceil(2);
     FairSemaphore::new(half + 1, half)
 });
 
-/// The time for which a login waits for its derivation. In a longer queue, each client would leave before its answer.
+/// The time for which a login waits for its derivation. In a longer queue, each client would leave
+/// before its answer.
 const LOGIN_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Derives credentials for both hashes, with new salts.
@@ -67,7 +70,8 @@ pub(crate) async fn offload_login<T: Send + 'static>(
         .map_err(|error| StoreError::Failed(error.to_string()))
 }
 
-/// Runs the work of a login, unless its domain stops checking logins meanwhile. A derivation that waits then gives up its turn.
+/// Runs the work of a login, unless its domain stops checking logins meanwhile. A derivation that
+/// waits then gives up its turn.
 pub(crate) async fn while_active<T>(
     registries: &Registries,
     domain: &str,
@@ -101,7 +105,8 @@ pub fn offload<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
     offload_with(async { Some(permit?.await) }, work)
 }
 
-/// Runs slow work on a blocking thread when it has its permit. A simulation, which has one thread, runs it at once.
+/// Runs slow work on a blocking thread when it has its permit. A simulation, which has one
+/// thread, runs it at once.
 ///
 /// # Errors
 /// The work panicked, or the runtime ends.
@@ -138,7 +143,8 @@ fn a_login_that_waits_does_no_work_after_a_suspension() {
     assert!(login.now_or_never().unwrap().is_err());
 }
 
-/// The tests of a process share [`PERMITS`], so only one at a time may take all permits of a domain.
+/// The tests of a process share [`PERMITS`], so only one at a time may take all
+/// permits of a domain.
 #[cfg(test)]
 static EXCLUSIVE_TEST: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 

@@ -1,6 +1,7 @@
 //! The nodes whose full link has refused a notice of changed credentials.
 //!
-//! One later notice for all accounts replaces the refused ones. So a full link needs no memory for each change.
+//! One later notice for all accounts replaces the refused ones. So a full link needs no
+//! memory for each change.
 
 use muster_cluster::Incarnation;
 use parking_lot::Mutex;
@@ -17,7 +18,8 @@ impl MissedNotices {
         }
     }
 
-    /// Sends the notices, and returns the nodes for which `send` has failed. The links to all other nodes have their notices then.
+    /// Sends the notices, and returns the nodes for which `send` has failed. The links to all other
+    /// nodes have their notices then.
     pub(crate) fn flush(&self, mut send: impl FnMut(Incarnation) -> bool) -> Vec<Incarnation> {
         let mut nodes = self.0.lock();
         nodes.retain(|node| !send(*node));

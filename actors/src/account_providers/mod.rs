@@ -1,4 +1,5 @@
-//! The providers of accounts: one trait, the store as its first implementation, and a cache in front of all providers.
+//! The providers of accounts: one trait, the store as its first implementation, and a cache in
+//! front of all providers.
 
 pub(crate) mod bearer;
 pub(crate) mod blocking;
@@ -29,15 +30,19 @@ pub use providers::AccountProviders;
 pub use sources::AccountSource;
 pub use stored::StoredAccounts;
 
-/// A source of the accounts of a domain. The defaults describe a read-only provider that can only verify passwords.
+/// A source of the accounts of a domain. The defaults describe a read-only provider that can
+/// only verify passwords.
 ///
-/// Every method must answer within a limited time. An unavailable provider answers [`StoreError::Unavailable`], never "no".
+/// Every method must answer within a limited time. An unavailable provider answers
+/// [`StoreError::Unavailable`], never "no".
 ///
-/// A change comes with `related` writes to the store, for example the record of a revocation. A provider that writes to the
-/// store takes them into its batch. The caller stores the remaining writes after a successful change.
+/// A change comes with `related` writes to the store, for example the record of a revocation. A
+/// provider that writes to the store takes them into its batch. The caller stores the remaining
+/// writes after a successful change.
 #[async_trait]
 pub trait Accounts: Send + Sync + 'static {
-    /// The hashes of the SCRAM mechanisms that the domain offers beside PLAIN. An account can lack the keys of any.
+    /// The hashes of the SCRAM mechanisms that the domain offers beside PLAIN. An account can
+    /// lack the keys of any.
     fn mechanisms(&self) -> &'static [Hash] {
         &[]
     }
@@ -47,18 +52,21 @@ pub trait Accounts: Send + Sync + 'static {
         &[]
     }
 
-    /// Whether the provider refuses all changes. Otherwise it implements all five methods that change an account.
+    /// Whether the provider refuses all changes. Otherwise it implements all five methods that
+    /// change an account.
     fn is_read_only(&self) -> bool {
         true
     }
 
-    /// Whether [`Accounts::exists`] reads only the credentials in the node's store. The load of an account then includes that query.
+    /// Whether [`Accounts::exists`] reads only the credentials in the node's store. The load of an
+    /// account then includes that query.
     fn is_stored(&self) -> bool {
         false
     }
 
-    /// The state of an account, or `None` if it does not exist. The answer may omit the keys.
-    /// Messages to the account can wait for this answer, so a directory should answer from a local copy.
+    /// The state of an account, or `None` if it does not exist. The answer may omit the
+    /// keys. Messages to the account can wait for this answer, so a directory should answer
+    /// from a local copy.
     async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError>;
 
     /// The state of an account with all its SCRAM keys, for a login.
@@ -66,9 +74,11 @@ pub trait Accounts: Send + Sync + 'static {
         self.exists(address).await
     }
 
-    /// Whether this is the password of the account. The password is not empty and not prepared. The account may not exist.
+    /// Whether this is the password of the account. The password is not empty and not prepared. The
+    /// account may not exist.
     ///
-    /// `share` names the client's network. If checks wait in a queue, the shares must take turns there.
+    /// `share` names the client's network. If checks wait in a queue, the shares
+    /// must take turns there.
     async fn verify_password(
         &self,
         address: &BareJid,
@@ -93,7 +103,8 @@ pub trait Accounts: Send + Sync + 'static {
         Ok(self.list(domain, selection, all).await?.len() as u64)
     }
 
-    /// Creates an account. Of simultaneous attempts, all but one fail with [`AccountError::Exists`] or [`AccountError::Busy`].
+    /// Creates an account. Of simultaneous attempts, all but one fail with [`AccountError::Exists`]
+    /// or [`AccountError::Busy`].
     async fn create(
         &self,
         _address: &BareJid,
@@ -103,7 +114,8 @@ pub trait Accounts: Send + Sync + 'static {
         Err(AccountError::ReadOnly)
     }
 
-    /// Replaces the keys, and keeps the state. Fails with [`AccountError::Busy`] if [`Accounts::exists`] no longer gives `old`.
+    /// Replaces the keys, and keeps the state. Fails with [`AccountError::Busy`] if
+    /// [`Accounts::exists`] no longer gives `old`.
     async fn set_password(
         &self,
         _address: &BareJid,
@@ -114,7 +126,8 @@ pub trait Accounts: Send + Sync + 'static {
         Err(AccountError::ReadOnly)
     }
 
-    /// Adds keys of the present password (XEP-0480). Fails with [`AccountError::Busy`] if the password has changed.
+    /// Adds keys of the present password (XEP-0480). Fails with [`AccountError::Busy`] if the
+    /// password has changed.
     async fn add_keys(&self, _address: &BareJid, _keys: &NewKeys) -> Outcome {
         Err(AccountError::ReadOnly)
     }

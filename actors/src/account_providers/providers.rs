@@ -1,4 +1,5 @@
-//! The single entry point for accounts. It selects the provider of the domain, and keeps the credential cache current.
+//! The single entry point for accounts. It selects the provider of the domain, and keeps the
+//! credential cache current.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ use crate::account_providers::key_derivation;
 use crate::overload::{FairPermit, FairSemaphore, ShareKey};
 use crate::storage::{Batch, Pending, Storage};
 
-/// The providers of all domains, behind one credential cache. The methods fail with the error of the provider.
+/// The providers of all domains, behind one credential cache. The methods fail with the
+/// error of the provider.
 pub struct AccountProviders {
     stored: Arc<StoredAccounts>,
     by_domain: RwLock<HashMap<String, Arc<dyn Accounts>>>,
@@ -65,7 +67,8 @@ impl AccountProviders {
         own.unwrap_or_else(|| self.stored.clone())
     }
 
-    /// Replaces the provider of a domain. `None` selects the store. Running requests end with the old provider.
+    /// Replaces the provider of a domain. `None` selects the store. Running requests end
+    /// with the old provider.
     pub fn replace(&self, domain: &str, provider: Option<Arc<dyn Accounts>>) {
         let mut by_domain = self.by_domain.write();
         match provider {
@@ -74,7 +77,8 @@ impl AccountProviders {
         };
     }
 
-    /// Waits until this process creates no other account in the domain. So it competes only once for the lock of the quota.
+    /// Waits until this process creates no other account in the domain. So it competes only once
+    /// for the lock of the quota.
     pub(crate) async fn creation_turn(&self, address: &BareJid) -> FairPermit {
         self.creations
             .acquire(address.domain().as_str().into())
@@ -99,8 +103,8 @@ impl AccountProviders {
             .await
     }
 
-    /// The answer to [`AccountQuery::Exists`], followed by the replies to queries of the store about the same account.
-    /// The store gets one request.
+    /// The answer to [`AccountQuery::Exists`], followed by the replies to queries of the store
+    /// about the same account. The store gets one request.
     pub(crate) async fn read_account(
         &self,
         address: &BareJid,
@@ -127,7 +131,8 @@ impl AccountProviders {
             .await
     }
 
-    /// As [`AccountProviders::exists`]. This bypasses the cache, so that long lists do not displace active accounts.
+    /// As [`AccountProviders::exists`]. This bypasses the cache, so that long lists do not
+    /// displace active accounts.
     pub async fn uncached(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
         self.provider_of(address.domain().as_str())
             .exists(address)
@@ -142,7 +147,8 @@ impl AccountProviders {
             .is_some_and(|found| found.disabled))
     }
 
-    /// See [`Accounts::verify_password`]. An empty password is wrong, because LDAP would accept it (RFC 4513 §5.1.2).
+    /// See [`Accounts::verify_password`]. An empty password is wrong, because LDAP would accept it
+    /// (RFC 4513 §5.1.2).
     pub(crate) async fn verify_password(
         &self,
         address: &BareJid,
@@ -156,7 +162,8 @@ impl AccountProviders {
                 .await?)
     }
 
-    /// The credentials of an account if it exists, and whether this is its password. An unknown account costs `iterations` of PBKDF2.
+    /// The credentials of an account if it exists, and whether this is its password. An unknown
+    /// account costs `iterations` of PBKDF2.
     pub(crate) async fn check_password(
         &self,
         address: &BareJid,
@@ -224,7 +231,8 @@ impl AccountProviders {
         (select.decode)(self.read(select.query.into()).await?)
     }
 
-    /// Sends a query to the store or to a provider. The request starts at once, as with [`Storage::query`].
+    /// Sends a query to the store or to a provider. The request starts at once, as with
+    /// [`Storage::query`].
     pub fn read(
         self: &Arc<Self>,
         read: Read,
@@ -246,7 +254,8 @@ impl AccountProviders {
         }
     }
 
-    /// The exact number of accounts. [`AccountQuery::Count`] can be outdated, so a quota must not use it.
+    /// The exact number of accounts. [`AccountQuery::Count`] can be outdated, so a
+    /// quota must not use it.
     pub(crate) async fn count(
         &self,
         domain: &str,
@@ -279,7 +288,8 @@ impl AccountProviders {
         })
     }
 
-    /// Lets the provider make a change, and stores the `related` writes. All nodes remove the account from their caches.
+    /// Lets the provider make a change, and stores the `related` writes. All nodes remove the
+    /// account from their caches.
     pub(crate) async fn change(
         &self,
         address: &BareJid,
@@ -356,7 +366,8 @@ impl Store for AccountProviders {
     }
 }
 
-/// An answer without keys can be incomplete, so it must not serve a later login. Mirrored accounts never have keys.
+/// An answer without keys can be incomplete, so it must not serve a later login. Mirrored
+/// accounts never have keys.
 fn can_serve_login(found: &Credentials) -> bool {
     found.has_keys() || found.external.is_some()
 }

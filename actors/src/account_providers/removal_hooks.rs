@@ -9,7 +9,8 @@ use tokio::sync::{mpsc, oneshot};
 /// Deletes an uploaded file, and can block. A file that does not exist is no error.
 pub type FileDeleter = Arc<dyn Fn(&FileLocation) -> std::io::Result<()> + Send + Sync>;
 
-/// A request to remove an account from the administrators of the stored domains. The answer says whether that is stored.
+/// A request to remove an account from the administrators of the stored domains. The answer says
+/// whether that is stored.
 pub type AdministratorRemoval = (BareJid, oneshot::Sender<bool>);
 
 /// The work outside this crate that the removal of an account needs.
@@ -22,7 +23,8 @@ pub struct RemovalHooks {
 }
 
 impl RemovalHooks {
-    /// Removes an account from the administrators of the stored domains. Returns whether that is stored.
+    /// Removes an account from the administrators of the stored domains. Returns
+    /// whether that is stored.
     pub(crate) async fn remove_administrator(&self, account: BareJid) -> bool {
         let Some(requests) = self.administrator_removals.get() else {
             return false;

@@ -1,7 +1,8 @@
 //! Other systems that check the logins of a domain, beside its local accounts.
 //!
-//! The store mirrors their users ([`muster_proto::accounts::mirror`]). Only a login with a password or a bearer token asks a source,
-//! so messages, rosters, FAST tokens and local accounts never wait for one.
+//! The store mirrors their users ([`muster_proto::accounts::mirror`]). Only a login with a
+//! password or a bearer token asks a source, so messages, rosters, FAST tokens and local accounts
+//! never wait for one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,20 +17,24 @@ use crate::overload::ShareKey;
 
 /// A system that manages users, such as an LDAP directory.
 ///
-/// Every method must answer within a limited time. An unavailable source refuses with `TemporaryAuthFailure`, and never answers "no".
+/// Every method must answer within a limited time. An unavailable source refuses with
+/// `TemporaryAuthFailure`, and never answers "no".
 ///
-/// `share` names the client's network. If requests wait in a queue, the shares must take turns there.
+/// `share` names the client's network. If requests wait in a queue, the shares
+/// must take turns there.
 #[async_trait]
 pub trait AccountSource: Send + Sync + 'static {
     /// The marker of its accounts.
     fn kind(&self) -> Source;
 
-    /// Whether [`Self::scram_keys`] has keys of this hash. A domain offers the SCRAM mechanisms that all its sources serve.
+    /// Whether [`Self::scram_keys`] has keys of this hash. A domain offers the SCRAM mechanisms
+    /// that all its sources serve.
     fn serves(&self, _hash: Hash) -> bool {
         false
     }
 
-    /// The user with this address and this password, which is not empty. `None`: the source has no such user.
+    /// The user with this address and this password, which is not empty. `None`: the
+    /// source has no such user.
     async fn authenticate(
         &self,
         address: &BareJid,
@@ -56,7 +61,8 @@ pub trait AccountSource: Send + Sync + 'static {
         Ok(None)
     }
 
-    /// The pause between two passes that ask [`Self::has_user`] about each account. `None`: the source needs no such passes.
+    /// The pause between two passes that ask [`Self::has_user`] about each account. `None`: the
+    /// source needs no such passes.
     fn check_interval(&self) -> Option<Duration> {
         None
     }
@@ -91,7 +97,8 @@ impl AccountProviders {
         self.provider_of(domain).sources().to_vec()
     }
 
-    /// The sources that may speak for an account: all for an unknown or unclaimed name, and none for a local account.
+    /// The sources that may speak for an account: all for an unknown or unclaimed name, and none
+    /// for a local account.
     pub(crate) fn sources_of(
         &self,
         address: &BareJid,
@@ -108,7 +115,8 @@ impl AccountProviders {
             .collect()
     }
 
-    /// Whether an account has this name, or a source has a user of this name who is not mirrored yet.
+    /// Whether an account has this name, or a source has a user of this name who
+    /// is not mirrored yet.
     pub(crate) async fn is_taken(&self, address: &BareJid) -> Result<bool, StoreError> {
         if self.exists(address).await?.is_some() {
             return Ok(true);

@@ -1,4 +1,5 @@
-//! The provider that keeps accounts in the store. [`muster_proto::accounts::stored`] has its queries and writes.
+//! The provider that keeps accounts in the store. [`muster_proto::accounts::stored`] has its
+//! queries and writes.
 
 use std::mem::take;
 use std::sync::Arc;

@@ -70,7 +70,8 @@ impl Accounts for VerifyOnly {
     }
 }
 
-/// Juliet and the disabled Tybalt have the password `old`, with the keys of SHA-1 only. Closing the store makes the provider unavailable.
+/// Juliet and the disabled Tybalt have the password `old`, with the keys of SHA-1 only. Closing the
+/// store makes the provider unavailable.
 async fn providers(
     is_verify_only: bool,
     accounts_max: usize,

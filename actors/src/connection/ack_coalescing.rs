@@ -1,6 +1,7 @@
-//! Delays acknowledgements (`<a/>`, XEP-0198) briefly, so that they leave together with other data. An acknowledgement
-//! alone costs a system call and wakes the client. XEP-0198 §4 permits a delay. While other connections of the same
-//! thread are being read, an acknowledgement waits for at most two milliseconds. On an idle thread it leaves at once.
+//! Delays acknowledgements (`<a/>`, XEP-0198) briefly, so that they leave together with other data.
+//! An acknowledgement alone costs a system call and wakes the client. XEP-0198 §4 permits a delay.
+//! While other connections of the same thread are being read, an acknowledgement waits for at most
+//! two milliseconds. On an idle thread it leaves at once.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -32,7 +33,8 @@ struct DelayedAck {
     waker: Option<Waker>,
 }
 
-/// The number of a waiting connection; 0 if it does not wait, and [`QueuePosition::WANTED`] before it has a number.
+/// The number of a waiting connection; 0 if it does not wait, and [`QueuePosition::WANTED`]
+/// before it has a number.
 #[derive(Default)]
 pub struct QueuePosition(u64);
 
@@ -100,7 +102,8 @@ impl AckCoalescer {
             .get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 
-    /// The connections whose delay is over; all of them if no connection was read since the last pass.
+    /// The connections whose delay is over; all of them if no connection was read
+    /// since the last pass.
     fn take_due(&mut self, now: Instant) -> Vec<Waker> {
         let is_busy = std::mem::take(&mut self.is_busy);
         let waits = |waiting: &DelayedAck| {

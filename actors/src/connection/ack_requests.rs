@@ -1,6 +1,8 @@
-//! Decides when a socket asks its peer for an acknowledgement (XEP-0198 §4). The stream itself asks after every eighth stanza.
+//! Decides when a socket asks its peer for an acknowledgement (XEP-0198 §4). The stream itself asks
+//! after every eighth stanza.
 //!
-//! A request that leaves alone costs a system call, and can wake the radio of a phone. So a client is asked at these times:
+//! A request that leaves alone costs a system call, and can wake the radio of a phone. So a client
+//! is asked at these times:
 //!
 //! | stanza | request |
 //! |---|---|
@@ -17,9 +19,11 @@ use muster_proto::stream::{Input, Profile, Timeout};
 use super::Socket;
 use crate::runtime::mailbox::later;
 
-/// The longest time between a stanza and its request. Unacknowledged stanzas are sent again if the peer leaves.
+/// The longest time between a stanza and its request. Unacknowledged stanzas are sent again
+/// if the peer leaves.
 const DELAY: Duration = Duration::from_secs(1);
-/// The same for a component. It serves many users, and another connection of it repeats the work that was not confirmed.
+/// The same for a component. It serves many users, and another connection of it repeats the work
+/// that was not confirmed.
 const COMPONENT_DELAY: Duration = Duration::from_millis(100);
 /// The same for a [transient](is_transient) stanza. Its acknowledgement only frees memory.
 const TRANSIENT_DELAY: Duration = Duration::from_secs(30);
@@ -66,7 +70,8 @@ impl Socket {
             return self.start_transient_timer(ctx);
         }
 
-        // Other servers and components get steady traffic, so one request for many stanzas is cheaper.
+        // Other servers and components get steady traffic, so one request for many
+        // stanzas is cheaper.
         if is_client && !self.ack_requests.contains(AckRequests::TIMER) {
             self.write_ack_request(ctx);
         } else {

@@ -1,5 +1,5 @@
-//! Takes an accepted connection through the [admission queue](crate::overload::admission). Its actor starts only afterwards, and
-//! reports the progress of the login to its turn.
+//! Takes an accepted connection through the [admission queue](crate::overload::admission). Its
+//! actor starts only afterwards, and reports the progress of the login to its turn.
 
 use std::io::Write;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -22,7 +22,8 @@ use crate::overload::admission::{LoginTurn, NotAdmitted, PeerClass};
 /// The interval at which a waiting connection without a TCP socket is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Starts the actor of a connection when the queue admits it. From its first input on, a drain waits for the connection.
+/// Starts the actor of a connection when the queue admits it. From its first input on, a drain
+/// waits for the connection.
 pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
     // A site that relays a client has applied the rate of its address.
     let is_relayed = matches!(connection.transport, AcceptedStream::Relay(..));
@@ -96,7 +97,8 @@ fn class_of(connection: &Connection) -> PeerClass {
     }
 }
 
-/// Whether the peer has sent anything. On the other transports, the peer has already sent a request.
+/// Whether the peer has sent anything. On the other transports, the peer has
+/// already sent a request.
 fn has_input(transport: &AcceptedStream) -> bool {
     match transport {
         AcceptedStream::Tcp(tcp) => rustix::io::ioctl_fionread(tcp) != Ok(0),
@@ -138,7 +140,8 @@ async fn closed(transport: &mut AcceptedStream) {
     }
 }
 
-/// Completes when the peer has closed a connection, without reading from it. The socket must not be registered with this runtime.
+/// Completes when the peer has closed a connection, without reading from it. The socket must not be
+/// registered with this runtime.
 pub async fn closed_by_peer(tcp: &std::net::TcpStream) {
     let Some(events) = watch_input(tcp) else {
         return;
@@ -150,7 +153,8 @@ pub async fn closed_by_peer(tcp: &std::net::TcpStream) {
     }
 }
 
-/// Tells a peer that expects XML why its connection ends (RFC 6120 §4.9). Other peers would need a TLS handshake for that.
+/// Tells a peer that expects XML why its connection ends (RFC 6120 §4.9). Other peers would need a
+/// TLS handshake for that.
 fn refuse(
     context: &NodeContext,
     Connection {
@@ -208,7 +212,8 @@ impl Socket {
         self.admission.login.as_deref_mut().map(call);
     }
 
-    /// Whether the login may take a step now. If its turn does not cover the step, it waits for another one.
+    /// Whether the login may take a step now. If its turn does not cover the step, it
+    /// waits for another one.
     pub(super) fn has_turn(
         &mut self,
         covers_step: fn(&LoginTurn) -> bool,

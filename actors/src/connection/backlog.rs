@@ -1,8 +1,8 @@
 //! Data that waits for a client that reads slowly.
 //!
-//! Waiting stanzas are not serialised, because clients that get the same stanza then share its memory. They are written
-//! after the client has read earlier data. The connection is closed if the client reads nothing for a while, or if too
-//! much data waits.
+//! Waiting stanzas are not serialised, because clients that get the same stanza then share its
+//! memory. They are written after the client has read earlier data. The connection is closed if the
+//! client reads nothing for a while, or if too much data waits.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,7 +20,8 @@ use super::{Socket, State};
 
 /// The number of bytes that are written ahead of the client. Further data waits as stanzas.
 const AHEAD_BYTES: usize = 64 * 1024;
-/// If more than `limits.unsent_bytes_max` waits for a client, it must read something within this time.
+/// If more than `limits.unsent_bytes_max` waits for a client, it must read
+/// something within this time.
 const PROGRESS_TIME: Duration = Duration::from_secs(10);
 /// The factor by which a client that reads can exceed `limits.unsent_bytes_max`.
 const OVERSHOOT_FACTOR_MAX: usize = 16;
@@ -85,7 +86,8 @@ fn is_in_order(message: &ToSocket) -> bool {
 }
 
 impl Socket {
-    /// Keeps a message for later if the client has much to read. Returns the message if it can be written now.
+    /// Keeps a message for later if the client has much to read. Returns the message if it
+    /// can be written now.
     pub(super) fn hold_back(
         &mut self,
         message: ToSocket,
@@ -106,7 +108,8 @@ impl Socket {
         self.unsent.len() + self.backlog.as_ref().map_or(0, |backlog| backlog.bytes)
     }
 
-    /// The client has read everything that was written. Writes waiting data, and returns whether there was any.
+    /// The client has read everything that was written. Writes waiting data, and returns
+    /// whether there was any.
     pub(super) fn write_waiting(&mut self, ctx: &mut Context<Self>) -> bool {
         let had_backlog = self.backlog.is_some();
         while let Some(backlog) = &mut self.backlog {
@@ -132,7 +135,8 @@ impl Socket {
         self.backlog = None;
     }
 
-    /// Reports to the session that all earlier data is written. A managed client is asked for an acknowledgement instead.
+    /// Reports to the session that all earlier data is written. A managed client is asked for an
+    /// acknowledgement instead.
     pub(super) fn report_written(&mut self, id: u64, ctx: &mut Context<Self>) {
         self.hasten_acks();
         match self.stream.is_managed() {

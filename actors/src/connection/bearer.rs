@@ -11,7 +11,8 @@ use crate::overload::failed_logins::{Attempt, Secret};
 use crate::services::login_limits::{self, TooManyFailures};
 
 impl Socket {
-    /// This node checks a JWT by itself, so no limit applies to it. Each opaque token costs a request to its provider.
+    /// This node checks a JWT by itself, so no limit applies to it. Each opaque token costs a
+    /// request to its provider.
     pub(super) fn verify_bearer(&mut self, check: BearerCheck, ctx: &mut Context<Self>) {
         // The stream header can have named an account, whose password is not tested.
         self.cancel_attempt();
@@ -60,7 +61,8 @@ impl Socket {
         let context = self.context.clone();
         let share = self.login_share();
 
-        // The check has its own task. Otherwise a client that leaves could stop the creation of its account halfway.
+        // The check has its own task. Otherwise a client that leaves could stop the creation of
+        // its account halfway.
         let verdict = actix_rt::spawn(async move {
             let verdict = context
                 .accounts()

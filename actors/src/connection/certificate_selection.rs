@@ -15,8 +15,8 @@ static INDEX: LazyLock<Result<Index<SslContext, Selector>, ErrorStack>> =
 
 /// Lets `selector` give each connection its certificate. The context itself must have none.
 ///
-/// The name is the local domain of the stream if that is known before the handshake. Otherwise it is the name that the
-/// client sends (SNI, RFC 6066 §3).
+/// The name is the local domain of the stream if that is known before the handshake. Otherwise it
+/// is the name that the client sends (SNI, RFC 6066 §3).
 ///
 /// # Errors
 /// OpenSSL is out of memory.
@@ -26,7 +26,8 @@ pub fn select_certificates(
 ) -> Result<(), ErrorStack> {
     let selector: Selector = Arc::new(selector);
     builder.set_ex_data(INDEX.clone()?, selector.clone());
-    // OpenSSL calls this before it reads a session ticket, and a second time after a HelloRetryRequest.
+    // OpenSSL calls this before it reads a session ticket, and a second time after a
+    // HelloRetryRequest.
     builder.set_client_hello_callback(move |ssl, _| {
         if ssl.certificate().is_none() {
             let name = muster_openssl::client_hello_name(ssl).map(str::to_ascii_lowercase);

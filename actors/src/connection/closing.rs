@@ -1,9 +1,11 @@
 //! Keeps the last stanzas of a peer that has closed its stream, until they are safe.
 //!
-//! The server's closing tag (RFC 6120 §4.4) is the only confirmation that a peer without stream management gets. So the socket
-//! writes it after the session has confirmed all events. Meanwhile the socket repeats these after a failover, also if the peer is gone.
+//! The server's closing tag (RFC 6120 §4.4) is the only confirmation that a peer without stream
+//! management gets. So the socket writes it after the session has confirmed all events. Meanwhile
+//! the socket repeats these after a failover, also if the peer is gone.
 //!
-//! A waiting socket reads nothing and keeps its session. So it holds no more than an open connection, and counts for the same limits.
+//! A waiting socket reads nothing and keeps its session. So it holds no more than an open
+//! connection, and counts for the same limits.
 
 use std::time::Duration;
 
@@ -51,12 +53,14 @@ impl Socket {
         }
     }
 
-    /// Whether a server or a component has closed its stream, and so would confirm no further stanza.
+    /// Whether a server or a component has closed its stream, and so would confirm
+    /// no further stanza.
     pub(super) fn is_external_done(&self) -> bool {
         self.state == State::AwaitingSafe && !self.stream.is_client()
     }
 
-    /// Whether the socket still takes input after a write has failed. A peer that has left can have sent further stanzas.
+    /// Whether the socket still takes input after a write has failed. A peer that has left can have
+    /// sent further stanzas.
     pub(super) fn reads_after_write_error(&self) -> bool {
         let has_session = self.sid.is_some() || self.stream.is_relayed();
         self.stream.has_unparsed()

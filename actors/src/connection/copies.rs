@@ -1,4 +1,5 @@
-//! The second copy of a session's deferred changes, on the node of its connection. The owner limits their number and size.
+//! The second copy of a session's deferred changes, on the node of its connection. The owner limits
+//! their number and size.
 //!
 //! A copy outlives its socket until the session has replicated the end of the connection.
 
@@ -16,7 +17,8 @@ use crate::runtime::mailbox::later;
 
 /// How long a socket keeps an acknowledgement that only frees memory at the session.
 const ACK_DELAY_MAX: Duration = Duration::from_secs(5);
-/// Such an acknowledgement covers at most the limits of the session's queue, divided by this number.
+/// Such an acknowledgement covers at most the limits of the session's queue,
+/// divided by this number.
 const QUEUE_DIVISOR: usize = 16;
 /// It also covers at most so many bytes.
 const ACK_BYTES_MAX: usize = 32 * 1024;
@@ -41,7 +43,8 @@ pub(super) struct KeptCopy {
 }
 
 impl KeptCopy {
-    /// Adds an output of that owner. Returns `false` if its successor may have given the numbers to other stanzas.
+    /// Adds an output of that owner. Returns `false` if its successor may have given the
+    /// numbers to other stanzas.
     pub(super) fn add(
         &mut self,
         owner: Incarnation,
@@ -132,7 +135,8 @@ impl Socket {
         has_copy.then(|| SocketRegistry::of(&self.context).with_copy(self.id.number, edit))?
     }
 
-    /// Records an acknowledgement of the client. Returns whether a timer will send it to the session.
+    /// Records an acknowledgement of the client. Returns whether a timer will send
+    /// it to the session.
     pub(super) fn delay_ack(&mut self, h: u32, ctx: &mut Context<Self>) -> bool {
         if is_newer(h, self.stream.last_written()) {
             return false;

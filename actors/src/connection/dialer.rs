@@ -1,4 +1,5 @@
-//! Connections that this node makes to other servers: for the entity of their domain, or to ask whether a key is valid.
+//! Connections that this node makes to other servers: for the entity of their domain, or to ask
+//! whether a key is valid.
 
 #[cfg(test)]
 mod tests;
@@ -39,9 +40,11 @@ use crate::overload::{FairPermit, FairSemaphore, KeyedSemaphore, Permit, ShareKe
 const RECONNECT: Backoff = Backoff::millis(1_500, 1_500);
 /// The interval at which a suspended attempt checks whether the drain was cancelled.
 const SUSPENDED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The limit of concurrent connection attempts. Without a limit, a user could make the node flood other servers.
+/// The limit of concurrent connection attempts. Without a limit, a user could make the node
+/// flood other servers.
 const ATTEMPTS_MAX: usize = 256;
-/// The same for domains with one parent domain. The owner of the parent can create any number of names that do not answer.
+/// The same for domains with one parent domain. The owner of the parent can create any number of
+/// names that do not answer.
 const ATTEMPTS_PER_PARENT_MAX: usize = 32;
 /// The number of attempts that wait for the share of their sender. One login can cause hundreds.
 const WAITING_MAX: usize = 4_096;
@@ -68,14 +71,16 @@ pub(crate) struct Dialer {
     shares: FairSemaphore,
     /// The attempts that wait for `shares`.
     waiting: FairSemaphore,
-    /// Connections that verify dialback keys. Unauthenticated peers cause them, so they have permits of their own.
+    /// Connections that verify dialback keys. Unauthenticated peers cause them, so they have
+    /// permits of their own.
     claim_permits: KeyedSemaphore<String>,
     dns_cache: ResponseCache,
     /// The network of a simulation, which has neither DNS nor TLS.
     simulated: Option<Arc<dyn Environment>>,
 }
 
-/// An attempt to reach another server. Its result is always reported, even if the connection is lost.
+/// An attempt to reach another server. Its result is always reported, even if the
+/// connection is lost.
 pub struct Attempt {
     context: Arc<NodeContext>,
     /// The purpose of the stream.
@@ -165,8 +170,8 @@ pub(super) fn connect_to_server(context: &Arc<NodeContext>, connect: Connect) {
     );
 }
 
-/// Whether a connection comes from the domain that it claims. Either a TLSA record matches its certificate, or the server
-/// of the domain confirms its dialback key.
+/// Whether a connection comes from the domain that it claims. Either a TLSA record matches its
+/// certificate, or the server of the domain confirms its dialback key.
 ///
 /// # Errors
 /// `remote-server-timeout`: that server cannot be asked. `policy-violation`: it may not be asked.
@@ -373,13 +378,14 @@ impl Attempt {
         }
     }
 
-    /// Whether a drain closes the connections. Dialback fails then, which must not return the stanzas of the domain.
-    /// Its next owner makes a connection of its own.
+    /// Whether a drain closes the connections. Dialback fails then, which must not return the
+    /// stanzas of the domain. Its next owner makes a connection of its own.
     fn is_suspended(&self) -> bool {
         self.partition().is_some() && self.context.lifecycle.closing.load(Ordering::Acquire)
     }
 
-    /// Nobody needs a result any more, for example because the entity of the domain has taken the connection.
+    /// Nobody needs a result any more, for example because the entity of the domain has
+    /// taken the connection.
     pub fn dismiss(&mut self) {
         self.receiver = ResultReceiver::Nobody;
     }
@@ -406,7 +412,8 @@ impl Attempt {
         is_awaited && self.fallback.as_ref().is_some_and(Targets::has_next)
     }
 
-    /// Whether a TLSA record matches the certificate of the other server. `None`: there are no records.
+    /// Whether a TLSA record matches the certificate of the other server. `None`:
+    /// there are no records.
     pub(crate) fn is_pinned(&self, ssl: &SslRef) -> Option<bool> {
         let name = jid::dns_name(self.outgoing.to.as_str());
         let covers = || {
@@ -431,7 +438,8 @@ impl Attempt {
         if !matches!(self.receiver, ResultReceiver::Nobody) {
             let (from, to) = (&self.outgoing.from, self.outgoing.to.as_str());
             peer_metrics::failed(to);
-            // Anybody can send a dialback key for any domain, and could displace the errors that concern our users.
+            // Anybody can send a dialback key for any domain, and could displace the errors that
+            // concern our users.
             if let ResultReceiver::Domain(..) = self.receiver {
                 self.context
                     .diagnostics

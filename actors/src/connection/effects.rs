@@ -76,7 +76,8 @@ impl Socket {
                 self.on_login_failed(account.as_ref(), method, &refusal);
             }
             Effect::VerifyDialback(claim) => {
-                // The current read has borrowed `io`, so the peer's certificates are available only afterwards.
+                // The current read has borrowed `io`, so the peer's certificates are
+                // available only afterwards.
                 let verdict = fut::ready(()).then(|(), socket: &mut Self, _| {
                     let certificates = socket.io.ssl().and_then(PeerCertificates::of);
                     super::dialer::verify(&socket.context, claim, certificates).into_actor(socket)
@@ -159,7 +160,8 @@ impl Socket {
             self.record_no_session(error.text.as_deref().unwrap_or(error.condition.name()));
         }
         if *ending == CloseReason::Closed && !self.stream.has_sent_end() {
-            // A peer that has closed first still reads the remaining output (RFC 6120 §4.4), if that can be written.
+            // A peer that has closed first still reads the remaining output (RFC 6120 §4.4), if
+            // that can be written.
             let mut task =
                 std::task::Context::from_waker(self.waker.as_ref().unwrap_or(Waker::noop()));
             if let Poll::Ready(Ok(())) = self.unsent.poll_flush(&mut self.io, &mut task) {
@@ -236,7 +238,8 @@ impl Socket {
         self.count_failure(account, mechanism, refusal);
     }
 
-    /// Derives the keys of a password on another thread. A client that leaves the queue learns nothing, so its attempt does not count.
+    /// Derives the keys of a password on another thread. A client that leaves the queue learns
+    /// nothing, so its attempt does not count.
     fn derive(&mut self, derivation: Derivation, ctx: &mut Context<Self>) {
         self.note_password_test();
         self.with_turn(LoginTurn::begin_wait_for_hash);
@@ -285,7 +288,8 @@ impl Socket {
                         socket.note_credentials(revision, account, credentials);
                     }
                     let input = match found {
-                        // The stream header has named the account, and a limit blocks its password. The stream only learns the mechanisms.
+                        // The stream header has named the account, and a limit blocks its password.
+                        // The stream only learns the mechanisms.
                         Ok(found) if !socket.resume_attempt() => {
                             Input::Hashes(Some(offered_hashes(found.as_ref())))
                         }
@@ -300,16 +304,19 @@ impl Socket {
     /// Requests a session from the owner.
     fn attach(&mut self, request: SessionRequest, ctx: &mut Context<Self>) {
         if !self.admits_component() {
-            // The answer equals the one for a wrong secret, so a guess over the limit reveals nothing.
+            // The answer equals the one for a wrong secret, so a guess over the
+            // limit reveals nothing.
             return self.end(StreamCondition::NotAuthorized.into(), ctx);
         }
         self.request_session_in_turn(request, ctx);
     }
 
-    /// Refuses a registration or an invitation if the address has reached its limit, and returns whether it did.
+    /// Refuses a registration or an invitation if the address has reached its limit, and
+    /// returns whether it did.
     ///
-    /// Each request that passes counts as a failure, even if it succeeds. So no client can try many names or invitations.
-    /// Single sign-on and components share this counter. Logins with a password have their own.
+    /// Each request that passes counts as a failure, even if it succeeds. So no client can try many
+    /// names or invitations. Single sign-on and components share this counter. Logins with a
+    /// password have their own.
     fn throttle_registration(&mut self, ctx: &mut Context<Self>) -> bool {
         let is_refused = self.listener.rate_limited && !self.count_failed_attempt(&Secret::Unnamed);
         if is_refused {

@@ -1,7 +1,8 @@
 //! Keeps the events of a connection in order while its session fails over.
 //!
-//! A socket runs on another thread than the change of the routing table, and learns of that change later. A new event would
-//! reach the new owner before those that the dead owner did not confirm. So the socket only keeps new events until it repeats all.
+//! A socket runs on another thread than the change of the routing table, and learns of that change
+//! later. A new event would reach the new owner before those that the dead owner did not confirm.
+//! So the socket only keeps new events until it repeats all.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,7 +12,8 @@ use muster_cluster::{Slot, reached};
 use super::Socket;
 use super::registry::SocketRegistry;
 
-/// The death of the owner of some slots. Both lists have an entry for each slot, or none before the first failover.
+/// The death of the owner of some slots. Both lists have an entry for each slot, or none before
+/// the first failover.
 #[derive(Default)]
 pub struct Failover {
     pub(super) lost: Vec<bool>,
@@ -47,7 +49,8 @@ impl Socket {
         ))
     }
 
-    /// Registers for the failovers of the session's slot. Ignores those that have finished before the request for the session.
+    /// Registers for the failovers of the session's slot. Ignores those that have finished before
+    /// the request for the session.
     pub(super) fn follow_failovers(&mut self) {
         let (registry, Some(slot)) = (SocketRegistry::of(&self.context), self.slot()) else {
             return;
@@ -70,7 +73,8 @@ impl Socket {
         }
     }
 
-    /// Calls `send`, unless this socket has yet to handle a failover of its slot. No failover begins during the call.
+    /// Calls `send`, unless this socket has yet to handle a failover of its slot. No failover
+    /// begins during the call.
     pub(super) fn unless_failing_over(&self, send: impl FnOnce()) {
         let last = SocketRegistry::of(&self.context).last_failover(self.id.number);
         if last.counts.is_empty()

@@ -1,5 +1,5 @@
-//! Clients of a node that has lost its lease. Their requests wait for a while, because the lease may return. Then their
-//! connections are closed, so that they resume at another node.
+//! Clients of a node that has lost its lease. Their requests wait for a while, because the lease
+//! may return. Then their connections are closed, so that they resume at another node.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,7 +12,8 @@ use tokio::time::Instant;
 use super::registry::SocketRegistry;
 use crate::context::NodeContext;
 
-/// The time for which a node without a lease keeps its client connections. The grace of the cluster is added.
+/// The time for which a node without a lease keeps its client connections. The grace of
+/// the cluster is added.
 pub const FENCED_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Tracks how long the node has been without a lease.
@@ -30,7 +31,8 @@ impl Fence {
 }
 
 impl SocketRegistry {
-    /// Closes the client connections if the node has been without a lease for too long. Called periodically.
+    /// Closes the client connections if the node has been without a lease for too long.
+    /// Called periodically.
     pub fn update_fence(&self, context: &NodeContext) {
         let mut since = self.fence.since.lock();
         // A node that is not a member yet has no clients.
@@ -58,7 +60,8 @@ impl SocketRegistry {
             StreamCondition::SystemShutdown,
             "this node is cut off from others",
         );
-        // Later calls are for connections that were accepted meanwhile. They must not fill the mailboxes of a slow node.
+        // Later calls are for connections that were accepted meanwhile. They must not fill the
+        // mailboxes of a slow node.
         self.close_all(&why, if is_first { usize::MAX } else { 1 });
     }
 }

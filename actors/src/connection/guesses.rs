@@ -1,7 +1,9 @@
-//! Counts the attempts of a connection against the [limits for failed logins](crate::overload::failed_logins).
+//! Counts the attempts of a connection against the
+//! [limits for failed logins](crate::overload::failed_logins).
 //!
-//! The stream has the keys of an account only while the connection has an [`OpenAttempt`] for it. That attempt reserves its tokens
-//! whenever the stream can test a password, and not while the server waits for the client. A login with a token waits for no limit.
+//! The stream has the keys of an account only while the connection has an [`OpenAttempt`] for it.
+//! That attempt reserves its tokens whenever the stream can test a password, and not while the
+//! server waits for the client. A login with a token waits for no limit.
 
 use actix::Context;
 use jid::BareJid;
@@ -50,7 +52,8 @@ impl Socket {
         });
     }
 
-    /// Whether the socket may read the next message of a SASL exchange. If that must wait for a limit, the socket is woken later.
+    /// Whether the socket may read the next message of a SASL exchange. If that must wait for a
+    /// limit, the socket is woken later.
     pub(super) fn may_read_response(&mut self, ctx: &mut Context<Self>) -> bool {
         if !self.tests_password() || self.resume_attempt() {
             return true;
@@ -97,7 +100,8 @@ impl Socket {
         self.await_for_client(allowed, |_| (), ctx, on_result);
     }
 
-    /// Reserves the tokens of a suspended attempt, without waiting. Returns whether the stream may test a password with its keys.
+    /// Reserves the tokens of a suspended attempt, without waiting. Returns whether the stream may
+    /// test a password with its keys.
     pub(super) fn resume_attempt(&mut self) -> bool {
         let source = self.login_source();
         let attempt = self.login.as_mut().and_then(|login| login.attempt.as_mut());
@@ -126,7 +130,8 @@ impl Socket {
         }
     }
 
-    /// A key derivation or a provider tests the password. So the attempt counts as a failure even if the client leaves.
+    /// A key derivation or a provider tests the password. So the attempt counts as a failure even
+    /// if the client leaves.
     pub(super) fn note_password_test(&mut self) {
         if let Some(reserved) = self
             .open_attempt()
@@ -182,7 +187,8 @@ impl Socket {
         self.take_attempt();
     }
 
-    /// Counts a failure for which no attempt is open. Returns `false`, and counts nothing, if a limit blocks the attempt.
+    /// Counts a failure for which no attempt is open. Returns `false`, and counts nothing, if a
+    /// limit blocks the attempt.
     pub(super) fn count_failed_attempt(&self, secret: &Secret) -> bool {
         let logins = &self.context.overload.failed_logins;
         let source = self.login_source();

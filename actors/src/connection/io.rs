@@ -18,7 +18,8 @@ use tokio_openssl::SslStream;
 use super::ack_coalescing::QueuePosition;
 use super::relay::RelayLink;
 
-/// The number of bytes in one read. Each actor thread has one buffer, which all its connections use in turn.
+/// The number of bytes in one read. Each actor thread has one buffer, which all its
+/// connections use in turn.
 pub(super) const READ_BYTES: usize = 16 * 1024;
 /// The maximum size of an output buffer that is kept for reuse.
 const SPARE_BYTES_MAX: usize = 64 * 1024;
@@ -63,7 +64,8 @@ pub enum Io {
     Tls(Box<SslStream<TcpStream>>, TlsReader),
     /// A connection within this process: of a simulation, or to a BOSH session.
     Pipe(Box<dyn Pipe>),
-    /// A link to the site to which the client is connected. It is read in frames, not by [`Io::poll_read`].
+    /// A link to the site to which the client is connected. It is read in frames, not by
+    /// [`Io::poll_read`].
     Relay(Box<RelayLink>),
     /// The connection is being replaced.
     Taken,
@@ -97,7 +99,8 @@ impl Io {
         Ok(())
     }
 
-    /// Turns a plaintext connection into the server's side of TLS. `local` is the domain that the peer has addressed.
+    /// Turns a plaintext connection into the server's side of TLS. `local` is the domain that the
+    /// peer has addressed.
     ///
     /// # Errors
     /// OpenSSL is out of memory, or the connection is not plain TCP.
@@ -110,7 +113,8 @@ impl Io {
         self.wrap(ssl)
     }
 
-    /// Turns a plaintext connection into the client's side of TLS, from the domain `local` to another server.
+    /// Turns a plaintext connection into the client's side of TLS, from the domain `local`
+    /// to another server.
     ///
     /// # Errors
     /// As [`Io::accept_tls`].
@@ -182,7 +186,8 @@ impl Io {
         }
     }
 
-    /// Reads at most `bytes_max` of the available data, and passes it to `take`. `Ok(0)` is the end.
+    /// Reads at most `bytes_max` of the available data, and passes it to `take`.
+    /// `Ok(0)` is the end.
     pub fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -223,8 +228,8 @@ impl Io {
         }
     }
 
-    /// Makes the system reset the connection if it ends without [`Io::poll_shutdown`], as when this process is killed.
-    /// Data that the client has not received yet is lost then.
+    /// Makes the system reset the connection if it ends without [`Io::poll_shutdown`], as when this
+    /// process is killed. Data that the client has not received yet is lost then.
     pub fn reset_unless_shut_down(&mut self) {
         if let Self::Relay(link) = self {
             link.send(&RelayFrame::Managed);
@@ -255,8 +260,8 @@ fn is_read_closed(tcp: &TcpStream) -> bool {
     matches!(known, Poll::Ready(Ok(ready)) if ready.is_read_closed())
 }
 
-/// Output that waits for the client. The buffer comes from the actor thread, so a client that has read everything holds
-/// none.
+/// Output that waits for the client. The buffer comes from the actor thread, so a client that has
+/// read everything holds none.
 #[derive(Default)]
 pub struct WriteBuffer {
     bytes: Vec<u8>,

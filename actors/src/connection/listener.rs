@@ -29,7 +29,8 @@ pub enum ListenerTls {
     Direct,
     /// Never; only for loopback.
     None,
-    /// Before the connection reaches the actors, if at all: the HTTP server has turned it into a WebSocket.
+    /// Before the connection reaches the actors, if at all: the HTTP server has turned
+    /// it into a WebSocket.
     WebSocket,
 }
 

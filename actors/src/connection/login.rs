@@ -1,7 +1,8 @@
 //! The state of a connection before its session.
 //!
-//! A change of password ends the sessions of an account. A client that has authenticated and not yet bound a resource has no
-//! session. Therefore its credentials are checked again when it asks for one.
+//! A change of password ends the sessions of an account. A client that has authenticated
+//! and not yet bound a resource has no session. Therefore its credentials are checked again
+//! when it asks for one.
 
 use std::time::Duration;
 
@@ -36,7 +37,8 @@ pub(super) struct LoginState {
     new_user: Option<Box<External>>,
     /// The current attempt, if the listener has rate limits.
     pub(super) attempt: Option<super::guesses::OpenAttempt>,
-    /// The current attempt tests a password against a verifier, so a temporary failure counts against the limits.
+    /// The current attempt tests a password against a verifier, so a temporary failure counts
+    /// against the limits.
     is_guess: bool,
     /// The name of the client's stored tokens, if the client has used or received one.
     token: Option<String>,
@@ -47,7 +49,8 @@ pub(super) struct LoginState {
 }
 
 impl Socket {
-    /// Notes whether the current attempt tests a password against a verifier. Returns the previous value.
+    /// Notes whether the current attempt tests a password against a verifier. Returns
+    /// the previous value.
     pub(super) fn note_guess(&mut self, is_guess: bool) -> bool {
         self.login
             .as_mut()
@@ -59,7 +62,8 @@ impl Socket {
         std::mem::replace(&mut self.login.as_mut()?.token, client)
     }
 
-    /// Applies the limits for failed logins to a component that has sent its secret. Other peers pass.
+    /// Applies the limits for failed logins to a component that has sent its
+    /// secret. Other peers pass.
     pub(super) fn admits_component(&self) -> bool {
         let is_limited = self.listener.rate_limited && self.listener.profile == Profile::Component;
         let Some(domain) = self.stream.account().filter(|_| is_limited) else {
@@ -76,7 +80,8 @@ impl Socket {
         is_admitted
     }
 
-    /// The share of this login in the queues that check passwords and tokens. The networks of a domain take turns there.
+    /// The share of this login in the queues that check passwords and tokens. The networks of a
+    /// domain take turns there.
     pub(super) fn login_share(&self) -> ShareKey {
         ShareKey::of_network(self.stream.domain().unwrap_or_default(), self.peer())
     }
@@ -95,7 +100,8 @@ impl Socket {
         }
     }
 
-    /// Gives the result of slow work to the stream. If the client leaves first, `on_leave` runs and the work is cancelled.
+    /// Gives the result of slow work to the stream. If the client leaves first, `on_leave` runs and
+    /// the work is cancelled.
     ///
     /// The socket reads nothing meanwhile, so only a timer notices that the client has left.
     pub(super) fn await_for_client<T>(
@@ -153,7 +159,8 @@ impl Socket {
         ctx: &mut Context<Self>,
     ) {
         let revision = self.context.providers.cache.revision();
-        // The attempt of a client that leaves still counts, because the delay of a source can reveal its verdict.
+        // The attempt of a client that leaves still counts, because the delay of a source can
+        // reveal its verdict.
         self.await_for_client(
             verdict,
             |_| (),
@@ -196,7 +203,8 @@ impl Socket {
         );
     }
 
-    /// Requests a session, unless the password, the token, the account or the domain was revoked since the lookup.
+    /// Requests a session, unless the password, the token, the account or the domain was
+    /// revoked since the lookup.
     pub(super) fn request_session_if_valid(
         &mut self,
         request: SessionRequest,

@@ -19,7 +19,8 @@ pub(super) struct LoginNotes {
 }
 
 impl Socket {
-    /// Notes that a limit of this node refuses the lookup. The stream would name the store as the reason.
+    /// Notes that a limit of this node refuses the lookup. The stream would name the
+    /// store as the reason.
     pub(super) fn note_limit(&mut self, reason: &'static str) {
         self.login
             .iter_mut()
@@ -31,7 +32,8 @@ impl Socket {
         self.login.as_mut()?.notes.limit.take()
     }
 
-    /// The client has authenticated. Guests have no history, because each of their logins has another address.
+    /// The client has authenticated. Guests have no history, because each of their logins
+    /// has another address.
     pub(super) fn record_login(&mut self, account: &BareJid, method: LoginMethod) {
         if self.has_found(account) {
             self.record(account, &method, LoginResult::Succeeded);

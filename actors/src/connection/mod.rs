@@ -1,6 +1,8 @@
-//! The actor of one connection. It moves bytes between the network and its [`Stream`], and has no replicated state.
+//! The actor of one connection. It moves bytes between the network and its [`Stream`], and has
+//! no replicated state.
 //!
-//! An idle connection holds no read buffer and no timer: the registry checks all connections in turn.
+//! An idle connection holds no read buffer and no timer: the registry checks all
+//! connections in turn.
 
 mod ack_coalescing;
 mod ack_requests;
@@ -71,8 +73,8 @@ const READS_MAX: usize = 8;
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long the answer to a client's first header over TLS is delayed.
 ///
-/// `@xmpp/client` starts to wait for the answer only after its header has left. It misses an earlier answer and gives up after two
-/// seconds.
+/// `@xmpp/client` starts to wait for the answer only after its header has left. It misses an
+/// earlier answer and gives up after two seconds.
 const GREETING_DELAY: Duration = Duration::from_millis(5);
 
 /// A connection that was accepted.
@@ -96,7 +98,8 @@ pub struct Socket {
     state: State,
     stream: Stream,
     unsent: WriteBuffer,
-    /// The number of the session, once the connection has one. An optional `SessionId` would take 8 more bytes.
+    /// The number of the session, once the connection has one. An optional `SessionId` would
+    /// take 8 more bytes.
     sid: Option<NonZeroU64>,
     /// The connection has requested a session and has not detached from it.
     attached: bool,
@@ -128,7 +131,8 @@ pub struct Socket {
     login: Option<Box<LoginState>>,
     waker: Option<Waker>,
     admission: Admission,
-    /// The attempt to reach another server that this connection belongs to. `None` if the other side opened the connection.
+    /// The attempt to reach another server that this connection belongs to. `None` if the other
+    /// side opened the connection.
     attempt: Option<Box<Attempt>>,
     /// Set while the connection serves the domain of another server.
     peer_metrics: Option<Box<ConnectionMetrics>>,
@@ -238,8 +242,8 @@ impl Socket {
         }
     }
 
-    /// Whether a TLSA record matches the certificate of the server to which this node has connected. `None`: there are no
-    /// records.
+    /// Whether a TLSA record matches the certificate of the server to which this node has
+    /// connected. `None`: there are no records.
     fn is_pinned(&self) -> Option<bool> {
         self.attempt.as_ref()?.is_pinned(self.io.ssl()?)
     }
@@ -268,8 +272,8 @@ impl Socket {
         }
     }
 
-    /// Runs when the network, a message or a timer wakes the actor. Messages are handled first, so all their output leaves in
-    /// one write.
+    /// Runs when the network, a message or a timer wakes the actor. Messages are handled first, so
+    /// all their output leaves in one write.
     fn poll_io(&mut self, ctx: &mut Context<Self>, cx: &mut std::task::Context<'_>) -> Poll<()> {
         if self
             .waker
@@ -369,8 +373,8 @@ impl Socket {
         }
     }
 
-    /// Whether the client is still connected; if not, ends the stream. The socket does not read while its stream waits for the
-    /// server, so it would miss a disconnect.
+    /// Whether the client is still connected; if not, ends the stream. The socket does not read
+    /// while its stream waits for the server, so it would miss a disconnect.
     fn check_connected(&mut self, ctx: &mut Context<Self>) -> bool {
         let is_there = !self.io.is_closed_by_peer();
         if !is_there {
@@ -433,13 +437,15 @@ impl Socket {
         }
     }
 
-    /// Detaches without telling the session, because the session has ended or refused this connection.
+    /// Detaches without telling the session, because the session has ended or
+    /// refused this connection.
     fn clear_session(&mut self) {
         (self.sid, self.attached) = (None, false);
         self.with_turn(LoginTurn::end_wait);
     }
 
-    /// Schedules another poll of the I/O. Other futures of the actor run after that poll, and may add output or allow reads.
+    /// Schedules another poll of the I/O. Other futures of the actor run after that poll, and may
+    /// add output or allow reads.
     fn wake(&self) {
         self.waker.as_ref().inspect(|waker| waker.wake_by_ref());
     }
@@ -461,7 +467,8 @@ impl Actor for Socket {
 }
 
 impl Drop for Socket {
-    /// Removes the connection from the registry and informs its session, whatever the cause of the end.
+    /// Removes the connection from the registry and informs its session, whatever
+    /// the cause of the end.
     fn drop(&mut self) {
         self.detach(true);
         SocketRegistry::of(&self.context).closed(self.id.number);

@@ -1,4 +1,5 @@
-//! Runs the planned close of a connection. Its stream decides when the peer has nothing more to settle.
+//! Runs the planned close of a connection. Its stream decides when the peer has
+//! nothing more to settle.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use super::{Socket, State};
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The connection ends after this number of checks, also if the peer continues to send.
 const CHECKS_MAX: u8 = 60;
-/// The seconds for which the close waits for a login. A peer takes an interrupted login for a failure of the whole domain.
+/// The seconds for which the close waits for a login. A peer takes an interrupted login for a
+/// failure of the whole domain.
 const LOGIN_SECONDS_MAX: u8 = 3;
 /// The same for another server, whose login can include dialback.
 const SERVER_LOGIN_SECONDS_MAX: u8 = 6;

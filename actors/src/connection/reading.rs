@@ -1,5 +1,6 @@
-//! Takes input from the peer when the [`ReadGate`](crate::overload::read_gate::ReadGate) allows it. A client that sends a few
-//! stanzas at a time is read at once. Each further batch of a burst needs credit of the pacer.
+//! Takes input from the peer when the [`ReadGate`](crate::overload::read_gate::ReadGate) allows it.
+//! A client that sends a few stanzas at a time is read at once. Each further batch of a burst needs
+//! credit of the pacer.
 
 use std::task::Poll;
 use std::time::Duration;
@@ -18,8 +19,8 @@ use crate::overload::read_gate::{SocketStatus, WaitReason};
 
 /// The size of three acknowledgements with TLS and WebSocket. Few stanzas are so small.
 const ACKS_BYTES_MAX: u64 = 200;
-/// A client stays at a node that has withdrawn for slowness while its input waits less than this time.
-/// A wait that has begun before the end of the handover may take twice as long.
+/// A client stays at a node that has withdrawn for slowness while its input waits less than this
+/// time. A wait that has begun before the end of the handover may take twice as long.
 const SLOW_NODE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Whether this node has withdrawn for slowness, and has handed its slots over.
@@ -31,7 +32,8 @@ fn is_slow_without_slots(context: &NodeContext) -> bool {
 }
 
 impl Socket {
-    /// Parses the rest of the last read, or reads once. Returns whether more input may follow at once.
+    /// Parses the rest of the last read, or reads once. Returns whether more input
+    /// may follow at once.
     pub(super) fn take_input(
         &mut self,
         cx: &mut std::task::Context<'_>,
@@ -74,7 +76,8 @@ impl Socket {
             return false;
         }
         if self.is_close_planned && self.stream.is_closing() {
-            // A client repeats its unread stanzas. Those of other peers could be lost, so no rate limit delays them.
+            // A client repeats its unread stanzas. Those of other peers could be lost, so no rate
+            // limit delays them.
             self.gate.resume();
             return !self.stream.is_client() && !self.is_window_full();
         }
@@ -83,7 +86,8 @@ impl Socket {
             has_unparsed,
             awaits_login: !self.stream.wants_bytes(),
             is_window_full: self.is_window_full() || self.is_home_busy(),
-            // A managed client acknowledges what it has read, and unacknowledged stanzas have a limit of their own.
+            // A managed client acknowledges what it has read, and unacknowledged stanzas have a
+            // limit of their own.
             is_output_full: !self.stream.is_managed() && self.is_output_full(),
             needs_read_credit: !has_unparsed && self.sid.is_some() && self.io.is_readable(cx),
         };
@@ -122,8 +126,8 @@ impl Socket {
         self.unsent_bytes() >= self.context.options.load().limits.unsent_bytes_max / 2
     }
 
-    /// A slow node that has handed its slots over, and still cannot keep up, sends its waiting clients to other nodes.
-    /// Only a managed client knows which stanzas it must send again.
+    /// A slow node that has handed its slots over, and still cannot keep up, sends its waiting
+    /// clients to other nodes. Only a managed client knows which stanzas it must send again.
     fn leave_slow_node(&mut self, ctx: &mut Context<Self>) {
         let is_slow = is_slow_without_slots(&self.context);
         if is_slow
@@ -139,7 +143,8 @@ impl Socket {
         }
     }
 
-    /// As [`Self::read`], within the bytes that the last turn covers, and within the limits for failed logins.
+    /// As [`Self::read`], within the bytes that the last turn covers, and within the limits
+    /// for failed logins.
     fn read_before_session(
         &mut self,
         cx: &mut std::task::Context<'_>,
@@ -190,7 +195,8 @@ impl Socket {
         }
     }
 
-    /// Passes the bytes of one read to the stream. The home applies the rate limit to a relayed stream.
+    /// Passes the bytes of one read to the stream. The home applies the rate limit
+    /// to a relayed stream.
     pub(super) fn on_bytes(&mut self, bytes: &[u8], ctx: &mut Context<Self>) {
         self.has_received = true;
         ack_coalescing::note_read();
@@ -215,8 +221,9 @@ impl Socket {
         }
     }
 
-    /// Counts the unfinished stanza of a client for its domain, and ends the stream if the domain lacks the memory.
-    /// Bytes before a login do not count, because a stranger must not use up the quota.
+    /// Counts the unfinished stanza of a client for its domain, and ends the stream if the
+    /// domain lacks the memory. Bytes before a login do not count, because a stranger must
+    /// not use up the quota.
     fn count_unfinished(&mut self, ctx: &mut Context<Self>) {
         let (share, bytes) = (self.memory.take(), self.stream.unfinished_bytes());
         if bytes <= CLIENT_BYTES || !self.stream.is_client() || self.stream.is_closed() {
@@ -249,8 +256,9 @@ impl Socket {
         }
     }
 
-    /// Parses the messages of the last read without credit, because they would be lost with the connection. A client that has
-    /// left can replace its session at any moment. Returns whether anything was parsed.
+    /// Parses the messages of the last read without credit, because they would be lost with the
+    /// connection. A client that has left can replace its session at any moment. Returns whether
+    /// anything was parsed.
     pub(super) fn parse_last_messages(&mut self, ctx: &mut Context<Self>) -> bool {
         let parses = self.stream.has_unparsed() && self.stream.stop_batching_messages();
         if parses {

@@ -8,8 +8,9 @@ use muster_proto::token_bucket::Rate;
 
 use super::Socket;
 
-/// The lines at info level that the clients of a node can cause. Components and servers together have the same number.
-/// Further lines have the debug level, because a peer could fill the disk with them.
+/// The lines at info level that the clients of a node can cause. Components and servers
+/// together have the same number. Further lines have the debug level, because a peer could fill
+/// the disk with them.
 const LINE_RATE: Rate = Rate {
     tokens: 600,
     period: Duration::from_secs(600),

@@ -26,20 +26,23 @@ use crate::delivery::completion::Completion;
 use crate::runtime::executor::Executor;
 use crate::runtime::mailbox::Mailbox;
 
-/// The mailbox size of a connection. Its client reads, or is disconnected, long before the mailbox is full.
+/// The mailbox size of a connection. Its client reads, or is disconnected, long before
+/// the mailbox is full.
 const MAILBOX_MAX: usize = 65_536;
 
 /// A message to a connection.
 pub enum SocketCall {
     /// From the session of its account.
     Owner(ToSocket),
-    /// The owner of some slots has died. The socket drops the receiver when it has repeated its events.
+    /// The owner of some slots has died. The socket drops the receiver when it has
+    /// repeated its events.
     Failover(Arc<Failover>, watch::Receiver<()>),
     /// The node ends the connection at once.
     End(StreamError),
     /// The same, but only if input of the peer waits for this node.
     EndIfWaiting(StreamError),
-    /// The node closes the connection as planned: after its login, and after the last acknowledgements.
+    /// The node closes the connection as planned: after its login, and after the
+    /// last acknowledgements.
     Close(StreamError),
     /// Check whether the client has been silent since the last check.
     CheckIdle,
@@ -208,7 +211,8 @@ impl SocketRegistry {
         self.drop_unused_copy(number);
     }
 
-    /// Edits the copy of a connection. `None`: the connection has ended, and its session needs no copy.
+    /// Edits the copy of a connection. `None`: the connection has ended, and its
+    /// session needs no copy.
     pub(super) fn with_copy<R>(
         &self,
         number: u64,
@@ -232,7 +236,8 @@ impl SocketRegistry {
         }
     }
 
-    /// The last failover that has begun for the connection with this number. The next one waits for the guard.
+    /// The last failover that has begun for the connection with this number. The next one
+    /// waits for the guard.
     pub(super) fn last_failover(&self, number: u64) -> MutexGuard<'_, Arc<Failover>> {
         self.shard(number).last_failover.lock()
     }
@@ -245,7 +250,8 @@ impl SocketRegistry {
             .and_modify(|socket| socket.slot = Some(slot));
     }
 
-    /// Sends a message to the connections for whose slot the function returns one, unless `waiting_max` messages wait.
+    /// Sends a message to the connections for whose slot the function returns one, unless
+    /// `waiting_max` messages wait.
     pub(super) fn broadcast(
         &self,
         waiting_max: usize,
@@ -260,7 +266,8 @@ impl SocketRegistry {
         }
     }
 
-    /// The numbers of all connections, oldest first. Consecutive numbers belong to different threads.
+    /// The numbers of all connections, oldest first. Consecutive numbers belong to
+    /// different threads.
     pub fn numbers(&self) -> Vec<u64> {
         let mut numbers: Vec<u64> = Vec::new();
         for shard in &self.shards {
@@ -305,7 +312,8 @@ impl Sockets for SocketRegistry {
             .get(&socket.number)
             .map(|it| &it.mailbox)
         {
-            // A client must not miss a stanza without notice. The mailbox has room for one more message, which ends the stream.
+            // A client must not miss a stanza without notice. The mailbox has room for one more
+            // message, which ends the stream.
             Some(mailbox) => mailbox
                 .send(SocketCall::Owner(message), MAILBOX_MAX)
                 .inspect_err(|_| {

@@ -42,8 +42,9 @@ impl Socket {
         tracing::debug!(jid = %self.context.redacted(jid), sid = sid.0, socket = self.id.number, %stream, %peer, "{how}");
     }
 
-    /// A client notices a reset at once if this node is killed. After a connection that ends without a TLS alert, Dino waits
-    /// two minutes. Data that a reset discards is sent again, because the stream is managed.
+    /// A client notices a reset at once if this node is killed. After a connection that ends
+    /// without a TLS alert, Dino waits two minutes. Data that a reset discards is sent again,
+    /// because the stream is managed.
     fn reset_if_killed(&mut self) {
         if self.stream.is_client() && self.stream.last_written().is_some() {
             self.io.reset_unless_shut_down();
@@ -137,7 +138,8 @@ impl Socket {
                 self.feed(Input::Bound(jid, inline), ctx);
                 self.reset_if_killed();
             }
-            // The answer to a repeated request: the present owner of the session does not know this connection.
+            // The answer to a repeated request: the present owner of the session does not
+            // know this connection.
             ToSocket::Refused(_) | ToSocket::NotResumed(_) if self.sid.is_some() => {
                 self.end(StreamError::session_ended(), ctx);
             }
@@ -176,7 +178,8 @@ impl Socket {
         self.close_if_safe(ctx);
     }
 
-    /// Pauses the reads. If the account still exceeds its rate limit afterwards, the session asks for another pause.
+    /// Pauses the reads. If the account still exceeds its rate limit afterwards, the session asks
+    /// for another pause.
     fn slow_down(&mut self, millis: u32, ctx: &mut Context<Self>) {
         self.pause(
             WaitReason::AccountRateLimit,
@@ -209,7 +212,8 @@ impl Socket {
     /// The entity has refused the connection.
     fn refused(&mut self, error: StanzaError, ctx: &mut Context<Self>) {
         if error.condition == Condition::Conflict {
-            // The remote domain has another connection, for example one that its former owner has made.
+            // The remote domain has another connection, for example one that its
+            // former owner has made.
             self.attempt
                 .iter_mut()
                 .for_each(|attempt| attempt.dismiss());
@@ -227,7 +231,8 @@ impl Socket {
         self.feed(Input::NotResumed(h), ctx);
     }
 
-    /// All output is flushed. If the peer sends no acknowledgements, the session can now drop the stanzas.
+    /// All output is flushed. If the peer sends no acknowledgements, the session can
+    /// now drop the stanzas.
     pub(super) fn on_flushed(&mut self) {
         if let Some(number) = self.stream.confirm_flushed() {
             self.send_event(SessionEvent::SmEvent(SmEvent::Acked(number)));

@@ -166,7 +166,8 @@ async fn a_burst_arrives_in_order_and_does_not_hold_up_another_client() {
     hears(&mut receiver, "id='m300'").await;
 }
 
-/// A client of a node that has a peer, so that its socket keeps unconfirmed events. The peer is down.
+/// A client of a node that has a peer, so that its socket keeps unconfirmed
+/// events. The peer is down.
 async fn client_in_cluster(is_managed: bool) -> (Arc<NodeContext>, TcpStream) {
     let context = context(Limits::default()).await;
     context
@@ -800,7 +801,8 @@ fn a_client_with_too_large_a_backlog_is_disconnected() {
 
 #[test]
 fn the_size_of_a_connection_and_a_session_is_limited() {
-    // tokio adds 104 bytes to a task. One byte above 1,024 takes the allocator's next size class, 1,280 bytes.
+    // tokio adds 104 bytes to a task. One byte above 1,024 takes the allocator's next size
+    // class, 1,280 bytes.
     let sizes = [
         size_of::<ContextFut<Socket, Context<Socket>>>(),
         size_of::<ContextFut<EntityActor<Session>, Context<EntityActor<Session>>>>(),
@@ -832,7 +834,8 @@ async fn a_client_notices_that_its_node_was_killed() {
     }
 }
 
-/// A client of a listener with rate limits. It has named Romeo in its header, and has then sent this text.
+/// A client of a listener with rate limits. It has named Romeo in its header, and has
+/// then sent this text.
 fn limited(context: &Arc<NodeContext>, text: &str) -> TcpStream {
     let listener = crate::ClientListener::new(crate::ListenerTls::None, true, None);
     let (_, mut client) = testing::connection_to(context, listener);

@@ -1,5 +1,5 @@
-//! Time limits of clients: for silence, and for the login. Time in which the client waits for this server does not
-//! count.
+//! Time limits of clients: for silence, and for the login. Time in which the client waits for this
+//! server does not count.
 
 use std::time::Duration;
 
@@ -10,12 +10,14 @@ use super::{Socket, State};
 
 // queue: Stanzas of a client that its session has not confirmed | {WINDOW}, or {WINDOW_BYTES} | FIFO | once after each failover | The socket stops reading.
 
-/// The number of a client's stanzas that may be in flight to its session. At this limit the socket stops reading.
+/// The number of a client's stanzas that may be in flight to its session. At this limit the
+/// socket stops reading.
 const WINDOW: u64 = 64;
-/// The same for their bytes. All small stanzas that the session has not reported yet are less than half of this.
+/// The same for their bytes. All small stanzas that the session has not reported yet are less
+/// than half of this.
 const WINDOW_BYTES: u32 = 512 * 1024;
-/// A client that still waits for this server when its login time ends gets this multiple of the time. If the server
-/// closed the connection, the client would return to the end of the queue.
+/// A client that still waits for this server when its login time ends gets this multiple of the
+/// time. If the server closed the connection, the client would return to the end of the queue.
 const LOGIN_TIME_FACTOR: u32 = 4;
 /// The time in which another server must complete TLS, if its domain has a further target.
 const TARGET_TLS_TIME_MAX: Duration = Duration::from_secs(4);
@@ -41,7 +43,8 @@ impl Socket {
         });
     }
 
-    /// Closes the connection to a silent server early enough to try the next target of its domain (RFC 6120 §3.2.1).
+    /// Closes the connection to a silent server early enough to try the next target of its domain
+    /// (RFC 6120 §3.2.1).
     pub(super) fn start_target_timeouts(&mut self, ctx: &mut Context<Self>) {
         if self.attempt.is_some() {
             ctx.run_later(TARGET_TLS_TIME_MAX, |socket, ctx| {
@@ -64,8 +67,8 @@ impl Socket {
         self.feed(Input::Timeout(Timeout::Login), ctx);
     }
 
-    /// Whether nothing has arrived since the last call. Data that waits to be read is not silence, nor is data that
-    /// OpenSSL may hold while the session is behind.
+    /// Whether nothing has arrived since the last call. Data that waits to be read is not silence,
+    /// nor is data that OpenSSL may hold while the session is behind.
     pub(super) fn is_silent(&mut self) -> bool {
         let is_read = !self.is_window_full() && !self.gate.is_closed();
         !std::mem::take(&mut self.has_received) && !self.has_unread() && is_read

@@ -1,4 +1,5 @@
-//! Facts about a TLS connection for the login: channel bindings, and the accounts that the client's certificate names.
+//! Facts about a TLS connection for the login: channel bindings, and the accounts that the client's
+//! certificate names.
 
 use jid::BareJid;
 use muster_proto::stream::TlsInfo;
@@ -38,14 +39,15 @@ pub fn of(ssl: &SslRef) -> TlsInfo {
         client_identities: client_identities(ssl),
         server_names: server_names(ssl),
     };
-    // A rejected certificate leaves errors in the queue of the thread. The next read of any connection would mistake
-    // them for its own (SSL_get_error(3)).
+    // A rejected certificate leaves errors in the queue of the thread. The next read of any
+    // connection would mistake them for its own (SSL_get_error(3)).
     drop(ErrorStack::get());
     facts
 }
 
 fn exporter(ssl: &SslRef) -> Option<Vec<u8>> {
-    // With TLS 1.2 the binding is unique only with the extended master secret. Clients use `tls-unique` there.
+    // With TLS 1.2 the binding is unique only with the extended master secret. Clients use
+    // `tls-unique` there.
     if ssl.version2() != Some(SslVersion::TLS1_3) {
         return None;
     }
@@ -55,7 +57,8 @@ fn exporter(ssl: &SslRef) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// The channel binding `tls-unique`: the client's Finished message, or the server's in a resumed session (RFC 5929 §3.1).
+/// The channel binding `tls-unique`: the client's Finished message, or the server's in a resumed
+/// session (RFC 5929 §3.1).
 fn unique(ssl: &SslRef) -> Option<Vec<u8>> {
     let mut bytes = [0; FINISHED_BYTES_MAX];
     let length = match ssl.session_reused() {
@@ -72,14 +75,15 @@ fn unique(ssl: &SslRef) -> Option<Vec<u8>> {
         .map(<[u8]>::to_vec)
 }
 
-/// The channel binding `tls-server-end-point`. A client that resumes a session knows only the certificate of its full
-/// handshake, which may have been replaced since. So each ticket carries the binding.
+/// The channel binding `tls-server-end-point`. A client that resumes a session knows only the
+/// certificate of its full handshake, which may have been replaced since. So each ticket
+/// carries the binding.
 pub fn server_end_point(ssl: &SslRef) -> Option<Vec<u8>> {
     muster_openssl::ticket_data(ssl).or_else(|| end_point(ssl.certificate()?))
 }
 
-/// The hash of the server's certificate. The hash function is that of its signature, but SHA-256 instead of MD5 and
-/// SHA-1 (RFC 5929 §4.1).
+/// The hash of the server's certificate. The hash function is that of its signature, but SHA-256
+/// instead of MD5 and SHA-1 (RFC 5929 §4.1).
 fn end_point(certificate: &X509Ref) -> Option<Vec<u8>> {
     let digest = certificate
         .signature_algorithm()

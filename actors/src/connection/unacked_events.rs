@@ -1,8 +1,8 @@
-//! Events that a connection has sent to its session and that are not confirmed. They are repeated when the session gets
-//! another owner.
+//! Events that a connection has sent to its session and that are not confirmed. They are repeated
+//! when the session gets another owner.
 //!
-//! The new owner also gets the number of the last stanza that was written to the client, and sends the rest.
-//! It gets the client's last acknowledgement too, which its replica can lack.
+//! The new owner also gets the number of the last stanza that was written to the client, and sends
+//! the rest. It gets the client's last acknowledgement too, which its replica can lack.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -71,7 +71,8 @@ struct UnackedEvent {
 #[derive(Default)]
 pub(super) struct UnackedEvents {
     events: VecDeque<UnackedEvent>,
-    /// The events up to this number wait for the store at the session. They do not count for the window.
+    /// The events up to this number wait for the store at the session. They do not
+    /// count for the window.
     pub(super) received: u64,
 }
 
@@ -108,7 +109,8 @@ impl UnackedEvents {
         });
     }
 
-    /// Replaces the request that this response completes by an event without content, so that no owner answers it again.
+    /// Replaces the request that this response completes by an event without content, so that no
+    /// owner answers it again.
     pub(super) fn answered(&mut self, account: &BareJid, response: &Stanza) {
         let mut events = self.events.iter_mut().map(|unacked| &mut unacked.event);
         if let Some(event) = events.find(|event| {
@@ -127,7 +129,8 @@ impl UnackedEvents {
 
 /// Whether a request of the account's client needs no repetition after this response.
 ///
-/// Another entity may still need the repetition of a `set` for its other effects. Its second response has the same idempotency key.
+/// Another entity may still need the repetition of a `set` for its other effects. Its second
+/// response has the same idempotency key.
 fn completes(response: &Stanza, request: &Stanza, account: &BareJid) -> bool {
     let [to, from] = [&request.to, &response.from]
         .map(|jid| jid.as_ref().map_or(account.as_str(), |jid| jid.as_str()));
@@ -179,9 +182,10 @@ impl Socket {
         self.send_session_request(None);
     }
 
-    /// Another connection has the requested session. That connection may be newer than this one, because the client may
-    /// have reconnected through another node. If this connection still exists, it asks again and replaces the other
-    /// one. The owner names the same connection again while that one may repeat its events.
+    /// Another connection has the requested session. That connection may be newer than this one,
+    /// because the client may have reconnected through another node. If this connection still
+    /// exists, it asks again and replaces the other one. The owner names the same connection again
+    /// while that one may repeat its events.
     pub(super) fn repeat_session_request(&mut self, holder: SocketId, ctx: &mut Context<Self>) {
         let ask = move |socket: &mut Self, ctx: &mut Context<Self>| {
             if socket.attached && socket.sid.is_none() && socket.check_connected(ctx) {
@@ -215,17 +219,20 @@ impl Socket {
         }
     }
 
-    /// Whether the event is a client's acknowledgement that needs no confirmation, because [`Self::owner_lost`] repeats it.
+    /// Whether the event is a client's acknowledgement that needs no confirmation, because
+    /// [`Self::owner_lost`] repeats it.
     ///
-    /// It must cover all written stanzas. The stream drops repetitions, so a client cannot evade the window.
-    /// No event may be unconfirmed, because the confirmation would also release that event.
+    /// It must cover all written stanzas. The stream drops repetitions, so a client cannot
+    /// evade the window. No event may be unconfirmed, because the confirmation would also
+    /// release that event.
     fn is_complete_ack(&self, event: &SessionEvent) -> bool {
         matches!(event, SessionEvent::SmEvent(SmEvent::Acked(h)) if Some(*h) == self.stream.last_written())
             && self.events_sent == self.events_handled
             && self.stream.is_client()
     }
 
-    /// Sends an acknowledgement of the client that the session does not confirm. See [`DeliveryContext::may_wait`].
+    /// Sends an acknowledgement of the client that the session does not confirm. See
+    /// [`DeliveryContext::may_wait`].
     pub(super) fn send_ack(&self, h: Option<u32>, may_wait: bool) {
         if let (Some(h), Some(sid), Some(account)) = (h, self.sid(), self.stream.account()) {
             let input = Input::SmEvent {
@@ -256,7 +263,8 @@ impl Socket {
         let (Some(sid), Some(account)) = (self.sid(), self.stream.account()) else {
             return;
         };
-        // The event can cause a replicated step, which would carry the stanzas that the client has acknowledged.
+        // The event can cause a replicated step, which would carry the stanzas that the
+        // client has acknowledged.
         if matches!(
             event,
             SessionEvent::SmEvent(SmEvent::Stanza(..) | SmEvent::Active(_))
@@ -291,8 +299,8 @@ impl Socket {
         });
     }
 
-    /// The session misses a stanza: repeats it and all later unconfirmed events. If a dead owner without a replica had
-    /// handled the stanza, only the client still has it.
+    /// The session misses a stanza: repeats it and all later unconfirmed events. If a dead owner
+    /// without a replica had handled the stanza, only the client still has it.
     pub(super) fn repeat(&mut self, next: u32, ctx: &mut Context<Self>) {
         let first = self
             .unacked
@@ -344,7 +352,8 @@ impl Socket {
         self.call_entity(&account, input, DeliveryContext::default());
     }
 
-    /// The owner of the session has died. The connection continues with the next owner, and the client notices nothing.
+    /// The owner of the session has died. The connection continues with the next owner, and the
+    /// client notices nothing.
     pub(super) fn owner_lost(&mut self, ctx: &mut Context<Self>) {
         if self.sid.is_some() {
             self.reattach();

@@ -1,4 +1,5 @@
-//! Keeps and finds the verifiers that let clients resume while the source of their account is unavailable.
+//! Keeps and finds the verifiers that let clients resume while the source of their
+//! account is unavailable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use tokio::time::{Instant, sleep};
 use super::Socket;
 use crate::context::NodeContext;
 
-/// How long a login waits for a session to lose its connection. A client can notice the loss before the owner does.
+/// How long a login waits for a session to lose its connection. A client can notice the loss
+/// before the owner does.
 const DETACH_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The pause between two queries during that time.
 const QUERY_PAUSE: Duration = Duration::from_millis(200);
@@ -31,7 +33,8 @@ impl Socket {
         }
     }
 
-    /// Asks the sessions of the account for a verifier. This wait does not count for the backlog of logins.
+    /// Asks the sessions of the account for a verifier. This wait does not count for the
+    /// backlog of logins.
     pub(super) fn find_verifier(
         &self,
         account: BareJid,

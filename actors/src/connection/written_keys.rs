@@ -1,7 +1,8 @@
 //! The keys of the stanzas that a connection has written without stream management.
 //!
-//! A session replicates nothing for such a stanza. After a failover the sender repeats its input, and the next owner derives the
-//! stanza again. Only the socket knows of the first copy, so it drops the second.
+//! A session replicates nothing for such a stanza. After a failover the sender repeats its
+//! input, and the next owner derives the stanza again. Only the socket knows of the first copy,
+//! so it drops the second.
 
 use muster_proto::machine::StanzaKey;
 
@@ -13,7 +14,8 @@ use crate::delivery::tracker::{DeliveryTracker, TrackerTime, seconds};
 #[derive(Default)]
 pub(super) struct WrittenKeys {
     all: DeliveryTracker,
-    /// The keys from dead owners. Only these count, because two continuations of one input can use the same key.
+    /// The keys from dead owners. Only these count, because two continuations of one input
+    /// can use the same key.
     before_failover: DeliveryTracker,
     /// The highest [`StanzaKey::failovers`] so far.
     failovers: u32,
@@ -22,7 +24,8 @@ pub(super) struct WrittenKeys {
 }
 
 impl WrittenKeys {
-    /// Records a key. Returns whether another owner, or an earlier run of a request, has sent its stanza.
+    /// Records a key. Returns whether another owner, or an earlier run of a request,
+    /// has sent its stanza.
     fn record(&mut self, key: StanzaKey, time: TrackerTime) -> bool {
         let failovers = key.failovers;
         let key = IdempotencyKey::from_parts(key.source, key.number).with_watermark(key.watermark);

@@ -1,14 +1,18 @@
 //! Tracks whether everything that an input caused is safe. A [`Completion`] is open until then.
 //!
-//! Responsibility passes with a commit. A step that changes nothing passes its completion on with its effects. A step
-//! that changes its machine settles the completion after the backup has the changes and the pending effects.
-//! Writes to the store and messages to people and rooms always keep the completion open, because all nodes can die at once.
+//! Responsibility passes with a commit. A step that changes nothing passes its completion on with
+//! its effects. A step that changes its machine settles the completion after the backup has the
+//! changes and the pending effects. Writes to the store and messages to people and rooms always
+//! keep the completion open, because all nodes can die at once.
 //!
-//! The effects of a step without changes derive their idempotency keys from the input. Those of a replicated step get keys of the tracker.
-//! A repetition can meet other state, and change the machine although its first attempt did not. Two rules keep the keys equal:
+//! The effects of a step without changes derive their idempotency keys from the input. Those of a
+//! replicated step get keys of the tracker. A repetition can meet other state, and change the
+//! machine although its first attempt did not. Two rules keep the keys equal:
 //!
-//! 1. A step that passes its input on or answers a query [keeps the key of the input](super::exactly_once::inherited_key) in both cases.
-//! 2. A step that refuses a message or a change is [always replicated](super::exactly_once::must_replicate). So no repetition runs.
+//! 1. A step that passes its input on or answers a query
+//!    [keeps the key of the input](super::exactly_once::inherited_key) in both cases.
+//! 2. A step that refuses a message or a change is
+//!    [always replicated](super::exactly_once::must_replicate). So no repetition runs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +27,8 @@ use serde::{Deserialize, Serialize};
 use super::key_source::KeySource;
 use crate::poison::Fingerprint;
 
-/// Sources that have the same quotient by this number are adjacent. A tracker can keep them in one entry.
+/// Sources that have the same quotient by this number are adjacent. A tracker can keep
+/// them in one entry.
 pub const ADJACENT_SOURCES: u64 = 64;
 /// The distance of an unknown watermark. It is far from the point at which numbers wrap around.
 const UNCONFIRMED_MAX: u32 = 1 << 29;
@@ -39,12 +44,14 @@ pub struct IdempotencyKey {
     pub number: u32,
     /// So many numbers before this one can be unconfirmed: see [`Self::watermark`].
     unconfirmed: u32,
-    /// Only a repetition has this: no receiver has got the message before this cluster time, in seconds.
+    /// Only a repetition has this: no receiver has got the message before this
+    /// cluster time, in seconds.
     first_sent: Option<u32>,
 }
 
 impl IdempotencyKey {
-    /// The key of a message that an actor or its client sends. All messages of the source below `watermark` are safe.
+    /// The key of a message that an actor or its client sends. All messages of the source below
+    /// `watermark` are safe.
     pub fn new(source: KeySource, number: u32, watermark: u32) -> Self {
         let (name, kind) = source.numbers();
         Self::from_parts(mix(name, kind), number).with_watermark(watermark)
@@ -68,7 +75,8 @@ impl IdempotencyKey {
         }
     }
 
-    /// All messages of the source with lower numbers are safe, so a receiver need not keep their numbers.
+    /// All messages of the source with lower numbers are safe, so a receiver need not
+    /// keep their numbers.
     pub fn watermark(self) -> u32 {
         self.number.wrapping_sub(self.unconfirmed)
     }
@@ -83,7 +91,8 @@ impl IdempotencyKey {
         }
     }
 
-    /// The earliest time at which a receiver can have got the message, in seconds. `None`: this is the first attempt.
+    /// The earliest time at which a receiver can have got the message, in seconds. `None`: this is
+    /// the first attempt.
     pub fn first_sent(self) -> Option<u32> {
         self.first_sent
     }
@@ -108,7 +117,8 @@ impl IdempotencyKey {
         self.number == 1
     }
 
-    /// The key of a message without a durable source. Only the node that has sent the message repeats it.
+    /// The key of a message without a durable source. Only the node that has sent the
+    /// message repeats it.
     pub fn volatile() -> Self {
         Self::from_parts(simulation::random(), 0).with_watermark(0)
     }
@@ -120,10 +130,12 @@ impl IdempotencyKey {
 
     /// The key of an effect of the message, or of a record about it.
     ///
-    /// Adjacent names give adjacent sources. The stanzas of one step for one receiver have such names.
+    /// Adjacent names give adjacent sources. The stanzas of one step for one
+    /// receiver have such names.
     pub fn derive(self, source: KeySource) -> Self {
         let (actor, name) = source.numbers();
-        // Actors can differ only in their lowest bits too. The rotation keeps both differences apart.
+        // Actors can differ only in their lowest bits too. The rotation keeps both
+        // differences apart.
         let hash = mix(self.source.rotate_left(32) ^ actor, name / ADJACENT_SOURCES);
         Self {
             source: hash ^ (name % ADJACENT_SOURCES),
@@ -159,18 +171,22 @@ pub struct DeliveryContext {
     pub origin: Option<(SocketId, u64)>,
     /// The number of queries to the store that were answered on the way.
     pub replies: u32,
-    /// The number of earlier effects with each name, shared by concurrent continuations. See [`Self::fork`].
+    /// The number of earlier effects with each name, shared by concurrent continuations.
+    /// See [`Self::fork`].
     pub name_uses: Option<Arc<Mutex<BTreeMap<u64, u64>>>>,
     /// The other node that keeps the input until this node confirms it.
     pub from_node: Option<Incarnation>,
-    /// The epoch of the view by which the input was first routed, if it has crossed a link or met a moving slot.
-    /// Forwarding and repetition do not change it, so it orders the inputs that wait for a slot.
+    /// The epoch of the view by which the input was first routed, if it has crossed a link or
+    /// met a moving slot. Forwarding and repetition do not change it, so it orders the inputs
+    /// that wait for a slot.
     pub first_epoch: Option<Epoch>,
-    /// The input is an IQ request from a connection of the entity. The effects of the input do not inherit this.
+    /// The input is an IQ request from a connection of the entity. The effects of the input
+    /// do not inherit this.
     pub is_request: bool,
     /// That request only reads, so it can run again if its response is lost.
     pub is_query: bool,
-    /// The purpose of an input from another entity, node or site. The effects of the input do not inherit this.
+    /// The purpose of an input from another entity, node or site. The effects of the input
+    /// do not inherit this.
     pub routed: RoutedInput,
     /// An earlier step of the input has routed a response.
     pub has_responded: bool,
@@ -180,7 +196,8 @@ pub struct DeliveryContext {
     pub may_wait: bool,
     /// Identifies the input in the crash log, while inputs are recorded.
     pub fingerprint: Option<Fingerprint>,
-    /// The entry that has brought the input from another site. The effects of the input do not inherit it.
+    /// The entry that has brought the input from another site. The effects of the input
+    /// do not inherit it.
     pub arrival: Option<Box<Arrival>>,
 }
 
@@ -202,7 +219,8 @@ impl DeliveryContext {
         }
     }
 
-    /// Whether the input was delivered before, so that its sender must get no error: see [`muster_proto::site::replay`].
+    /// Whether the input was delivered before, so that its sender must get no error: see
+    /// [`muster_proto::site::replay`].
     pub fn is_replay(&self) -> bool {
         self.arrival
             .as_ref()
@@ -214,7 +232,8 @@ impl DeliveryContext {
         self.clone().into_effect(source)
     }
 
-    /// The context of a response. The key of the first one does not depend on the number of queries, which can differ in a repetition.
+    /// The context of a response. The key of the first one does not depend on the number of
+    /// queries, which can differ in a repetition.
     pub fn for_response(&self, source: KeySource, is_first: bool) -> Self {
         Self {
             replies: if is_first { 0 } else { self.replies },
@@ -251,8 +270,8 @@ impl DeliveryContext {
         }
     }
 
-    /// Prepares for several continuations of one step. Their effects for one receiver would otherwise have equal keys, and that
-    /// receiver would drop all but the first.
+    /// Prepares for several continuations of one step. Their effects for one receiver would
+    /// otherwise have equal keys, and that receiver would drop all but the first.
     pub fn fork(&mut self) {
         if self.key.is_some() {
             self.name_uses.get_or_insert_default();
@@ -269,8 +288,8 @@ impl DeliveryContext {
     }
 }
 
-/// Open until it is settled. If it is dropped without that, nobody is informed, and the sender repeats its message to
-/// the next owner.
+/// Open until it is settled. If it is dropped without that, nobody is informed, and the sender
+/// repeats its message to the next owner.
 #[derive(Debug, Default)]
 pub struct Completion(Option<Arc<CompletionState>>);
 

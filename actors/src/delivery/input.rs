@@ -150,7 +150,8 @@ pub fn is_groupchat(input: &Input) -> bool {
     stanza(input).is_some_and(|stanza| stanza.kind == Kind::Message(MessageType::Groupchat))
 }
 
-/// Whether the input can have an effect on an account after its sessions have ended. The answers to a login have none.
+/// Whether the input can have an effect on an account after its sessions have ended. The answers to
+/// a login have none.
 pub fn outlasts_sessions(input: &Input) -> bool {
     let stanzas = routed(input);
     stanzas.is_empty() || stanzas.iter().any(has_lasting_effect)
@@ -183,8 +184,9 @@ pub fn is_direct(stanza: &Stanza) -> bool {
         && stanza.from.as_ref().is_some_and(|from| from.is_full())
 }
 
-/// Whether the server must deliver this stanza, because no sender would repeat it after an error. Such a stanza is a presence,
-/// an answer, a notification, a result from an archive, or a copy that a room sends.
+/// Whether the server must deliver this stanza, because no sender would repeat it after an error.
+/// Such a stanza is a presence, an answer, a notification, a result from an archive, or a copy
+/// that a room sends.
 pub fn must_be_delivered(stanza: &Stanza) -> bool {
     match stanza.kind {
         Kind::Message(MessageType::Chat | MessageType::Normal) => {

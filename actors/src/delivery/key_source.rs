@@ -1,11 +1,13 @@
-//! All sources of idempotency keys. Nodes of adjacent versions must compute equal keys, so the numbers here never change.
+//! All sources of idempotency keys. Nodes of adjacent versions must compute equal keys, so the
+//! numbers here never change.
 
 use muster_cluster::{Incarnation, hash64};
 use muster_proto::machine::SessionId;
 
 /// The source of an idempotency key. An `entity` is the hash of an address and its kind.
 ///
-/// The first group numbers its own messages. The second group derives its keys from the key of an input, and keeps that number.
+/// The first group numbers its own messages. The second group derives its keys from the key of an
+/// input, and keeps that number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum KeySource {
@@ -13,13 +15,15 @@ pub enum KeySource {
     ManagedStream { entity: u64, sid: SessionId },
     /// The events of a session that only its socket numbers.
     Socket { entity: u64, sid: SessionId },
-    /// The steps of an entity that have pending effects. Each load from the store begins a new `generation`.
+    /// The steps of an entity that have pending effects. Each load from the store begins
+    /// a new `generation`.
     PendingEffects { entity: u64, generation: u32 },
     /// A source with this name and only one message, such as a request of the API.
     Single(u64),
     /// The entries that one producer of another site has written.
     SiteLog { producer: u64, site: u64 },
-    /// A page of the stanzas that a site has held during a move. `first` is the id of its first entry.
+    /// A page of the stanzas that a site has held during a move. `first` is the id
+    /// of its first entry.
     HeldStanzas { log: u64, first: u64 },
 
     /// An effect of the input. `name` tells it from the other effects of that actor.

@@ -1,4 +1,5 @@
-//! Handles each input once: completions, idempotency keys, and the record of handled inputs and pending effects.
+//! Handles each input once: completions, idempotency keys, and the record of handled inputs
+//! and pending effects.
 
 pub mod completion;
 pub mod exactly_once;

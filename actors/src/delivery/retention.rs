@@ -1,7 +1,7 @@
 //! The time for which a receiver remembers a silent source of inputs.
 //!
-//! A client can repeat its stanzas for as long as it can resume. A fault delays repetitions, so its duration is added.
-//! The sender can be on any node, so the fault of any member counts.
+//! A client can repeat its stanzas for as long as it can resume. A fault delays repetitions, so its
+//! duration is added. The sender can be on any node, so the fault of any member counts.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use muster_cluster::{GossipReport, LinkStatus, MemberStatus};
 use parking_lot::Mutex;
 
-/// The shortest retention, in seconds. A node repeats an unconfirmed message at least twice in this time.
+/// The shortest retention, in seconds. A node repeats an unconfirmed message at least
+/// twice in this time.
 pub const RETENTION_SECONDS_MIN: u32 = 660;
 /// Covers the failover, and the minute of jitter by which a session can outlast its limit.
 const RESUMPTION_SECONDS: u64 = 90;
@@ -26,7 +27,8 @@ pub fn key_retention_seconds(resume_seconds_max: u64) -> u32 {
 
 /// Whether this member can have messages that it or its successor will repeat after a fault.
 ///
-/// That holds while it is silent, lacks a link, or waits for slots. A silent member stays in the view for as long as the store fails.
+/// That holds while it is silent, lacks a link, or waits for slots. A silent member stays in the
+/// view for as long as the store fails.
 pub fn delays_repetitions(status: &MemberStatus) -> bool {
     let has_fault = |report: &GossipReport| {
         report.alive
@@ -63,7 +65,8 @@ impl KeyRetention {
             .max(RETENTION_SECONDS_MIN)
     }
 
-    /// Called at least once a second. `has_fault`: messages can be waiting for the store, a lease, a handover or a member.
+    /// Called at least once a second. `has_fault`: messages can be waiting for the store, a lease,
+    /// a handover or a member.
     pub fn update(&self, now: u32, resume_seconds_max: u64, has_fault: bool) {
         let mut history = self.history.lock();
         history.resume_seconds_max = history.resume_seconds_max.max(resume_seconds_max);

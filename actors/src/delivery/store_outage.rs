@@ -1,7 +1,7 @@
 //! The states of the write queues of all nodes.
 //!
-//! During an outage of the store, messages are delivered but stay unconfirmed. Nodes report the states of their queues to each
-//! other, so that no node assumes that these messages are lost.
+//! During an outage of the store, messages are delivered but stay unconfirmed. Nodes report the
+//! states of their queues to each other, so that no node assumes that these messages are lost.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -16,9 +16,11 @@ use tokio::time::Instant;
 const REPORT_TIME_MAX: Duration = Duration::from_secs(3);
 /// An outage counts as recent for as long as it has lasted, but at most for five minutes.
 const RECENT_TICKS_MAX: u64 = 600;
-/// The bytes that the clients of this node's accounts can send beyond their windows during one outage.
+/// The bytes that the clients of this node's accounts can send beyond their windows
+/// during one outage.
 const READ_AHEAD_BYTES_MAX: usize = 512 << 20;
-/// The share of one account or remote domain. From half of either limit on, its messages are refused.
+/// The share of one account or remote domain. From half of either limit on, its
+/// messages are refused.
 const ACCOUNT_BYTES_MAX: usize = 24 << 20;
 
 /// The state of an outage of the store.
@@ -63,14 +65,15 @@ impl StoreOutage {
         self.ticks.load(Ordering::Relaxed) > 0
     }
 
-    /// Reserves memory for inputs beyond the window of a socket. The account holds `account_bytes` in all. Returns `false`
-    /// at a limit.
+    /// Reserves memory for inputs beyond the window of a socket. The account holds `account_bytes`
+    /// in all. Returns `false` at a limit.
     pub fn read_ahead(&self, account_bytes: usize, bytes: usize) -> bool {
         account_bytes < ACCOUNT_BYTES_MAX
             && self.read_ahead_bytes.fetch_add(bytes, Ordering::Relaxed) < READ_AHEAD_BYTES_MAX
     }
 
-    /// Whether an account that holds this memory for unacknowledged inputs may send no more messages.
+    /// Whether an account that holds this memory for unacknowledged inputs may
+    /// send no more messages.
     pub fn is_share_spent(&self, account_bytes: usize) -> bool {
         account_bytes >= ACCOUNT_BYTES_MAX / 2
             || self.read_ahead_bytes.load(Ordering::Relaxed) >= READ_AHEAD_BYTES_MAX / 2

@@ -1,4 +1,5 @@
-//! Sorted lists of this node for administrators: the accounts that are online, other servers and components.
+//! Sorted lists of this node for administrators: the accounts that are online, other
+//! servers and components.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -13,7 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::runtime::clock::now;
 
-/// The number of other servers whose last error a node remembers. A further error replaces the oldest.
+/// The number of other servers whose last error a node remembers. A further error
+/// replaces the oldest.
 const SERVER_ERRORS_MAX: usize = 512;
 /// The length of the text of an error, in characters. Other servers choose parts of it.
 const ERROR_CHARS_MAX: usize = 400;
@@ -47,19 +49,21 @@ pub struct OnlineAccount {
     pub resumable: usize,
     /// The incarnations of the nodes that hold its connections.
     pub nodes: Vec<Incarnation>,
-    /// The start of its oldest session, in seconds since 1970. `None`: the account was too busy to report details.
+    /// The start of its oldest session, in seconds since 1970. `None`: the account was too busy
+    /// to report details.
     pub since: Option<u64>,
     /// Whether the account is anonymous.
     pub is_guest: bool,
 }
 
-/// The number of sessions of each account that this node owns, by domain. The order keeps the cost of a page
-/// independent of the number of sessions.
+/// The number of sessions of each account that this node owns, by domain. The order keeps the cost
+/// of a page independent of the number of sessions.
 #[derive(Default)]
 pub struct OnlineIndex(Mutex<BTreeMap<String, BTreeMap<Box<str>, usize>>>);
 
 impl OnlineIndex {
-    /// Replaces the number that one actor reported before. During a handover, two actors can report for one account.
+    /// Replaces the number that one actor reported before. During a handover, two actors can
+    /// report for one account.
     pub(crate) fn recount(&self, account: &BareJid, before: usize, now: usize) {
         let mut domains = self.0.lock();
         let accounts = domains.entry(account.domain().to_string()).or_default();
@@ -70,7 +74,8 @@ impl OnlineIndex {
         }
     }
 
-    /// The number of all accounts in the domains of the range, and the sessions of the accounts on the page.
+    /// The number of all accounts in the domains of the range, and the sessions of the
+    /// accounts on the page.
     pub(crate) fn page(&self, range: &PageRange) -> (usize, Vec<(String, usize)>) {
         let start = match range.after < range.prefix {
             true => Bound::Included(range.prefix.as_str()),

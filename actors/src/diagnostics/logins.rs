@@ -1,7 +1,8 @@
 //! The login history: recent logins and failures of each account, with their reasons.
 //!
-//! A node records the attempts at its own listeners, and copies them to one other node. Three tables have separate limits.
-//! So failures never displace successful logins, and guessed names never displace the failures of real accounts.
+//! A node records the attempts at its own listeners, and copies them to one other node. Three
+//! tables have separate limits. So failures never displace successful logins, and guessed names
+//! never displace the failures of real accounts.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
@@ -25,7 +26,8 @@ pub const RATE_LIMITED: &str =
 const PER_ACCOUNT_MAX: usize = 20;
 /// The number of those failures that one IP address can have.
 const FAILURES_PER_ADDRESS_MAX: usize = 8;
-/// An attempt is counted in the record of an equal attempt that is at most this old, in milliseconds.
+/// An attempt is counted in the record of an equal attempt that is at most this
+/// old, in milliseconds.
 const REPETITION_MILLIS: u64 = 600_000;
 /// The number of records of each table that one message copies.
 const COPIES_MAX: usize = 1_000;
@@ -44,7 +46,8 @@ enum Category {
 impl Category {
     const ALL: [Self; 3] = [Self::Successes, Self::Failures, Self::UnknownNames];
 
-    /// The number of records in the table. Above it, the domain with the most records loses its oldest ones.
+    /// The number of records in the table. Above it, the domain with the most records
+    /// loses its oldest ones.
     fn records_max(self) -> usize {
         match self {
             Self::Successes => 50_000,
@@ -246,7 +249,8 @@ impl LoginTable {
         name
     }
 
-    /// Adds an attempt. A record with the count 0 only names the resource of the last equal attempt.
+    /// Adds an attempt. A record with the count 0 only names the resource of the
+    /// last equal attempt.
     fn add(&mut self, account: &str, max: usize, new: LoginRecord) {
         let at = new.at;
         let name = self.change(account, max, |records| {
@@ -301,7 +305,8 @@ impl LoginTable {
 /// A node's part of the login history: its own records, and copies from other nodes.
 #[derive(Default)]
 pub struct LoginHistory {
-    /// The name of this node, and the lifetime of a record in milliseconds. Not set: nothing is recorded.
+    /// The name of this node, and the lifetime of a record in milliseconds. Not set:
+    /// nothing is recorded.
     settings: OnceLock<(String, u64)>,
     tables: Mutex<[LoginTable; 3]>,
 }

@@ -1,7 +1,7 @@
 //! Diagnostics for administrators: the login history of accounts, and traces of addresses.
 //!
-//! Both are in the memory of the nodes, so they work while the store is unavailable. The node that answers an administrator
-//! collects the parts of all nodes.
+//! Both are in the memory of the nodes, so they work while the store is unavailable. The node that
+//! answers an administrator collects the parts of all nodes.
 
 pub(crate) mod connections;
 mod logins;
@@ -75,7 +75,8 @@ impl Request for Update {
     }
 }
 
-/// Shortens a text of a peer, and escapes the characters that could control a terminal or reorder a line.
+/// Shortens a text of a peer, and escapes the characters that could control a terminal
+/// or reorder a line.
 fn printable(text: &str) -> String {
     let mut escaped = text.escape_debug();
     let mut short: String = escaped.by_ref().take(TEXT_CHARS_MAX).collect();
@@ -149,7 +150,8 @@ impl Diagnostics {
         });
     }
 
-    /// Sends the traces to the members of a view. Links keep the order, so a new node has them before its first entity.
+    /// Sends the traces to the members of a view. Links keep the order, so a new node has them
+    /// before its first entity.
     pub fn share_traces(&self, table: &RoutingTable) {
         let traces = self.tracer.all();
         if traces.is_empty() {

@@ -1,7 +1,8 @@
-//! Derives the events of traces from the input and the effects of a step. Machines and features know nothing of traces.
+//! Derives the events of traces from the input and the effects of a step. Machines and features
+//! know nothing of traces.
 //!
-//! An event takes only the head of a stanza. Of the content it takes the condition of an error, and the text only if this
-//! step has written it.
+//! An event takes only the head of a stanza. Of the content it takes the condition of an error, and
+//! the text only if this step has written it.
 
 use std::sync::Arc;
 
@@ -105,7 +106,8 @@ fn condition(stanza: &Stanza) -> Option<Condition> {
         .find_map(|child| Condition::parse(child.name()))
 }
 
-/// The text of an error that this server has written for a message. Errors for requests can quote their payload.
+/// The text of an error that this server has written for a message. Errors for requests can
+/// quote their payload.
 fn own_text(error: &Stanza) -> Option<String> {
     // The error repeats the children of the message, and the element of this server follows them.
     let children = is_message(error).then(|| error.children())?;

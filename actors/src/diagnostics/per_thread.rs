@@ -1,4 +1,5 @@
-//! Counters that each thread of actors keeps for itself, so that no message waits for another thread.
+//! Counters that each thread of actors keeps for itself, so that no message waits
+//! for another thread.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -8,10 +9,12 @@ use parking_lot::{Mutex, MutexGuard};
 #[repr(align(128))]
 struct Shard<T>(Mutex<T>);
 
-/// One value for each thread of actors. Only a reader of all values takes the lock of another thread.
+/// One value for each thread of actors. Only a reader of all values takes the lock
+/// of another thread.
 pub(super) struct PerThread<T>(Box<[Shard<T>]>);
 
-/// The number of this thread, in the order of their first calls. Only threads of actors call it, so their numbers have no gaps.
+/// The number of this thread, in the order of their first calls. Only threads of actors call it, so
+/// their numbers have no gaps.
 fn thread_number() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     thread_local! {

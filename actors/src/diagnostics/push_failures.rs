@@ -7,7 +7,8 @@ use muster_proto::push::{PushFailure, PushOutcome, PushReport};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// The number of remembered app servers. Users choose the names, so the server with the fewest failures is evicted.
+/// The number of remembered app servers. Users choose the names, so the server with the fewest
+/// failures is evicted.
 const SERVERS_MAX: usize = 32;
 /// An app server is forgotten this long after its last failure, in milliseconds.
 const MEMORY_MILLIS: u64 = 3_600_000;

@@ -1,7 +1,9 @@
-//! The accounts, rooms, domains and IP addresses that cause the most stanzas on this node, in fixed memory.
+//! The accounts, rooms, domains and IP addresses that cause the most stanzas on this
+//! node, in fixed memory.
 //!
-//! Each list is a Misra-Gries summary. A full summary subtracts its median from all counters, as in Anderson et al., "A
-//! High-Performance Algorithm for Identifying Frequent Items in Data Streams" (2017). So it is full at most once in 100 stanzas.
+//! Each list is a Misra-Gries summary. A full summary subtracts its median from all counters, as in
+//! Anderson et al., "A High-Performance Algorithm for Identifying Frequent Items in Data Streams"
+//! (2017). So it is full at most once in 100 stanzas.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -14,11 +16,12 @@ use crate::overload::address_limits::network;
 
 /// The number of names in a summary. Its error is at most one hundredth of its total.
 const COUNTERS: usize = 200;
-/// The bytes that a counter has for its name at the start. A longer name enlarges the counter permanently.
+/// The bytes that a counter has for its name at the start. A longer name enlarges the
+/// counter permanently.
 const NAME_BYTES: usize = 64;
 
-/// Approximate counts by name. The true count of a name is between its count here and that count plus `error_max`.
-/// A name that is missing has the count 0.
+/// Approximate counts by name. The true count of a name is between its count here and that count
+/// plus `error_max`. A name that is missing has the count 0.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct TopCounts {
     /// The lower bound for each name.
@@ -224,7 +227,8 @@ impl TopCounters {
         Self(PerThread::new(threads))
     }
 
-    /// Counts a stanza that a connection has received. `peer` is an account, or the domain of a component or a server.
+    /// Counts a stanza that a connection has received. `peer` is an account, or the domain of a
+    /// component or a server.
     pub(crate) fn count_stanza(&self, peer: &BareJid, address: IpAddr) {
         let mut lists = self.0.own();
         if peer.node().is_some() {

@@ -1,4 +1,5 @@
-//! Traces of addresses. Every node knows all traces, and keeps the events of its own entities in a ring buffer for each.
+//! Traces of addresses. Every node knows all traces, and keeps the events of its own entities in a
+//! ring buffer for each.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -12,7 +13,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The number of traces that callers with rights in the cluster can run. All tenants together can run as many.
+/// The number of traces that callers with rights in the cluster can run. All tenants
+/// together can run as many.
 const RUNNING_MAX: usize = 16;
 /// The number of those that one administrator, token or tenant can have started.
 const RUNNING_PER_CALLER_MAX: usize = 4;
@@ -105,7 +107,8 @@ pub struct TraceEvent {
     pub entity: BareJid,
     /// Seen from the traced address.
     pub direction: TraceDirection,
-    /// The element and its type, such as `message chat`. Null: a push notification without a stanza.
+    /// The element and its type, such as `message chat`. Null: a push
+    /// notification without a stanza.
     pub kind: Option<String>,
     /// The sender.
     pub from: Option<String>,
@@ -147,7 +150,8 @@ pub(super) struct EventBuffer {
 }
 
 impl EventBuffer {
-    /// Whether an address is the traced one, one of its resources, or an address of the traced domain.
+    /// Whether an address is the traced one, one of its resources, or an address of
+    /// the traced domain.
     pub(super) fn covers(&self, jid: Option<&Jid>) -> bool {
         jid.is_some_and(|jid| {
             jid.as_str().split('/').next() == Some(self.jid.as_str())
@@ -225,7 +229,8 @@ impl Tracer {
         Ok(trace)
     }
 
-    /// Adds traces, and ends those that have expired. The end of a trace wins over an older message about it.
+    /// Adds traces, and ends those that have expired. The end of a trace wins over an
+    /// older message about it.
     pub(crate) fn merge(&self, traces: Vec<Trace>, now: Timestamp) {
         self.update(&mut self.all.lock(), traces, now);
     }

@@ -1,6 +1,7 @@
 //! The messages and the active accounts of each domain, until a task stores them for invoices.
 //!
-//! A message changes one number in memory. Only the first message of a domain after [`UsageCounters::take`] allocates its entry.
+//! A message changes one number in memory. Only the first message of a domain after
+//! [`UsageCounters::take`] allocates its entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +28,8 @@ pub struct CountedUsage {
     pub day: Timestamp,
     /// The messages that the domain has sent.
     pub messages: u64,
-    /// The accounts and guests whose first session has begun at this node, or whose last session has ended here.
+    /// The accounts and guests whose first session has begun at this node, or whose last
+    /// session has ended here.
     pub accounts: BTreeSet<BareJid>,
 }
 
@@ -86,7 +88,8 @@ impl UsageCounters {
             .change_today(account.domain().as_str(), |usage| usage.messages += 1);
     }
 
-    /// Counts a message that a program has sent through the API, in the name of this domain or of one of its accounts.
+    /// Counts a message that a program has sent through the API, in the name of this domain or of
+    /// one of its accounts.
     pub fn count_api_message(&self, domain: &str) {
         self.of_api
             .lock()
@@ -109,7 +112,8 @@ impl UsageCounters {
         }
     }
 
-    /// Returns the counts, and begins again at zero. Several entries can have the same domain and day.
+    /// Returns the counts, and begins again at zero. Several entries can have the
+    /// same domain and day.
     pub fn take(&self) -> Vec<CountedUsage> {
         let mut all = Vec::from_iter(
             self.of_actors

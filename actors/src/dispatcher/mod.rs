@@ -26,7 +26,8 @@ const QUEUE_THREADS_MIN: usize = 4;
 /// In simulations, the changes of one in so many slots are queued.
 const SIMULATED_QUEUE_SLOTS: u16 = 7;
 
-/// The inbox of the node. The cluster starts before the [`NodeContext`] exists, so that is set later.
+/// The inbox of the node. The cluster starts before the [`NodeContext`] exists, so
+/// that is set later.
 #[derive(Default)]
 pub struct Dispatcher(OnceLock<Weak<NodeContext>>);
 
@@ -101,7 +102,8 @@ fn handle_acks(context: &NodeContext, from: Incarnation, acks: &Acks) {
 }
 
 impl NodeContext {
-    /// Handles one message of another node. If this node no longer owns its address, the message goes to the new owner.
+    /// Handles one message of another node. If this node no longer owns its address, the message
+    /// goes to the new owner.
     pub fn handle_message(self: &Arc<Self>, from: Incarnation, message: NodeMessage) {
         match message {
             NodeMessage::Input {
@@ -260,7 +262,8 @@ impl NodeContext {
             return;
         };
         let slot = Slot::of(address.as_str().as_bytes());
-        // A slot starts after all its entities have arrived, unless the store has lost views. The slot has newer state then.
+        // A slot starts after all its entities have arrived, unless the store has lost views. The
+        // slot has newer state then.
         if !self.handovers.awaits(registry.kind.role, slot) {
             tracing::warn!(
                 slot = slot.0,
@@ -276,7 +279,8 @@ impl NodeContext {
 
         simulation::adopts(registry.kind.name, address.as_str());
         registry.adopt(slot, address, snapshot);
-        // The entity may know these losses already. A session tells its client in any case, but a room would drop new occupants silently.
+        // The entity may know these losses already. A session tells its client in any case, but a
+        // room would drop new occupants silently.
         if registry.kind.role == Role::Sessions {
             self.handover().repeat_losses(registry, slot, address);
         }
@@ -304,7 +308,8 @@ impl NodeContext {
         let Some((registry, (address, snapshot))) = self.unpack(kind, body) else {
             return;
         };
-        // A removed owner must never commit again, because its replicas belong to its successor now.
+        // A removed owner must never commit again, because its replicas belong to
+        // its successor now.
         if self.membership.is_dead(owner) {
             return;
         }

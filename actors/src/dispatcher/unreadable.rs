@@ -1,5 +1,6 @@
-//! Messages of other nodes that cannot be decoded. They never count as handled. If the first fields show the purpose of
-//! a message, its sender is informed, and can send a snapshot or answer its client.
+//! Messages of other nodes that cannot be decoded. They never count as handled. If the first
+//! fields show the purpose of a message, its sender is informed, and can send a snapshot or
+//! answer its client.
 
 use std::sync::Arc;
 
@@ -57,7 +58,8 @@ impl NodeContext {
                 };
                 self.interrupt(socket);
             }
-            // The remaining kinds need no answer: they are counters, or machines that are loaded from the store again.
+            // The remaining kinds need no answer: they are counters, or machines that are loaded
+            // from the store again.
             _ => {}
         }
     }
@@ -73,7 +75,8 @@ impl NodeContext {
         }
     }
 
-    /// Ends a connection whose session and socket do not understand each other. Its client can resume on another node.
+    /// Ends a connection whose session and socket do not understand each other. Its client can
+    /// resume on another node.
     fn interrupt(self: &Arc<Self>, socket: SocketId) {
         let why = "this server is being upgraded; please resume";
         let why = StreamError::with_text(StreamCondition::InternalServerError, why);

@@ -1,6 +1,8 @@
-//! Answers a request for an acknowledgement in time (XEP-0198 §4), also if earlier inputs are not safe yet.
+//! Answers a request for an acknowledgement in time (XEP-0198 §4), also if earlier
+//! inputs are not safe yet.
 //!
-//! The early answer counts only safe inputs. The request keeps waiting, and gets a second answer when all are safe.
+//! The early answer counts only safe inputs. The request keeps waiting, and gets a second answer
+//! when all are safe.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,7 +15,8 @@ use super::{EntityActor, EntityKind, input};
 use crate::delivery::completion::DeliveryContext;
 use crate::runtime::mailbox::later;
 
-/// How long a request for an acknowledgement or a resumption waits for earlier inputs to become safe.
+/// How long a request for an acknowledgement or a resumption waits for earlier
+/// inputs to become safe.
 pub(super) const ACK_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// The time limits of waiting requests, oldest first. A timer runs for the first one.

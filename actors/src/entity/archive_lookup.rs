@@ -1,10 +1,13 @@
-//! Decides by the archive whether a repeated message is a duplicate, if the tracker of the account cannot know it.
+//! Decides by the archive whether a repeated message is a duplicate, if the tracker of the
+//! account cannot know it.
 //!
-//! That happens when the account has lost both its copies, or has removed the source of the message from its tracker.
+//! That happens when the account has lost both its copies, or has removed the source of the
+//! message from its tracker.
 //!
-//! A source keeps its order. So after one message that the archive lacks, its later messages are new too, and need no search.
-//! The tracker does not record a message that the archive has. So each further repetition of that message needs a search too.
-//! An input that no archive keeps, such as a chat state, proves nothing. Its source stays *unverified*, although the tracker now has it.
+//! A source keeps its order. So after one message that the archive lacks, its later messages are
+//! new too, and need no search. The tracker does not record a message that the archive has. So each
+//! further repetition of that message needs a search too. An input that no archive keeps, such as a
+//! chat state, proves nothing. Its source stays *unverified*, although the tracker now has it.
 
 use std::time::Duration;
 
@@ -29,7 +32,8 @@ const PAGE_ENTRIES: usize = 100;
 const RETRY: Backoff = Backoff::millis(250, 2_000);
 
 impl<M: EntityKind> EntityActor<M> {
-    /// The message that the archive may have already, with the cluster time of its first attempt in seconds.
+    /// The message that the archive may have already, with the cluster time of its first
+    /// attempt in seconds.
     pub(super) fn uncertain_message<'a>(
         &self,
         input: &'a Input,
@@ -47,7 +51,8 @@ impl<M: EntityKind> EntityActor<M> {
         searchable(input).zip(key.first_sent())
     }
 
-    /// The tracker is about to record this input. Notes whether later repetitions of its source need a search.
+    /// The tracker is about to record this input. Notes whether later repetitions of its
+    /// source need a search.
     pub(super) fn verify_source(&mut self, input: &Input, key: IdempotencyKey) {
         if !M::IS_ACCOUNT || !self.tracker.is_before_records(key) {
             return;
@@ -60,7 +65,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Whether the archive has the message. `None`: the store has failed, and the caller must ask again.
+    /// Whether the archive has the message. `None`: the store has failed, and the
+    /// caller must ask again.
     pub(super) fn search_archive(
         &self,
         message: Stanza,
@@ -81,8 +87,9 @@ impl<M: EntityKind> EntityActor<M> {
             ),
         );
 
-        // After this write, the store refuses the late writes of the former owner.
-        // No entry has the id 0. The write names the archive, because a separate store for archives has its own fence.
+        // After this write, the store refuses the late writes of the former owner. No entry
+        // has the id 0. The write names the archive, because a separate store for archives
+        // has its own fence.
         let fence = self.write(vec![ARCHIVE.remove(&self.address, 0)], Retry::UntilTimeout);
         let storage = self.context.storage.clone();
         let account = self.address.clone();
@@ -98,7 +105,8 @@ impl<M: EntityKind> EntityActor<M> {
     }
 }
 
-/// The message of an input, if a search can find it. A message without an id cannot be told from an equal one, so it counts as new.
+/// The message of an input, if a search can find it. A message without an id cannot be told from an
+/// equal one, so it counts as new.
 fn searchable(input: &Input) -> Option<&Stanza> {
     let Input::Stanza(message) = input else {
         return None;

@@ -8,7 +8,8 @@ use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
 use crate::kinds::EntityKind;
 
-/// Stores the id of the entry with its message, and delays the confirmation of a backlog while clients are slow.
+/// Stores the id of the entry with its message, and delays the confirmation of a backlog
+/// while clients are slow.
 pub(super) fn finish_step<M: EntityKind>(
     machine: &mut M,
     address: &BareJid,

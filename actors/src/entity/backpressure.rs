@@ -1,6 +1,6 @@
-//! Backpressure for rooms. One input of a room can cause many messages, and a link holds a limited number. A room postpones its
-//! inputs while its links are loaded or while it waits for the pacer. Then it serves their senders in turn, so a flood slows
-//! down its own senders most.
+//! Backpressure for rooms. One input of a room can cause many messages, and a link holds a limited
+//! number. A room postpones its inputs while its links are loaded or while it waits for the pacer.
+//! Then it serves their senders in turn, so a flood slows down its own senders most.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -28,9 +28,11 @@ const CONGESTION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const COPIES_AT_ONCE: usize = 256;
 /// The number of stanzas for one unit of the pacer's credit.
 const COPIES_PER_UNIT: usize = 32;
-/// A message that has waited longer is refused, before the node of its sender assumes a loss and repeats it.
+/// A message that has waited longer is refused, before the node of its sender assumes a
+/// loss and repeats it.
 const POSTPONED_TIME_MAX: Duration = Duration::from_secs(20);
-/// A room with more unconfirmed steps waits for every loaded link. Its receivers may be waiting for a link of their own.
+/// A room with more unconfirmed steps waits for every loaded link. Its receivers may be waiting for
+/// a link of their own.
 const PENDING_STEPS_MAX: usize = 256;
 
 /// The postponed inputs of a room.
@@ -94,7 +96,8 @@ impl UsedLinks {
         }
     }
 
-    /// Whether one of the links, or that to the backup node, would be half full with so many more bytes.
+    /// Whether one of the links, or that to the backup node, would be half full with
+    /// so many more bytes.
     fn is_congested(
         &self,
         context: &NodeContext,
@@ -147,7 +150,8 @@ impl<M: EntityKind> EntityActor<M> {
         let Call::Input(input, delivery) = &envelope.body else {
             unreachable!("only inputs are postponed")
         };
-        // The entries of a partition must keep their order, because the room stores only the id of the last one.
+        // The entries of a partition must keep their order, because the room stores only the
+        // id of the last one.
         let partition = delivery
             .arrival
             .as_ref()
@@ -222,7 +226,8 @@ impl<M: EntityKind> EntityActor<M> {
         if self.tracker.all_pending().nth(PENDING_STEPS_MAX).is_some() {
             return context.is_congested();
         }
-        // Rooms with a slow backup node can reserve all bytes. Other rooms then continue with one step at a time.
+        // Rooms with a slow backup node can reserve all bytes. Other rooms then continue with
+        // one step at a time.
         let reserved = if self.commits.is_empty() {
             0
         } else {
@@ -239,7 +244,8 @@ impl<M: EntityKind> EntityActor<M> {
         self.inbox.for_capacity.get_or_insert_default()
     }
 
-    /// Whether inputs must wait now. An entity that has left forwards its inputs at once, because its actor is about to stop.
+    /// Whether inputs must wait now. An entity that has left forwards its inputs at once, because
+    /// its actor is about to stop.
     pub(super) fn must_wait(&mut self, ctx: &mut Context<Self>) -> bool {
         if matches!(self.state, State::Gone) {
             return false;

@@ -20,10 +20,12 @@ use crate::delivery::tracker::TrackerTime;
 use crate::entity::unacked_inputs::{NextAction, SafePrefix, is_due};
 use crate::runtime::mailbox::later;
 
-/// How long the end of the streams of a moving account waits for the inputs of its clients to become safe. Then the streams continue.
+/// How long the end of the streams of a moving account waits for the inputs of its clients to
+/// become safe. Then the streams continue.
 const RELOCATION_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// After this time without further inputs, the socket is told that all inputs were handled. Until then the socket keeps them.
+/// After this time without further inputs, the socket is told that all inputs were handled. Until
+/// then the socket keeps them.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
 
 impl<M: EntityKind> EntityActor<M> {
@@ -47,7 +49,8 @@ impl<M: EntityKind> EntityActor<M> {
         match (turn, kind, delivery.origin) {
             (Turn::AfterRelocation, ..) => self.inbox.for_turn.push((input, delivery)),
             (Turn::Never, _, Some((socket, _))) => {
-                // The step that has ended the session can still wait for the backup node. Its stream error tells the reason.
+                // The step that has ended the session can still wait for the backup node. Its
+                // stream error tells the reason.
                 let end = ToSocket::Interrupt(StreamError::session_ended());
                 self.step(ctx, DeliveryContext::default(), |_, step| {
                     step.socket(socket, end)
@@ -151,7 +154,8 @@ impl<M: EntityKind> EntityActor<M> {
         self.confirm_duplicate(delivery, ctx);
     }
 
-    /// Whether the step of this stanza can pass it on or answer it without a change. Only this node has that effect then.
+    /// Whether the step of this stanza can pass it on or answer it without a change. Only this node
+    /// has that effect then.
     fn may_pass_on(&self, stanza: &Stanza) -> bool {
         let State::Ready(machine) = &self.state else {
             return false;
@@ -175,9 +179,11 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Ends the streams of a moving account when all handled inputs are safe. Later inputs of clients wait behind the order.
+    /// Ends the streams of a moving account when all handled inputs are safe. Later inputs of
+    /// clients wait behind the order.
     ///
-    /// So the last acknowledgement covers exactly the routed stanzas, and a client repeats only the others at the new home.
+    /// So the last acknowledgement covers exactly the routed stanzas, and a client repeats only the
+    /// others at the new home.
     fn relocate(&mut self, order: Input, delivery: DeliveryContext, ctx: &mut Context<Self>) {
         let is_first = !self.inbox.has_relocation();
         if is_first {
@@ -190,7 +196,8 @@ impl<M: EntityKind> EntityActor<M> {
         } else if is_first {
             self.await_all();
             ctx.run_later(RELOCATION_WAIT_MAX, |owner, ctx| {
-                // The sender of the order finds that the account still has sessions, and tries again.
+                // The sender of the order finds that the account still has
+                // sessions, and tries again.
                 for (_, order) in owner
                     .inbox
                     .for_turn
@@ -280,7 +287,8 @@ impl<M: EntityKind> EntityActor<M> {
 
         match number {
             Some(number) if self.has_accepted(sid, number) => self.finish_repetitions(sid, number),
-            // An ignored stanza is safe at once. Its number would acknowledge the client's repetition, which can still be unsafe.
+            // An ignored stanza is safe at once. Its number would acknowledge the client's
+            // repetition, which can still be unsafe.
             Some(_) => {
                 reached!("stanza-is-not-accepted");
                 self.unacked.remove_last_number(sid);
@@ -293,7 +301,8 @@ impl<M: EntityKind> EntityActor<M> {
         self.start_report_timer(ctx);
     }
 
-    /// Whether the machine has taken the stanza of that number. It ignores those of a replaced connection, and gets no refused ones.
+    /// Whether the machine has taken the stanza of that number. It ignores those of a replaced
+    /// connection, and gets no refused ones.
     pub(super) fn has_accepted(&self, sid: SessionId, number: u32) -> bool {
         let State::Ready(machine) = &self.state else {
             return false;
@@ -312,7 +321,8 @@ impl<M: EntityKind> EntityActor<M> {
                 && input::stanza(input).is_some_and(|it| classify(it).is_for_account_archive())
     }
 
-    /// During an outage of the store no input becomes safe. The socket may read more inputs all the same.
+    /// During an outage of the store no input becomes safe. The socket may read more
+    /// inputs all the same.
     fn extend_window(&mut self, sid: SessionId, ctx: &mut Context<Self>) {
         if self.context.store_outage.is_ongoing()
             && let Some(((socket, origin), bytes)) = self.unacked.take_new(sid)

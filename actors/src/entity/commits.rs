@@ -1,15 +1,19 @@
 //! The commit pipeline: the effects of steps wait here, and leave in the order of their steps.
 //!
-//! The first step waits for three things: the commit of its changes, the lease of this node, and room on the links to its sockets.
-//! A step without changes waits too, because its effects can show the changes of earlier steps.
+//! The first step waits for three things: the commit of its changes, the lease of this node, and
+//! room on the links to its sockets. A step without changes waits too, because its effects can show
+//! the changes of earlier steps.
 //!
 //! Three kinds of effects lead to further steps:
 //!
-//! - [Queries](super::queries), and writes that may fail, continue in the order in which they were sent.
-//! - A [write that must succeed](super::writes) continues after the earlier ones, and after all queries that were sent before its confirmation.
+//! - [Queries](super::queries), and writes that may fail, continue in the order in
+//!   which they were sent.
+//! - A [write that must succeed](super::writes) continues after the earlier ones, and after all
+//!   queries that were sent before its confirmation.
 //! - An `Ask` continues as soon as it has its answer.
 //!
-//! A write that replaces data is followed by its removal from the replica, for which later effects wait.
+//! A write that replaces data is followed by its removal from the replica, for which
+//! later effects wait.
 
 use std::collections::VecDeque;
 
@@ -26,7 +30,8 @@ use crate::overload::backpressure::ByteReservation;
 
 /// The pauses between checks for a lease or for room on a link.
 pub(super) const RELEASE_RETRY: Backoff = Backoff::millis(50, 400);
-/// Number of steps whose effects may wait for a lease or a link. Further inputs are refused with `resource-constraint`.
+/// Number of steps whose effects may wait for a lease or a link. Further inputs are refused with
+/// `resource-constraint`.
 pub(super) const BLOCKED_STEPS_MAX: usize = 1_024;
 
 /// Names the [pending effects](crate::delivery::tracker::PendingEffects) of a step.
@@ -128,8 +133,8 @@ impl<M: EntityKind> EntityActor<M> {
         self.commits.steps = VecDeque::new();
     }
 
-    /// Whether the effects can be performed now. They may have to wait for their changes to be committed, for a lease,
-    /// or for a full link to a socket.
+    /// Whether the effects can be performed now. They may have to wait for their changes to be
+    /// committed, for a lease, or for a full link to a socket.
     fn may_release(&mut self, held: &UncommittedEffects<M>, ctx: &mut Context<Self>) -> bool {
         if !self.context.ignores_fence() && !self.replica.is_committed(held.lsn) {
             return false;

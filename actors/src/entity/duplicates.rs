@@ -1,6 +1,7 @@
 //! Confirms a repeated input only when its first attempt is safe.
 //!
-//! The entity does not know which work belongs to that attempt. So the repetition waits for all work that is open when it arrives.
+//! The entity does not know which work belongs to that attempt. So the repetition waits for all
+//! work that is open when it arrives.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -24,7 +25,8 @@ struct Waiting {
     for_effects: VecDeque<RepeatedEvent>,
     /// The sources whose repetitions still need a [search of the archive](super::archive_lookup).
     unverified_sources: BTreeSet<u64>,
-    /// The number of the last pending effects that a former owner has left with the key of their input.
+    /// The number of the last pending effects that a former owner has left with the
+    /// key of their input.
     last_inherited: Option<u32>,
     after_resumption: BTreeMap<SessionId, ExpectedRepetitions>,
     /// The node whose [stored keys](super::stored_keys) this entity has loaded.

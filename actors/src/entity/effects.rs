@@ -38,19 +38,22 @@ const VIEW_WAIT: Duration = Duration::from_millis(500);
 
 /// The data that the writes of one step share.
 struct StepWrites {
-    /// The tracker keeps all effects of the step until its writes are done. The first write accounts for that memory.
+    /// The tracker keeps all effects of the step until its writes are done. The first write
+    /// accounts for that memory.
     held_bytes: usize,
     /// See [`WriteCompletion::step`].
     number: Option<Rc<u32>>,
 }
 
-/// Whether a repetition of the effect could undo a later write. A new entry of an archive replaces nothing.
+/// Whether a repetition of the effect could undo a later write. A new entry of an
+/// archive replaces nothing.
 fn overwrites<M: EntityKind>(effect: &Effect<M>) -> bool {
     let is_archived = |write: &Write| matches!(write, Write::Append(log, ..) if [ARCHIVE.name, HISTORY.name].contains(&log.collection));
     matches!(effect, Effect::Store(writes, _) | Effect::Persist(writes, _) if !writes.iter().all(is_archived))
 }
 
-/// The approximate memory of an effect in the tracker. The fan-outs of a large room share their receivers.
+/// The approximate memory of an effect in the tracker. The fan-outs of a large room
+/// share their receivers.
 fn tracker_bytes<M: EntityKind>(effect: &Effect<M>) -> usize {
     match effect {
         Effect::Fanout { stanza, to } if is_long(stanza, to) => stanza.bytes(),
@@ -58,7 +61,8 @@ fn tracker_bytes<M: EntityKind>(effect: &Effect<M>) -> usize {
     }
 }
 
-/// Starts the work that the entity at `address` asks for. `None`: the work has failed, and the log has the reason.
+/// Starts the work that the entity at `address` asks for. `None`: the work has failed, and the
+/// log has the reason.
 fn answer(
     ask: Ask,
     address: &BareJid,
@@ -213,8 +217,8 @@ impl<M: EntityKind> EntityActor<M> {
         delivery.completion.settle();
     }
 
-    /// Sends a message to a socket. A stanza without a number gets a key, which is the same if another owner repeats the step.
-    /// `pending` is the context of the step's pending effects.
+    /// Sends a message to a socket. A stanza without a number gets a key, which is the same if
+    /// another owner repeats the step. `pending` is the context of the step's pending effects.
     fn send_output(
         &mut self,
         socket: SocketId,
@@ -272,7 +276,8 @@ impl<M: EntityKind> EntityActor<M> {
         self.pending_delivery(step.number, step.key, input.unwrap_or_default())
     }
 
-    /// The context of pending effects. `key` replaces the key of their number. `input` is settled when they are safe.
+    /// The context of pending effects. `key` replaces the key of their number. `input` is settled
+    /// when they are safe.
     fn pending_delivery(
         &self,
         number: u32,
@@ -288,12 +293,14 @@ impl<M: EntityKind> EntityActor<M> {
         DeliveryContext::new(completion, Some(key))
     }
 
-    /// The context of the long fan-outs among pending effects. A new owner does not repeat them if they are safe.
+    /// The context of the long fan-outs among pending effects. A new owner does not repeat
+    /// them if they are safe.
     fn fanout_delivery(&self, number: u32, all: &DeliveryContext) -> DeliveryContext {
         self.pending_delivery(fanouts_of(number), all.key, all.completion.clone())
     }
 
-    /// Performs one effect. `effect_delivery` is its context, and `delivery` is the context of the input that caused it.
+    /// Performs one effect. `effect_delivery` is its context, and `delivery` is the context of the
+    /// input that caused it.
     fn perform(
         &mut self,
         effect: Effect<M>,
@@ -362,7 +369,8 @@ impl<M: EntityKind> EntityActor<M> {
         effect_delivery.completion.settle();
     }
 
-    /// Starts a machine that comes from another owner. The start waits for a lease, and for the copies of its connections.
+    /// Starts a machine that comes from another owner. The start waits for a lease, and for the
+    /// copies of its connections.
     pub(super) fn take_over(&mut self, since: Instant, ctx: &mut Context<Self>) {
         self.try_take_over(ctx);
         if !matches!(self.state, State::Inherited(..)) {
@@ -410,7 +418,8 @@ impl<M: EntityKind> EntityActor<M> {
                 .into_iter()
                 .for_each(|envelope| self.receive(envelope, ctx));
             self.report_dead_socket_nodes(ctx);
-            // The slot has moved on. Otherwise each node on its way would wait for the same effects.
+            // The slot has moved on. Otherwise each node on its way would wait
+            // for the same effects.
             if let Exit::Handover(departure) = &mut self.exit {
                 reached!("entity-in-transit-has-pending-effects", if !self.tracker.is_settled());
                 departure.deadline = Instant::now();
@@ -418,12 +427,14 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// A machine that was between two owners has missed the deaths of that time. It would keep their connections for ever.
+    /// A machine that was between two owners has missed the deaths of that time. It would keep
+    /// their connections for ever.
     fn report_dead_socket_nodes(&mut self, ctx: &mut Context<Self>) {
         let (State::Ready(machine), context) = (&self.state, &self.context) else {
             return;
         };
-        // A machine can arrive before the view that has added a node. Its slot arrives after that view.
+        // A machine can arrive before the view that has added a node. Its slot
+        // arrives after that view.
         let has_view = context.membership.owns(M::ROLE, self.slot)
             && !context.handovers.awaits(M::ROLE, self.slot);
         let nodes = BTreeSet::from_iter(machine.socket_nodes());

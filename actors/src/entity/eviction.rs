@@ -1,4 +1,5 @@
-//! Removes an entity whose state is no longer valid: after a move to another site or a loss of commits, or before a maintenance.
+//! Removes an entity whose state is no longer valid: after a move to another site or a loss of
+//! commits, or before a maintenance.
 
 use actix::Context;
 use muster_proto::machine::Input;
@@ -15,7 +16,8 @@ use crate::state::stops::STORE;
 pub(super) struct Eviction {
     /// The calls for the next entity at this address.
     calls: Vec<Call>,
-    /// Whether the revocation has begun. Before that, the entity [stores its keys](super::stored_keys).
+    /// Whether the revocation has begun. Before that, the entity
+    /// [stores its keys](super::stored_keys).
     pub(super) is_revoking: bool,
 }
 
@@ -25,7 +27,8 @@ impl<M: EntityKind> EntityActor<M> {
         if !matches!(self.state, State::Ready(_)) {
             return;
         }
-        // The flush of the slot follows the removal of the replicas, so the next owner starts after it.
+        // The flush of the slot follows the removal of the replicas, so the next
+        // owner starts after it.
         if self.exit.is_handover() {
             self.replica.end::<M>(&self.context, &self.address);
             return self.retire_and_forward(ctx);
@@ -51,7 +54,8 @@ impl<M: EntityKind> EntityActor<M> {
             context.tracker_time(),
             context.clocks().date,
         );
-        // Only this machine knows which messages of the API were refused. Its successor would drop their next attempts.
+        // Only this machine knows which messages of the API were refused. Its successor would drop
+        // their next attempts.
         if expects_new_attempts {
             keys.remove_single();
         }
@@ -82,7 +86,8 @@ impl<M: EntityKind> EntityActor<M> {
         };
         eviction.is_revoking = true;
 
-        // The next entity at this address knows of no replica, and would commit without revoking it.
+        // The next entity at this address knows of no replica, and would commit
+        // without revoking it.
         self.replica.revoke_all::<M>(&self.context, &self.address);
         self.continue_ending(ctx);
     }
@@ -93,7 +98,8 @@ impl<M: EntityKind> EntityActor<M> {
             return;
         };
         match call {
-            // The last node applies no further view, so it would wait for a dead holder of a replica for ever.
+            // The last node applies no further view, so it would wait for a dead holder of
+            // a replica for ever.
             Call::Leave(STORE) => {
                 self.forward_held_calls(ctx);
                 self.report_left();
@@ -120,7 +126,8 @@ impl<M: EntityKind> EntityActor<M> {
         });
     }
 
-    /// Gives the waiting inputs to the next entity on this node. Returns `false` if the mailbox has further calls.
+    /// Gives the waiting inputs to the next entity on this node. Returns `false` if the mailbox
+    /// has further calls.
     fn start_successor(&mut self) -> bool {
         let Exit::Eviction(eviction) = &mut self.exit else {
             return true;
@@ -231,7 +238,8 @@ mod tests {
             route(&context, "1", done.clone());
             context.handle_revoked(Incarnation(8));
 
-            // The third message comes just after the revocation, while the second one is still in the mailbox.
+            // The third message comes just after the revocation, while the second one is
+            // still in the mailbox.
             let third = RouteOnDrop(context.clone(), "3", done.clone());
             let inspector = move |_: &dyn std::any::Any| _ = std::hint::black_box(&third);
             registry.call_if_running(slot, &juliet, Call::Inspect(Arc::new(inspector)));

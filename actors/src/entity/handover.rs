@@ -1,4 +1,5 @@
-//! Moves an entity's machine to the new owner of its slot. Older replicas stay until the new backup has one.
+//! Moves an entity's machine to the new owner of its slot. Older replicas stay until the
+//! new backup has one.
 
 use std::time::Duration;
 
@@ -15,8 +16,9 @@ use crate::message::NodeMessage;
 use crate::message::body::{DecodedBody, HandedOver};
 use crate::state::stops::{self, STORE, SnapshotName};
 
-/// How long a moving entity waits for its pending effects. The wait only saves work: the next owner and the sockets repeat the rest.
-/// It can be circular: two moving entities have written to each other, and each message waits for its receiver's slot.
+/// How long a moving entity waits for its pending effects. The wait only saves work: the next owner
+/// and the sockets repeat the rest. It can be circular: two moving entities have written to each
+/// other, and each message waits for its receiver's slot.
 const LEAVE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The move of an entity that was told to leave.
@@ -53,15 +55,17 @@ impl<M: EntityKind> EntityActor<M> {
             return;
         };
         let Departure { to, deadline } = **departure;
-        // The last node applies no further view, so it would wait for a dead holder of a replica for ever.
-        // A snapshot with uncommitted changes is like a replica whose confirmation was lost.
+        // The last node applies no further view, so it would wait for a dead holder of a
+        // replica for ever. A snapshot with uncommitted changes is like a replica whose
+        // confirmation was lost.
         let skips_commits = to == STORE && Instant::now() >= deadline;
         if !self.commits.is_empty() && !skips_commits {
             return;
         }
 
         if to != STORE && self.context.membership.is_dead(to) {
-            // The entity stays if its slot has returned. Otherwise another call names the next owner.
+            // The entity stays if its slot has returned. Otherwise another call
+            // names the next owner.
             if self.context.membership.owns(M::ROLE, self.slot) {
                 self.exit = Exit::None;
                 self.report_left();
@@ -108,7 +112,8 @@ impl<M: EntityKind> EntityActor<M> {
         tracker.copies = None;
         let is_nothing = machine.is_idle() && tracker.is_empty();
 
-        // The flush of the slot follows the removal of the replicas, so the next owner starts after it.
+        // The flush of the slot follows the removal of the replicas, so the next
+        // owner starts after it.
         if is_nothing || to == STORE {
             if !is_nothing && M::SURVIVES_STOP {
                 let value = stops::encode(
@@ -136,7 +141,8 @@ impl<M: EntityKind> EntityActor<M> {
 
         match self.send_machine(to, &machine, &tracker) {
             Ok(()) => {
-                // The new owner lacks the unsafe stanzas. Its first report would make their sockets discard them.
+                // The new owner lacks the unsafe stanzas. Its first report would make their
+                // sockets discard them.
                 for (socket, number) in self.unacked.newest_stanzas().filter(|_| M::IS_ACCOUNT) {
                     self.context
                         .send_to_socket(socket, ToSocket::Repeat(number));
@@ -195,7 +201,8 @@ impl<M: EntityKind> EntityActor<M> {
         sent
     }
 
-    /// Routes an input that this entity has received, and will not handle. It precedes all inputs that are still on their way.
+    /// Routes an input that this entity has received, and will not handle. It precedes all inputs
+    /// that are still on their way.
     pub(super) fn forward_input(&self, input: Input, delivery: DeliveryContext) {
         let delivery = DeliveryContext {
             first_epoch: Some(Epoch::ZERO),

@@ -1,6 +1,8 @@
-//! Loads an entity. At a site, an account or a room is loaded only if the stored record names this site as its home.
+//! Loads an entity. At a site, an account or a room is loaded only if the stored record names
+//! this site as its home.
 //!
-//! A room without a record asks its registrar. Its inputs wait in order meanwhile. So every room in memory has its name.
+//! A room without a record asks its registrar. Its inputs wait in order meanwhile. So every room in
+//! memory has its name.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -113,8 +115,9 @@ impl<M: EntityKind> EntityActor<M> {
         );
     }
 
-    /// A load has failed. No room repeats its message to a sleeping device, so such messages wait, and other calls are refused.
-    /// Returns `false`, and does nothing, if no such message waits or the entity must end.
+    /// A load has failed. No room repeats its message to a sleeping device, so such messages wait,
+    /// and other calls are refused. Returns `false`, and does nothing, if no such message waits or
+    /// the entity must end.
     fn keep_room_messages(&mut self) -> bool {
         let State::Loading(envelopes) = &mut self.state else {
             return false;
@@ -135,7 +138,8 @@ impl<M: EntityKind> EntityActor<M> {
         true
     }
 
-    /// A room that has just moved continues with its occupants, and a sleeping account with its compressed state.
+    /// A room that has just moved continues with its occupants, and a sleeping account with
+    /// its compressed state.
     fn load_moved(&mut self, machine: Box<dyn Any>, ctx: &mut Context<Self>) {
         let Ok(machine) = machine.downcast() else {
             return self.load(ctx);
@@ -231,7 +235,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Answers the first calls as a room that does not exist. Asks the registrar again for the others.
+    /// Answers the first calls as a room that does not exist. Asks the registrar
+    /// again for the others.
     fn answer_as_missing(&mut self, count: usize, ctx: &mut Context<Self>) {
         let State::Loading(mut envelopes) = std::mem::replace(&mut self.state, State::Gone) else {
             return;
@@ -301,7 +306,8 @@ impl<M: EntityKind> EntityActor<M> {
             .then_some(step.out.effects)
     }
 
-    /// Ends the entity. Its stanzas and orders go to their home in order, or are refused with this error.
+    /// Ends the entity. Its stanzas and orders go to their home in order, or are
+    /// refused with this error.
     fn pass_on(&mut self, error: Option<StanzaError>, ctx: &mut Context<Self>) {
         let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else {
             return;

@@ -85,7 +85,8 @@ impl<M: EntityKind> EntityActor<M> {
             return false;
         }
 
-        // The next entity at this address knows of no replica, and would commit without revoking it.
+        // The next entity at this address knows of no replica, and would commit
+        // without revoking it.
         self.replica.revoke_all::<M>(&self.context, &self.address);
         if !self.replica.is_quiet() {
             self.exit = Exit::Idle;
@@ -113,7 +114,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Whether the tracker is still needed. A sleeping account does not wait for inputs that only its ended sessions took.
+    /// Whether the tracker is still needed. A sleeping account does not wait for inputs that only
+    /// its ended sessions took.
     fn expects_repetitions(&self) -> bool {
         let waits = self.keys.outlast_sessions
             || self.sessions.sleeping_devices == 0
@@ -121,7 +123,8 @@ impl<M: EntityKind> EntityActor<M> {
         waits && !self.remaining_retention().is_zero()
     }
 
-    /// Removes the entity from the registry, unless a call waits. A sleeping account stays there as data.
+    /// Removes the entity from the registry, unless a call waits. A sleeping account
+    /// stays there as data.
     fn retire_if_quiet(&self) -> bool {
         let State::Ready(machine) = &self.state else {
             return false;

@@ -1,6 +1,7 @@
 //! The way of an input from the mailbox to its step.
 //!
-//! An input passes four stages in this order, and can wait in each. It has had no effect then, so its sender still keeps it.
+//! An input passes four stages in this order, and can wait in each. It has had no effect then, so
+//! its sender still keeps it.
 //!
 //! | stage | an input waits for | also waiting behind it | order afterwards |
 //! |---|---|---|---|
@@ -9,15 +10,18 @@
 //! | 3. [backpressure](super::backpressure) | room on links, the pacer or the size limit; only if the entity fans out | all inputs | senders in turn, each by arrival |
 //! | 4. [turn](crate::delivery::exactly_once::Turn) | the safety of the clients' earlier inputs | behind a relocation, the inputs of all clients | arrival |
 //!
-//! Each stage keeps the order of one sender's stanzas (RFC 6120 §10.1). So a later stage always has the older stanzas of a sender.
-//! In stage 2, all connections of the account count as one sender, and most orders do not wait. A partition of another site is one sender too.
+//! Each stage keeps the order of one sender's stanzas (RFC 6120 §10.1). So a later stage always has
+//! the older stanzas of a sender. In stage 2, all connections of the account count as one sender,
+//! and most orders do not wait. A partition of another site is one sender too.
 //!
-//! A wait that lasts too long ends with an error, except for a resumption. That continues, and its client repeats the inputs that are not safe yet.
-//! An [evicted](super::eviction) entity empties all stages, and keeps these and later inputs for its successor, which gets them first.
-//! An entity that cannot be loaded ends only with an [empty mailbox](EntityActor::retire_or_reload).
+//! A wait that lasts too long ends with an error, except for a resumption. That continues, and its
+//! client repeats the inputs that are not safe yet. An [evicted](super::eviction) entity empties
+//! all stages, and keeps these and later inputs for its successor, which gets them first. An entity
+//! that cannot be loaded ends only with an [empty mailbox](EntityActor::retire_or_reload).
 //!
-//! In stage 4, a [request for an acknowledgement](super::ack_requests) waits among the inputs of its own session.
-//! After stage 4, a repeated input takes no step, and only [waits for its confirmation](super::duplicates).
+//! In stage 4, a [request for an acknowledgement](super::ack_requests) waits among the inputs of
+//! its own session. After stage 4, a repeated input takes no step, and only
+//! [waits for its confirmation](super::duplicates).
 
 use actix::{Context, Handler};
 use muster_proto::machine::Input;
@@ -76,7 +80,8 @@ impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
     /// Stage 1.
     fn handle(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
         match &mut self.state {
-            // A removed node waits for this call, and has no lease with which the entity could finish its start.
+            // A removed node waits for this call, and has no lease with which the entity
+            // could finish its start.
             _ if matches!(envelope.body, Call::Discard(Some(_))) => {}
             State::Loading(envelopes) => return envelopes.push_back(envelope),
             State::Inherited(_, envelopes) if matches!(envelope.body, Call::SocketCopy(..)) => {

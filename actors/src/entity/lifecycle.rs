@@ -20,12 +20,14 @@ use crate::runtime::mailbox::Envelope;
 pub(super) enum State<M: EntityKind> {
     /// The entity waits for the store.
     Loading(VecDeque<Envelope<Call>>),
-    /// The machine comes from another owner. It waits for a lease and for the copies of its sockets.
-    /// Then it repeats the pending effects of that owner before any call, because their receivers must get them first.
+    /// The machine comes from another owner. It waits for a lease and for the copies of its
+    /// sockets. Then it repeats the pending effects of that owner before any call, because their
+    /// receivers must get them first.
     Inherited(Box<M>, VecDeque<Envelope<Call>>),
     /// The machine takes steps.
     Ready(Box<M>),
-    /// The entity has ended here. The actor only forwards the rest of its mailbox, after an [eviction](Exit::Eviction) has finished.
+    /// The entity has ended here. The actor only forwards the rest of its mailbox, after an
+    /// [eviction](Exit::Eviction) has finished.
     Gone,
 }
 
@@ -34,10 +36,12 @@ pub(super) enum Exit {
     None,
     /// The entity is [idle](super::idle), and waits for the revocation of its replicas.
     Idle,
-    /// The entity [moves](super::handover) when its changes are committed and its queries are answered.
-    /// [`EntityActor::try_leave`] has the further conditions: writes, revocations and room on the link.
+    /// The entity [moves](super::handover) when its changes are committed and its queries are
+    /// answered. [`EntityActor::try_leave`] has the further conditions: writes, revocations
+    /// and room on the link.
     Handover(Box<Departure>),
-    /// The machine is gone. The actor keeps its address and later inputs until its replicas are revoked.
+    /// The machine is gone. The actor keeps its address and later inputs until its
+    /// replicas are revoked.
     Eviction(Box<Eviction>),
 }
 
@@ -52,7 +56,8 @@ impl Exit {
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Removes the entity from the registry. Calls that came before are routed again; none can come afterwards.
+    /// Removes the entity from the registry. Calls that came before are routed again; none
+    /// can come afterwards.
     pub(super) fn retire(&mut self, ctx: &mut Context<Self>) {
         self.state = State::Gone;
         self.context
@@ -64,7 +69,8 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Ends an entity that was not loaded, and returns its calls for the caller to answer.
     ///
-    /// If the mailbox has further calls, the entity keeps all calls and loads again. Otherwise newer calls could reach its successor first.
+    /// If the mailbox has further calls, the entity keeps all calls and loads again. Otherwise
+    /// newer calls could reach its successor first.
     pub(super) fn retire_or_reload(
         &mut self,
         envelopes: VecDeque<Envelope<Call>>,
@@ -86,7 +92,8 @@ impl<M: EntityKind> EntityActor<M> {
         envelopes
     }
 
-    /// Ends an entity that has unfinished work. Its writes continue, and its waiting inputs go to the next entity at this address.
+    /// Ends an entity that has unfinished work. Its writes continue, and its waiting inputs go to
+    /// the next entity at this address.
     pub(super) fn retire_and_forward(&mut self, ctx: &mut Context<Self>) {
         self.detach_writes();
         self.retire(ctx);

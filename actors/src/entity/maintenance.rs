@@ -1,7 +1,8 @@
 //! An entity whose records have the mark of a [maintenance]. It never gets a machine.
 //!
-//! Only such a load confirms a request. It proves that the owner has no machine and no replica, and each later load sees the mark too.
-//! The [stored keys](super::stored_keys) decide about repeated inputs.
+//! Only such a load confirms a request. It proves that the owner has no machine and no
+//! replica, and each later load sees the mark too. The [stored keys](super::stored_keys)
+//! decide about repeated inputs.
 
 use std::collections::VecDeque;
 
@@ -57,7 +58,8 @@ impl<M: EntityKind> EntityActor<M> {
                 address: self.address.clone(),
                 id: mark.id,
             };
-            // The fence of this write stops the late writes of earlier owners. After a failure, the order is repeated.
+            // The fence of this write stops the late writes of earlier owners. After a failure, the
+            // order is repeated.
             drop(self.write(vec![request.removal()], Retry::UntilTimeout));
         }
 
@@ -91,7 +93,8 @@ impl<M: EntityKind> EntityActor<M> {
             return self.answer_in_maintenance(are_handled, ctx);
         }
 
-        // After a failure of the store, the inputs are refused without a record, as they are after a failed load.
+        // After a failure of the store, the inputs are refused without a record, as they are
+        // after a failed load.
         let keys = tracker.stored_keys(former_owner, time, self.context.clocks().date);
         let written = self.write(vec![self.keys_write(&keys)], Retry::UntilTimeout);
         ctx.spawn(
@@ -101,7 +104,8 @@ impl<M: EntityKind> EntityActor<M> {
         );
     }
 
-    /// Answers the oldest inputs. `are_handled` tells for each whether it is a duplicate. Later inputs need another load.
+    /// Answers the oldest inputs. `are_handled` tells for each whether it is a duplicate. Later
+    /// inputs need another load.
     fn answer_in_maintenance(&mut self, are_handled: Vec<bool>, ctx: &mut Context<Self>) {
         let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else {
             return;

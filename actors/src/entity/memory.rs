@@ -1,6 +1,8 @@
-//! Counts the memory and the waiting writes of the entities that a node owns, for each domain that has `quota.memory_bytes_max`.
+//! Counts the memory and the waiting writes of the entities that a node owns, for each domain that
+//! has `quota.memory_bytes_max`.
 //!
-//! An entity is measured some time after a step, so a stanza pays for no measurement. Other domains are not measured.
+//! An entity is measured some time after a step, so a stanza pays for no measurement. Other
+//! domains are not measured.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +18,8 @@ use crate::context::NodeContext;
 use crate::overload::DomainBytes;
 use crate::storage::{Batch, Pending, Storage};
 
-/// The delay of a measurement. Each byte of the entity adds a microsecond, because a large entity takes long to measure.
+/// The delay of a measurement. Each byte of the entity adds a microsecond, because a large entity
+/// takes long to measure.
 const DELAY: Duration = Duration::from_secs(1);
 /// The memory of an actor with an empty machine, in bytes.
 const ENTITY_BYTES: usize = 4 * 1024;
@@ -77,7 +80,8 @@ impl MemoryShare {
         }
     }
 
-    /// Changes the size of this part. Returns whether the domain of the address still has memory for stanzas.
+    /// Changes the size of this part. Returns whether the domain of the address still has
+    /// memory for stanzas.
     pub(crate) fn update(
         &mut self,
         bytes: usize,

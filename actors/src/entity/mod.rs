@@ -1,7 +1,7 @@
 //! Entities of all kinds, each an actor on the arbiter of its slot.
 //!
-//! The actor loads its machine from the store, passes inputs to it, replicates its changes and performs its effects. All
-//! decisions are in the machine.
+//! The actor loads its machine from the store, passes inputs to it, replicates its changes and
+//! performs its effects. All decisions are in the machine.
 //!
 //! ```text
 //! mailbox ─▶ inbox ─▶ step of the machine ─▶ commit pipeline ─▶ effects
@@ -9,8 +9,8 @@
 //!                              └─────── answers of the store ──────┘
 //! ```
 //!
-//! Begin with three modules. [`lifecycle`] has the states of an entity. [`inbox`] says why an input waits, and in which order
-//! inputs continue. [`commits`] says the same for effects.
+//! Begin with three modules. [`lifecycle`] has the states of an entity. [`inbox`] says why an input
+//! waits, and in which order inputs continue. [`commits`] says the same for effects.
 
 mod ack_requests;
 mod archive_lookup;
@@ -357,8 +357,8 @@ impl<M: EntityKind> EntityActor<M> {
         None
     }
 
-    /// Passes an input to the machine. With `counts_safe`, the same step first counts the safe inputs of clients, before this
-    /// input changes their sessions.
+    /// Passes an input to the machine. With `counts_safe`, the same step first counts the safe
+    /// inputs of clients, before this input changes their sessions.
     fn feed(
         &mut self,
         input: Input,
@@ -367,7 +367,8 @@ impl<M: EntityKind> EntityActor<M> {
         ctx: &mut Context<Self>,
     ) {
         let is_awaited = input::stanza(&input).is_some_and(|stanza| stanza.trace.is_awaited());
-        // The confirmation of a submitted message passes this node, and could overtake the report of the receiver's node.
+        // The confirmation of a submitted message passes this node, and could overtake the report
+        // of the receiver's node.
         if let Some(error) =
             input::stanza(&input).filter(|it| M::IS_ACCOUNT && self.context.is_awaited_refusal(it))
         {
@@ -402,8 +403,8 @@ impl<M: EntityKind> EntityActor<M> {
             for done in done.into_iter().flatten() {
                 client_inputs::report(machine, done, done.is_due, step);
             }
-            // Counting is not a change by the input. The effects of the input must get the same keys at another owner, where
-            // nothing may be left to count.
+            // Counting is not a change by the input. The effects of the input must get the same
+            // keys at another owner, where nothing may be left to count.
             step.out.counted = std::mem::take(&mut step.out.changed);
             input::abort_if_marked(M::NAME, &input);
             (step.env.queue, step.out.delivered) = (queue, delivered);

@@ -1,6 +1,8 @@
-//! Stops the actor of a quiet entity that must stay in memory. The registry keeps the entity as data: see [`PassiveEntity`].
+//! Stops the actor of a quiet entity that must stay in memory. The registry keeps the entity as
+//! data: see [`PassiveEntity`].
 //!
-//! The entity loses nothing, and its replica stays valid. Its next call or timer starts a new actor.
+//! The entity loses nothing, and its replica stays valid. Its next call or timer
+//! starts a new actor.
 
 use std::any::Any;
 use std::time::Duration;
@@ -18,7 +20,8 @@ use crate::replication::sender::ReplicaSender;
 use crate::runtime::mailbox::later;
 use crate::state::registry::{PassiveEntity, SessionCount};
 
-/// The actor starts this time before the timer of its machine, because the registry checks its timers only periodically.
+/// The actor starts this time before the timer of its machine, because the registry checks its
+/// timers only periodically.
 const TIMER_LEAD: Duration = Duration::from_secs(1);
 
 /// The state of the timer that passivates the entity.
@@ -64,7 +67,8 @@ impl<M: EntityKind> EntityActor<M> {
     fn on_quiet_timer(&mut self, ctx: &mut Context<Self>) {
         let is_quiet =
             std::mem::replace(&mut self.timers.quiet, QuietTimer::Off) == QuietTimer::Quiet;
-        // A sleeping account in a busy room is never quiet. Its summary drops most of these stanzas.
+        // A sleeping account in a busy room is never quiet. Its summary drops
+        // most of these stanzas.
         let is_due = is_quiet
             || self.keys.outlast_sessions && self.sessions.sleeping_devices > 0 && self.is_idle();
         if !is_due || self.at_rest().is_none() {
@@ -74,7 +78,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// The time at which the entity needs an actor without a call: for its timer, for its end, or to shrink its tracker.
+    /// The time at which the entity needs an actor without a call: for its timer, for its end, or
+    /// to shrink its tracker.
     fn next_activation(&mut self) -> Option<Instant> {
         let State::Ready(machine) = &self.state else {
             return None;

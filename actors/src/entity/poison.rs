@@ -8,7 +8,8 @@ use crate::delivery::tracker::Item;
 use crate::poison::Fingerprint;
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Returns the input with its fingerprint. An input in quarantine is refused; then its replacement is returned, if it needs one.
+    /// Returns the input with its fingerprint. An input in quarantine is refused; then its
+    /// replacement is returned, if it needs one.
     pub(super) fn check_quarantine(
         &self,
         input: Input,
@@ -46,7 +47,8 @@ impl<M: EntityKind> EntityActor<M> {
         self.perform_all(held, ctx);
     }
 
-    /// The fingerprint of a pending effect. `place` is the number of its step in the tracker, and its index in that step.
+    /// The fingerprint of a pending effect. `place` is the number of its step in the tracker, and
+    /// its index in that step.
     pub(super) fn effect_fingerprint(
         &self,
         item: &Item,

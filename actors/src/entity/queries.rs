@@ -1,7 +1,7 @@
 //! Handles the answers of the store in the order of the queries.
 //!
-//! One future waits for the oldest query. Actix polls all futures of an actor whenever the actor wakes, and a busy session has
-//! many pending queries.
+//! One future waits for the oldest query. Actix polls all futures of an actor whenever the actor
+//! wakes, and a busy session has many pending queries.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -19,7 +19,8 @@ use crate::runtime::executor::PollFn;
 type Answer = Result<Reply, StoreError>;
 type Continuation<M> = Box<dyn FnOnce(Answer, &mut EntityActor<M>, &mut Context<EntityActor<M>>)>;
 
-/// The steps that wait for an answer. They are closures, which no replica has, so the entity cannot move or end before them.
+/// The steps that wait for an answer. They are closures, which no replica has, so the entity cannot
+/// move or end before them.
 pub(super) struct Continuations<M: EntityKind> {
     count: u32,
     queries: Option<Box<PendingQueries<M>>>,

@@ -1,8 +1,9 @@
-//! Holds an input while a [filter](muster_proto::rules::ask) or the [archive](super::archive_lookup) decides on its message.
-//! Later inputs of the same sender wait behind it.
+//! Holds an input while a [filter](muster_proto::rules::ask) or the
+//! [archive](super::archive_lookup) decides on its message. Later inputs of the same
+//! sender wait behind it.
 //!
-//! A held input counts as still in the mailbox: nothing is changed, replicated or acknowledged. So its sender repeats it after
-//! a failover, and the next owner asks again with the same id.
+//! A held input counts as still in the mailbox: nothing is changed, replicated or acknowledged. So
+//! its sender repeats it after a failover, and the next owner asks again with the same id.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -25,7 +26,8 @@ use crate::runtime::mailbox::Envelope;
 const OPEN_MAX: usize = 4_096;
 /// The time for which a question waits until a starting node has its client for filters.
 const START_WAIT_MAX: Duration = Duration::from_secs(10);
-/// The queue of all connections of an account. A resumption must follow the stanzas of the former connection.
+/// The queue of all connections of an account. A resumption must follow the stanzas of the
+/// former connection.
 const CONNECTIONS: u64 = 0;
 
 /// The held inputs of an entity. The limit of its mailbox includes them.
@@ -105,7 +107,8 @@ impl<M: EntityKind> EntityActor<M> {
             is_open: false,
         };
 
-        // The archive is searched only for the first input of a queue. Its step usually makes the further searches unnecessary.
+        // The archive is searched only for the first input of a queue. Its step usually makes the
+        // further searches unnecessary.
         if !is_uncertain {
             self.ask(sender, &mut held, &mut all.open, ctx);
         }
@@ -235,7 +238,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Handles the inputs of a sender up to the first one with an open question, and keeps the others.
+    /// Handles the inputs of a sender up to the first one with an open question,
+    /// and keeps the others.
     fn release_answered(&mut self, mut all: Box<HeldInputs>, sender: u64, ctx: &mut Context<Self>) {
         let mut queue = all.queues.remove(&sender).unwrap_or_default();
         while let Some(mut held) = queue.pop_front() {
@@ -253,7 +257,8 @@ impl<M: EntityKind> EntityActor<M> {
 
     fn release_held(&mut self, mut held: HeldInput, ctx: &mut Context<Self>) {
         if let Call::Input(input, delivery) = &mut held.envelope.body {
-            // All inputs of a source wait in one queue, so the tracker has learned nothing about it during the search.
+            // All inputs of a source wait in one queue, so the tracker has learned nothing about it
+            // during the search.
             if held.is_archived == Some(true) {
                 return self.confirm_duplicate(std::mem::take(delivery), ctx);
             }

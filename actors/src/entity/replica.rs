@@ -18,7 +18,8 @@ use crate::runtime::mailbox::{after_mailbox, later};
 const DONE_WAIT: Duration = Duration::from_secs(1);
 /// The backup learns of many acknowledged stanzas with the next change, or after this time.
 const STALE_WAIT: Duration = Duration::from_secs(3);
-/// A batch is sent with the next confirmation of the backup, or after this time. A full link can drop a confirmation.
+/// A batch is sent with the next confirmation of the backup, or after this time. A full link can
+/// drop a confirmation.
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(10);
 
 impl<M: EntityKind> EntityActor<M> {
@@ -34,8 +35,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Records a step in the tracker, and replicates or defers its changes. Returns the number that its effects wait for,
-    /// and their entry in the tracker.
+    /// Records a step in the tracker, and replicates or defers its changes. Returns the number that
+    /// its effects wait for, and their entry in the tracker.
     pub(super) fn record_step(
         &mut self,
         out: &mut Out<M>,
@@ -108,7 +109,8 @@ impl<M: EntityKind> EntityActor<M> {
         )
     }
 
-    /// Removes the writes of that step from the tracker. The removal is an entry of the log, so later effects wait for its commit.
+    /// Removes the writes of that step from the tracker. The removal is an entry of the log, so
+    /// later effects wait for its commit.
     pub(super) fn append_write_removal(&mut self, number: u32, ctx: &mut Context<Self>) {
         self.on_effects_safe(writes_of(number), ctx);
         self.append(Vec::new(), TrackerDelta::default(), ctx);

@@ -1,4 +1,5 @@
-//! Keeps the [open requests](OpenRequest) of a machine in its tracker, and brings responses to clients without stream management.
+//! Keeps the [open requests](OpenRequest) of a machine in its tracker, and brings responses to
+//! clients without stream management.
 
 use actix::Context;
 use muster_proto::machine::{
@@ -22,7 +23,8 @@ pub(super) struct RequestUpdates {
     pub(super) is_only_change: bool,
 }
 
-/// Ends a step of a machine. The step gets a change if the replica must learn of its requests or its effects.
+/// Ends a step of a machine. The step gets a change if the replica must learn of its
+/// requests or its effects.
 pub(super) fn finish_step<M: EntityKind>(
     machine: &mut M,
     delivery: &DeliveryContext,
@@ -65,7 +67,8 @@ pub(super) fn finish_step<M: EntityKind>(
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Applies the updates to the tracker. Returns the new entries. The next frame to the backup node has all of this.
+    /// Applies the updates to the tracker. Returns the new entries. The next frame to the backup
+    /// node has all of this.
     pub(super) fn record_requests(
         &mut self,
         updates: RequestUpdates,
@@ -132,7 +135,8 @@ impl<M: EntityKind> EntityActor<M> {
         });
     }
 
-    /// Sends a response with a key. The completion stays open until the node of the socket has the response.
+    /// Sends a response with a key. The completion stays open until the node of the
+    /// socket has the response.
     pub(super) fn send_response(
         &self,
         socket: SocketId,

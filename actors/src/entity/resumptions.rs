@@ -1,7 +1,9 @@
-//! Checks the repetitions of a client that has resumed while some of its stanzas were unsafe (XEP-0198 §5).
+//! Checks the repetitions of a client that has resumed while some of its stanzas were
+//! unsafe (XEP-0198 §5).
 //!
-//! The count `h` of such a resumption omits stanzas that the session has accepted. The session ignores their numbers afterwards.
-//! A client need not repeat them, so a new stanza can have one of these numbers. Its sender gets an error in place of a silent loss.
+//! The count `h` of such a resumption omits stanzas that the session has accepted. The session
+//! ignores their numbers afterwards. A client need not repeat them, so a new stanza can have one of
+//! these numbers. Its sender gets an error in place of a silent loss.
 
 use std::collections::BTreeSet;
 
@@ -13,11 +15,13 @@ use muster_proto::stanza::{Condition, Stanza};
 use super::{EntityActor, EntityKind, State};
 use crate::delivery::completion::{Completion, DeliveryContext};
 
-/// The accepted stanzas of one session that a resumption has not acknowledged. The window of its socket bounds them.
+/// The accepted stanzas of one session that a resumption has not acknowledged. The window of its
+/// socket bounds them.
 pub(super) struct ExpectedRepetitions {
     first: u32,
     last: u32,
-    /// The [`digest`] and the number of each stanza. The digest is 0 if a socket has repeated only the number of an answered request.
+    /// The [`digest`] and the number of each stanza. The digest is 0 if a socket has repeated only
+    /// the number of an answered request.
     digests: BTreeSet<(u64, u32)>,
 }
 
@@ -35,7 +39,8 @@ impl ExpectedRepetitions {
     }
 }
 
-/// A number that a repetition of the stanza has too. A client can add a delay (XEP-0203), so the content counts only without an id.
+/// A number that a repetition of the stanza has too. A client can add a delay (XEP-0203), so the
+/// content counts only without an id.
 pub(super) fn digest(stanza: &Stanza) -> u64 {
     let identity = stanza
         .id
@@ -69,7 +74,8 @@ impl<M: EntityKind> EntityActor<M> {
         sessions.retain(|sid, _| machine.has_connection(*sid));
     }
 
-    /// Refuses a stanza that has the number of an expected repetition, and is none. `completion` is that of its input.
+    /// Refuses a stanza that has the number of an expected repetition, and is none. `completion` is
+    /// that of its input.
     pub(super) fn refuse_unless_repeated(
         &self,
         sid: SessionId,
@@ -102,7 +108,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// The session has accepted the stanza of that number. A later one than all expected repetitions ends the check.
+    /// The session has accepted the stanza of that number. A later one than all expected
+    /// repetitions ends the check.
     pub(super) fn finish_repetitions(&mut self, sid: SessionId, number: u32) {
         if self
             .duplicates

@@ -19,7 +19,8 @@ impl<M: EntityKind> EntityActor<M> {
         if before != now {
             self.context.kinds.of::<M>().recount_sessions(before, now);
         }
-        // The end of the last session counts too, because a new month can have begun since the login.
+        // The end of the last session counts too, because a new month can have
+        // begun since the login.
         if (before.sessions == 0) != (now.sessions == 0) {
             self.context.diagnostics.usage.note_active(&self.address);
         }

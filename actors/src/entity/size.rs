@@ -1,6 +1,8 @@
-//! Limits the size of an entity that fans out. Its snapshot must fit into one message of a link, or it would have no replica.
+//! Limits the size of an entity that fans out. Its snapshot must fit into one message of a link, or
+//! it would have no replica.
 //!
-//! At a limit the entity postpones its inputs, because pending effects usually end soon. Then it refuses stanzas that add to it.
+//! At a limit the entity postpones its inputs, because pending effects usually end soon. Then it
+//! refuses stanzas that add to it.
 
 use std::time::Duration;
 
@@ -11,20 +13,24 @@ use tokio::time::Instant;
 use super::{EntityActor, EntityKind, Input, State, input};
 use crate::delivery::tracker::TrackerDelta;
 
-/// The size at which messages and presence are refused, in eighths of the largest message of a link.
+/// The size at which messages and presence are refused, in eighths of the largest
+/// message of a link.
 const FULL_EIGHTHS: usize = 5;
-/// The same for requests, with which moderators remove occupants. The rest is a reserve for the last accepted step.
+/// The same for requests, with which moderators remove occupants. The rest is a reserve for the
+/// last accepted step.
 const REQUESTS_EIGHTHS: usize = 6;
 /// The estimate counts each change so many times, because indexes repeat its addresses.
 const GROWTH_FACTOR: usize = 3;
 /// The unconfirmed deliveries of a room's messages. A new owner repeats all of them at once.
 const PENDING_RECEIVERS_MAX: usize = 1_000_000;
-/// Inputs wait so long at a limit, besides the grace of the cluster. A failover of receivers takes less time.
+/// Inputs wait so long at a limit, besides the grace of the cluster. A failover of
+/// receivers takes less time.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// A full entity is measured again after this time.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The size of a snapshot. A measurement visits the whole state, so it happens only if the estimate nears the limit.
+/// The size of a snapshot. A measurement visits the whole state, so it happens only if the
+/// estimate nears the limit.
 #[derive(Default)]
 pub(super) struct SnapshotSize {
     /// The time of the last measurement.
@@ -38,7 +44,8 @@ pub(super) struct SnapshotSize {
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// One eighth of the largest message of a link, in bytes. `None`: no other node needs a snapshot.
+    /// One eighth of the largest message of a link, in bytes. `None`: no other
+    /// node needs a snapshot.
     fn eighth_bytes(&self) -> Option<usize> {
         let cluster = self
             .context

@@ -1,8 +1,10 @@
-//! Steps whose second copy is on the nodes of their sockets, so that the backup node gets no frame for them.
+//! Steps whose second copy is on the nodes of their sockets, so that the backup node gets
+//! no frame for them.
 //!
-//! The replica lists these sockets. Each gets its part of a step at once, with a key, and the input is safe when all have confirmed.
-//! The next replicated step carries the net change. After a failover the new owner reads all copies before any input.
-//! A step can have reached only some sockets. Its input is then repeated, and skips the clients whose keys are known.
+//! The replica lists these sockets. Each gets its part of a step at once, with a key, and the input
+//! is safe when all have confirmed. The next replicated step carries the net change. After a
+//! failover the new owner reads all copies before any input. A step can have reached only some
+//! sockets. Its input is then repeated, and skips the clients whose keys are known.
 
 use actix::Context;
 use muster_backoff::Backoff;
@@ -45,7 +47,8 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Ready(machine) = &self.state else {
             return None;
         };
-        // The list also tells the next owner that held presence can be missing. So it stays until the last session ends.
+        // The list also tells the next owner that held presence can be missing. So it stays until
+        // the last session ends.
         let is_needed = match self.tracker.copies {
             Some(_) => machine.sessions() > 0,
             None => {
@@ -89,7 +92,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Defers the changes of a step, and gives them to its sockets. `seen` is its key. `None`: the step must be replicated.
+    /// Defers the changes of a step, and gives them to its sockets. `seen` is its key. `None`: the
+    /// step must be replicated.
     pub(super) fn defer_step(
         &mut self,
         out: &mut Out<M>,

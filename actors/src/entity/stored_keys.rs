@@ -1,12 +1,16 @@
-//! Keeps the idempotency keys of an entity through a [maintenance], so that a repeated input has the outcome of its first attempt.
+//! Keeps the idempotency keys of an entity through a [maintenance], so that a repeated input has
+//! the outcome of its first attempt.
 //!
 //! The keys are always in a replica or in the store, so the owner can die at any moment:
 //!
 //! 1. The entity stores its keys before it revokes its replicas. The write is fenced.
-//! 2. An entity with the mark drops the inputs that these keys name. It adds a record of each refusal before it sends the error.
-//! 3. After the maintenance, each load gives the keys to the tracker. The first load after their retention removes them.
+//! 2. An entity with the mark drops the inputs that these keys name. It adds a record of each
+//!    refusal before it sends the error.
+//! 3. After the maintenance, each load gives the keys to the tracker. The first load after their
+//!    retention removes them.
 //!
-//! The keys are a field among the states of the address, so they cost no query. No machine sees that field.
+//! The keys are a field among the states of the address, so they cost no query. No
+//! machine sees that field.
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use muster_backoff::Backoff;
@@ -30,7 +34,8 @@ use crate::storage::Retry;
 /// The pauses before a rejected write of keys is repeated.
 const RETRY: Backoff = Backoff::millis(250, 10_000);
 
-/// Whether the tracker knows an input that `owner` has handled. That entity has ended at rest, so the messages that it passed on are safe.
+/// Whether the tracker knows an input that `owner` has handled. That entity has ended at rest, so
+/// the messages that it passed on are safe.
 pub(super) fn is_handled(
     tracker: &DeliveryTracker,
     owner: Incarnation,
@@ -43,7 +48,8 @@ pub(super) fn is_handled(
         || is_message && tracker.contains(key.derive(KeySource::Received { owner }))
 }
 
-/// The key that records the refusal of a message or a change in a maintenance. `None`: a repetition may be accepted.
+/// The key that records the refusal of a message or a change in a maintenance. `None`: a
+/// repetition may be accepted.
 pub(super) fn refusal_key(input: &Input, key: IdempotencyKey) -> Option<IdempotencyKey> {
     let Input::Stanza(stanza) = input else {
         return None;
@@ -59,7 +65,8 @@ pub(super) fn refusal_key(input: &Input, key: IdempotencyKey) -> Option<Idempote
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Removes the field with the keys from the stored states, and returns the keys that have not expired.
+    /// Removes the field with the keys from the stored states, and returns the keys
+    /// that have not expired.
     pub(super) fn take_stored_keys(&self, states: &mut Reply) -> Option<StoredKeys> {
         let Reply::Map(fields) = states else {
             return None;
@@ -124,7 +131,8 @@ impl<M: EntityKind> EntityActor<M> {
         })
     }
 
-    /// Repeats the error, if a maintenance has refused the first attempt of this input. Otherwise returns `false`.
+    /// Repeats the error, if a maintenance has refused the first attempt of this input.
+    /// Otherwise returns `false`.
     ///
     /// The first error can be lost with its node. Both have the same key, so the sender gets one.
     pub(super) fn refuses_again(

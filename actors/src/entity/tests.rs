@@ -1,4 +1,5 @@
-//! Tests of entities: a panic loses only one step, and a repeated input is handled once and acknowledged only when safe.
+//! Tests of entities: a panic loses only one step, and a repeated input is handled once and
+//! acknowledged only when safe.
 
 mod archive_search;
 mod damage;
@@ -134,7 +135,8 @@ async fn an_account_without_its_tracker_finds_a_repeated_message_in_its_archive(
 async fn only_a_message_that_the_archive_lacks_ends_the_searches_for_its_source() {
     let context = testing::context(Features::new(muster_features::all()), Limits::default()).await;
 
-    // The second source repeats the message of the first, after one that no search can find. Then it sends two equal messages.
+    // The second source repeats the message of the first, after one that no search can find. Then
+    // it sends two equal messages.
     let attempts = [
         (1, 3, "id='m'", 1),
         (2, 2, "", 2),

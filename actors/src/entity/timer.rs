@@ -34,8 +34,8 @@ impl<M: EntityKind> EntityActor<M> {
             return;
         };
         let timer_due = machine.next_timer();
-        // A timer that is too early is set again when it fires. So nothing needs to be done when the machine postpones
-        // it.
+        // A timer that is too early is set again when it fires. So nothing needs to be done when
+        // the machine postpones it.
         match (timer_due, self.timers.machine) {
             (None, None) => return,
             (Some(timer_due), Some((set, _))) if set <= timer_due => return,

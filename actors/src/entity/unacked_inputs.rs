@@ -9,9 +9,11 @@ use muster_proto::sm_queue::is_ahead;
 
 use crate::delivery::completion::CompletionState;
 
-/// A socket is informed after this number of handled stanzas. It is a fraction of the socket's window.
+/// A socket is informed after this number of handled stanzas. It is a fraction of
+/// the socket's window.
 const REPORT_EVERY: u64 = 16;
-/// A socket is informed at once of a handled stanza of this size in bytes, because large ones fill its window.
+/// A socket is informed at once of a handled stanza of this size in bytes, because large
+/// ones fill its window.
 const LARGE_STANZA_BYTES: usize = 16 * 1024;
 /// A queue exceeds this number of inputs only during an outage of the store.
 const LONG_QUEUE: usize = 256;
@@ -139,7 +141,8 @@ impl<I> UnackedInputs<I> {
         }
     }
 
-    /// Adds an input that waits until all earlier ones are safe. Returns its index for [`UnackedInputs::release_overdue`].
+    /// Adds an input that waits until all earlier ones are safe. Returns its index for
+    /// [`UnackedInputs::release_overdue`].
     pub fn wait(&mut self, sid: SessionId, origin: (SocketId, u64), input: I) -> u64 {
         let is_due = is_due(origin.1);
         self.push(
@@ -172,7 +175,8 @@ impl<I> UnackedInputs<I> {
                 self.queues.len() - 1
             });
         let queue = &mut self.queues[index];
-        // A client repeats all unacknowledged stanzas with each resumption. During an outage these can be thousands.
+        // A client repeats all unacknowledged stanzas with each resumption. During an outage
+        // these can be thousands.
         if queue.entries.len() > LONG_QUEUE
             && queue
                 .entries
@@ -194,7 +198,8 @@ impl<I> UnackedInputs<I> {
         }
     }
 
-    /// Informs a socket on another node than `me` as soon as that input is safe, unless a later input has arrived.
+    /// Informs a socket on another node than `me` as soon as that input is safe, unless a later
+    /// input has arrived.
     pub fn hasten_report(&mut self, sid: SessionId, index: u64, me: Incarnation) {
         let is_last = self.entry(sid, index + 1).is_none();
         if let Some(entry) = self.entry(sid, index) {
@@ -252,7 +257,8 @@ impl<I> UnackedInputs<I> {
         queue.next(again)
     }
 
-    /// The number of the oldest unsafe input of a session: in its managed stream, or else at its socket.
+    /// The number of the oldest unsafe input of a session: in its managed stream, or
+    /// else at its socket.
     pub fn oldest(&self, sid: SessionId, is_managed: bool) -> Option<u32> {
         let queue = self.queues.iter().find(|queue| queue.sid == sid)?;
         queue.entries.iter().find_map(|entry| {
@@ -269,7 +275,8 @@ impl<I> UnackedInputs<I> {
         self.queues.iter().map(|queue| queue.sid).collect()
     }
 
-    /// The socket and the number of the newest stanza of each managed stream that has unsafe stanzas.
+    /// The socket and the number of the newest stanza of each managed stream that
+    /// has unsafe stanzas.
     pub fn newest_stanzas(&self) -> impl Iterator<Item = (SocketId, u32)> {
         let numbered = |entry: &Entry<I>| Some((entry.origin.0, entry.number?));
         self.queues
@@ -282,7 +289,8 @@ impl<I> UnackedInputs<I> {
         self.queues.iter().map(|queue| queue.bytes).sum()
     }
 
-    /// The newest input of a session and the bytes since the last call, if its socket waits for a report of new inputs.
+    /// The newest input of a session and the bytes since the last call, if its socket waits for a
+    /// report of new inputs.
     pub fn take_new(&mut self, sid: SessionId) -> Option<((SocketId, u64), usize)> {
         let queue = self.queues.iter_mut().find(|queue| queue.sid == sid)?;
         let is_due = queue.new_bytes > 0 && queue.entries.iter().any(|entry| entry.is_due);

@@ -1,10 +1,13 @@
-//! Keeps the order between the stanzas of replicated steps and those of steps without changes (RFC 6120 §10.1).
+//! Keeps the order between the stanzas of replicated steps and those of steps without
+//! changes (RFC 6120 §10.1).
 //!
-//! A successor repeats the pending effects of its replica at once. It gets the input of a step without changes only later, from its sender.
-//! So an archived message would overtake an earlier chat state, or a room's message an earlier private one.
+//! A successor repeats the pending effects of its replica at once. It gets the input of a step
+//! without changes only later, from its sender. So an archived message would overtake an earlier
+//! chat state, or a room's message an earlier private one.
 //!
-//! The owner therefore remembers the stanzas of such a step until its input is safe. If a replicated step sends a stanza meanwhile,
-//! they become pending effects before it. They keep the key of their input, so their receivers drop the sender's repetition.
+//! The owner therefore remembers the stanzas of such a step until its input is safe. If a
+//! replicated step sends a stanza meanwhile, they become pending effects before it. They keep the
+//! key of their input, so their receivers drop the sender's repetition.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,10 +23,12 @@ use crate::delivery::exactly_once;
 use crate::delivery::tracker::{Item, PendingEffects};
 use crate::runtime::mailbox::later;
 
-/// An entity without steps looks at this interval for inputs that have become safe, while the replica has their stanzas.
+/// An entity without steps looks at this interval for inputs that have become safe, while the
+/// replica has their stanzas.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The steps without changes whose stanzas can still be on their way. The windows of their senders bound them.
+/// The steps without changes whose stanzas can still be on their way. The windows of their
+/// senders bound them.
 #[derive(Default)]
 pub(super) struct UnreplicatedSteps(Option<Box<OpenSteps>>);
 
@@ -31,7 +36,8 @@ pub(super) struct UnreplicatedSteps(Option<Box<OpenSteps>>);
 struct OpenSteps {
     /// The steps that only this node knows, oldest first.
     local: VecDeque<LocalStep>,
-    /// The steps that have become pending effects, oldest first. Each has its number in the tracker, and its input.
+    /// The steps that have become pending effects, oldest first. Each has its number in the
+    /// tracker, and its input.
     pending: VecDeque<(u32, Arc<CompletionState>)>,
     has_timer: bool,
 }
@@ -74,7 +80,8 @@ impl UnreplicatedSteps {
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Turns the stanzas of the open steps into pending effects, and returns these. Called before a replicated step that sends a stanza.
+    /// Turns the stanzas of the open steps into pending effects, and returns these. Called before a
+    /// replicated step that sends a stanza.
     pub(super) fn replicate_open_steps(
         &mut self,
         now: ClusterTime,

@@ -1,6 +1,7 @@
 //! Counts the messages of an account for the usage of its domain.
 //!
-//! Clients and sockets repeat messages after a failure. Only the entity recognises a repetition, so the socket cannot count them.
+//! Clients and sockets repeat messages after a failure. Only the entity recognises a repetition, so
+//! the socket cannot count them.
 
 use muster_proto::classify::{Content, classify};
 use muster_proto::machine::{Input, SessionId};
@@ -37,7 +38,8 @@ impl<M: EntityKind> EntityActor<M> {
         (is_counted && !is_known()).then_some(NewMessage { sid, number })
     }
 
-    /// Counts the message after its step, unless the machine has ignored it. The client then sends it again.
+    /// Counts the message after its step, unless the machine has ignored it. The client
+    /// then sends it again.
     pub(super) fn count_message(&self, message: NewMessage) {
         if message
             .number
@@ -48,7 +50,8 @@ impl<M: EntityKind> EntityActor<M> {
     }
 }
 
-/// Whether a message has a body, an encrypted payload or a file. No further element can change that answer.
+/// Whether a message has a body, an encrypted payload or a file. No further element can
+/// change that answer.
 fn has_content(message: &Stanza) -> bool {
     let facts = message.facts;
     if facts.contains(Facts::VISIBLE) {
@@ -62,7 +65,8 @@ fn has_content(message: &Stanza) -> bool {
     (facts.contains(Facts::BODY) || is_encrypted) && !is_only_signal(message)
 }
 
-/// Some clients add an empty body or an encryption marker (XEP-0380) to these signals. With a text, a message has another class.
+/// Some clients add an empty body or an encryption marker (XEP-0380) to these signals. With a text,
+/// a message has another class.
 fn is_only_signal(message: &Stanza) -> bool {
     message
         .facts
@@ -73,7 +77,8 @@ fn is_only_signal(message: &Stanza) -> bool {
         )
 }
 
-/// Whether an OMEMO element without a payload accompanies the payload of XEP-0384, XEP-0373 or XEP-0027.
+/// Whether an OMEMO element without a payload accompanies the payload of XEP-0384,
+/// XEP-0373 or XEP-0027.
 fn has_payload_beside_key(message: &Stanza) -> bool {
     let count = |name| message.tags(name).count();
     // A private message in a room has one `<x/>` that is no payload.

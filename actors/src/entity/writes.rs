@@ -1,10 +1,12 @@
 //! The writes of accepted inputs ([`Effect::Persist`]). Each is retried until it succeeds.
 //!
-//! The queue of the store repeats a write while the store is unavailable. The entity repeats a write that the store has
-//! answered with an error. Queries do not wait here, so an outage does not delay their errors.
+//! The queue of the store repeats a write while the store is unavailable. The entity repeats a
+//! write that the store has answered with an error. Queries do not wait here, so an outage does not
+//! delay their errors.
 //!
-//! A new owner repeats the writes that its replica has. That could undo the later change of another writer, such as an administrator.
-//! So a write that replaces data is confirmed only after the replica has dropped it.
+//! A new owner repeats the writes that its replica has. That could undo the later change of another
+//! writer, such as an administrator. So a write that replaces data is confirmed only after the
+//! replica has dropped it.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -32,7 +34,8 @@ use crate::storage::{Batch, Pending, Retry};
 
 /// The pauses before a failed write is repeated.
 const RETRY: Backoff = Backoff::millis(250, 10_000);
-/// A rejected write is reported as a fault from this number of failures on, because a single rejection can be transient.
+/// A rejected write is reported as a fault from this number of failures on, because a single
+/// rejection can be transient.
 const FAILURES_FOR_REPORT: u32 = 3;
 
 /// The writes of an entity that the store has not confirmed, in order.
@@ -47,7 +50,8 @@ pub(super) struct AcceptedWrites<M: EntityKind> {
     /// The store has rejected the first write for another reason than its fencing token.
     is_rejected: bool,
     pause: Option<Pin<Box<Sleep>>>,
-    /// A key that the next owner has got together with these writes: see [`EntityActor::detach_writes`].
+    /// A key that the next owner has got together with these writes: see
+    /// [`EntityActor::detach_writes`].
     handover_key: Option<IdempotencyKey>,
 }
 
@@ -62,7 +66,8 @@ struct AcceptedWrite<M: EntityKind> {
 #[derive(Default)]
 pub(super) struct WriteCompletion {
     pub(super) effect: Completion,
-    /// The number of the step in the tracker, if its writes replace data. All its unfinished writes share the pointer.
+    /// The number of the step in the tracker, if its writes replace data. All its unfinished writes
+    /// share the pointer.
     pub(super) step: Option<Rc<u32>>,
 }
 
@@ -75,7 +80,8 @@ pub(super) enum AfterWrite<M: EntityKind> {
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Writes until the store confirms, and then settles `done`. See [`Retry::UntilWritten`] for `held_bytes`.
+    /// Writes until the store confirms, and then settles `done`. See
+    /// [`Retry::UntilWritten`] for `held_bytes`.
     pub(super) fn persist(
         &mut self,
         writes: Vec<Write>,
@@ -129,7 +135,8 @@ impl<M: EntityKind> EntityActor<M> {
         self.write_in(self.write_epoch(), writes, retry)
     }
 
-    /// A leaving entity does not wait for a store that fails. With the older epoch, its writes cannot follow those of the next owner.
+    /// A leaving entity does not wait for a store that fails. With the older epoch, its writes
+    /// cannot follow those of the next owner.
     fn write_epoch(&self) -> Epoch {
         let membership = &self.context.membership;
         let epoch = membership.epoch();
@@ -149,7 +156,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Whether the handover to that node waits for writes. While the store fails, it waits only for those that no fence would stop.
+    /// Whether the handover to that node waits for writes. While the store fails, it waits only for
+    /// those that no fence would stop.
     pub(super) fn awaits_writes(&self, to: Incarnation) -> bool {
         let Some(writes) = self.writes.as_ref().filter(|writes| !writes.is_rejected) else {
             return false;
@@ -159,7 +167,8 @@ impl<M: EntityKind> EntityActor<M> {
         !is_fenced || self.context.storage.queue_state() == QueueState::Normal
     }
 
-    /// The worst state of the queues that an input would add to: that of this node, the share of the domain in it, and that of the receiver's node.
+    /// The worst state of the queues that an input would add to: that of this node, the share of
+    /// the domain in it, and that of the receiver's node.
     pub(super) fn queue_state(&self, input: &Input, is_of_client: bool) -> QueueState {
         let (state, cause) = match () {
             () if self.lacks_memory_for(input) => (QueueState::Overfull, RefusalCause::Memory),
@@ -212,7 +221,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// The tracker for a new owner. It has all unconfirmed writes, also those of steps without changes.
+    /// The tracker for a new owner. It has all unconfirmed writes, also those of
+    /// steps without changes.
     pub(super) fn tracker_with_writes(&mut self) -> DeliveryTracker {
         let mut tracker = self.tracker.clone();
         if let Some(accepted) = &mut self.writes {
@@ -232,10 +242,12 @@ impl<M: EntityKind> EntityActor<M> {
         tracker
     }
 
-    /// The entity has ended here. The inputs of its unconfirmed writes wait until the store answers this node's attempt.
+    /// The entity has ended here. The inputs of its unconfirmed writes wait until the store answers
+    /// this node's attempt.
     ///
-    /// A refused attempt does not show that the next owner has repeated the write. So that owner gets an order with a key that
-    /// it knows already. It confirms such a duplicate only after its writes.
+    /// A refused attempt does not show that the next owner has repeated the write. So that
+    /// owner gets an order with a key that it knows already. It confirms such a duplicate
+    /// only after its writes.
     pub(super) fn detach_writes(&mut self) {
         let Some(accepted) = self.writes.take() else {
             return;
@@ -274,8 +286,8 @@ impl<M: EntityKind> EntityActor<M> {
         });
     }
 
-    /// The store has answered a write of this step. After the last one, removes them all from the replica, and returns `true`.
-    /// Later effects wait for the commit of that removal.
+    /// The store has answered a write of this step. After the last one, removes them all from the
+    /// replica, and returns `true`. Later effects wait for the commit of that removal.
     pub(super) fn finish_write(&mut self, step: Option<Rc<u32>>, ctx: &mut Context<Self>) -> bool {
         let Some(number) = step
             .and_then(Rc::into_inner)
@@ -356,7 +368,8 @@ impl<M: EntityKind> EntityActor<M> {
         while let Some(accepted) = &mut self.writes {
             if let Some(pause) = &mut accepted.pause {
                 ready!(pause.as_mut().poll(task));
-                // A node without a lease may have lost the slot. Then its successor repeats the writes.
+                // A node without a lease may have lost the slot. Then its successor
+                // repeats the writes.
                 accepted.pause = self
                     .context
                     .is_fenced()

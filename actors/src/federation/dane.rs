@@ -1,6 +1,8 @@
-//! DANE (RFC 6698, RFC 7673): a domain names the certificates of its servers in DNS, and DNSSEC protects that.
+//! DANE (RFC 6698, RFC 7673): a domain names the certificates of its servers in DNS, and
+//! DNSSEC protects that.
 //!
-//! The name server validates the signatures. It must run on this machine, or resolv.conf must say `trust-ad`.
+//! The name server validates the signatures. It must run on this machine, or resolv.conf
+//! must say `trust-ad`.
 
 use hickory_resolver::proto::rr::rdata::TLSA;
 use hickory_resolver::proto::rr::rdata::tlsa::{CertUsage, Matching, Selector};
@@ -16,7 +18,8 @@ use openssl::x509::{X509, X509Ref, X509StoreContext};
 use super::resolver::{LookupFailed, Resolver};
 use super::srv;
 
-/// The certificates that a server may have, according to its TLSA records. Without records, DANE does not apply.
+/// The certificates that a server may have, according to its TLSA records. Without records,
+/// DANE does not apply.
 #[derive(Debug, Default)]
 pub struct Pins(Vec<TLSA>);
 
@@ -30,7 +33,8 @@ impl Pins {
     /// Looks up the TLSA records of a server.
     ///
     /// # Errors
-    /// DNS does not answer. It is not safe to continue without the records, because an attacker may hide them.
+    /// DNS does not answer. It is not safe to continue without the records, because an
+    /// attacker may hide them.
     pub(crate) async fn look_up(
         resolver: &Resolver,
         host: &str,
@@ -69,7 +73,8 @@ impl Pins {
         }
     }
 
-    /// Ignores the certificate usages 0 and 1. They require a certificate that is valid without DANE, so they add nothing.
+    /// Ignores the certificate usages 0 and 1. They require a certificate that is valid without
+    /// DANE, so they add nothing.
     fn new(records: Vec<RData>) -> Self {
         let usable = records.into_iter().filter_map(|data| match data {
             RData::TLSA(pin) => Some(pin),
@@ -87,7 +92,8 @@ impl Pins {
         self.0.is_empty()
     }
 
-    /// Whether DNS names the certificate of the other side, or the authority that issued it for this domain.
+    /// Whether DNS names the certificate of the other side, or the authority that issued
+    /// it for this domain.
     pub(crate) fn matches(&self, certificates: &PeerCertificates, domain: &str) -> bool {
         let covers = |pin: &TLSA| match pin.cert_usage {
             CertUsage::DaneEe => is_pinned(pin, &certificates.leaf),

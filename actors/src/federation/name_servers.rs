@@ -1,4 +1,5 @@
-//! DNS lookups for diagnosis. They use the name servers of federation, and no cache of earlier calls.
+//! DNS lookups for diagnosis. They use the name servers of federation, and no
+//! cache of earlier calls.
 
 use std::net::IpAddr;
 
@@ -34,7 +35,8 @@ impl NameServers {
         resolver::static_addresses(host)
     }
 
-    /// The hosts and ports of SRV records. An empty host means that there is no such service. `None`: no name server answers.
+    /// The hosts and ports of SRV records. An empty host means that there is no such service.
+    /// `None`: no name server answers.
     pub async fn services(&self, name: &str) -> Option<Vec<(String, u16)>> {
         let records = self
             .0

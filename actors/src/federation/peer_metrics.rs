@@ -1,6 +1,7 @@
 //! Metrics with the name of a remote domain.
 //!
-//! Anybody can own any number of domains, so only the first ones get a name of their own. The others count as `other`.
+//! Anybody can own any number of domains, so only the first ones get a name of their own. The
+//! others count as `other`.
 
 use std::collections::HashSet;
 use std::sync::LazyLock;
@@ -14,7 +15,8 @@ const NAMES_MAX: usize = 200;
 /// The label of all further domains.
 const OTHER: &str = "other";
 
-/// The counters of one connection to another server. The connection counts as open until this is dropped.
+/// The counters of one connection to another server. The connection counts as open
+/// until this is dropped.
 pub(crate) struct ConnectionMetrics {
     received: Counter,
     sent: Counter,

@@ -1,7 +1,8 @@
 //! DNS lookups with the transports, the cache and the configuration readers of hickory-resolver.
 //!
-//! DANE needs the AD bit (RFC 6840 §5.7) of every answer, also of an empty one. The library's `Resolver` neither requests that
-//! bit nor keeps it for empty answers, so this module sends its queries one layer below.
+//! DANE needs the AD bit (RFC 6840 §5.7) of every answer, also of an empty one. The library's
+//! `Resolver` neither requests that bit nor keeps it for empty answers, so this module sends its
+//! queries one layer below.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -49,7 +50,8 @@ pub(crate) struct LookupFailed;
 /// The name servers of this node.
 pub(crate) struct Resolver {
     servers: Vec<SocketAddr>,
-    /// Whether the DNSSEC validation of servers on other machines counts: resolv.conf(5), `trust-ad`.
+    /// Whether the DNSSEC validation of servers on other machines counts:
+    /// resolv.conf(5), `trust-ad`.
     are_trusted: bool,
     cache: ResponseCache,
 }
@@ -160,7 +162,8 @@ impl Resolver {
         self.are_trusted || server.ip().is_loopback()
     }
 
-    /// The name servers for a type of record. A fallback from a trusted server to an untrusted one would switch DANE off.
+    /// The name servers for a type of record. A fallback from a trusted server to an untrusted one
+    /// would switch DANE off.
     fn servers_for(&self, kind: RecordType) -> Vec<SocketAddr> {
         let is_first_trusted = self
             .servers

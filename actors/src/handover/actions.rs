@@ -1,4 +1,5 @@
-//! Performs the actions of the state machines of moving slots. Slots that need the same action share its work.
+//! Performs the actions of the state machines of moving slots. Slots that need the same
+//! action share its work.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,8 @@ impl HandoverDriver<'_> {
         );
     }
 
-    /// Performs the actions of these slots until each slot waits or has finished. Any thread may call this at any time.
+    /// Performs the actions of these slots until each slot waits or has finished. Any thread may
+    /// call this at any time.
     pub(super) fn advance_slots(&self, mut slots: Vec<SlotKey>) {
         loop {
             slots.extend(self.advance_flush());

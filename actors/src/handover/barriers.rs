@@ -1,6 +1,7 @@
 //! The messages of the two [barriers](crate::state::moving_slots::barriers) of a handover.
 //!
-//! A barrier does not wait for a member that is still joining. Such a member has no entities and no connections.
+//! A barrier does not wait for a member that is still joining. Such a member has no entities
+//! and no connections.
 
 use futures_util::future::join_all;
 use muster_cluster::handover::Action;
@@ -12,8 +13,9 @@ use crate::runtime::executor::Executor;
 use crate::state::moving_slots::{Moves, SlotKey};
 
 impl HandoverDriver<'_> {
-    /// Reports to all nodes that this node has applied a view, after every arbiter has finished its work under the previous
-    /// one. The report follows the events that sockets repeat after a failover.
+    /// Reports to all nodes that this node has applied a view, after every arbiter has
+    /// finished its work under the previous one. The report follows the events that sockets
+    /// repeat after a failover.
     pub(super) fn send_view_ack(&self, epoch: Epoch) {
         let context = self.context.clone();
         actix_rt::spawn(critical::task("view-ack", async move {

@@ -1,7 +1,9 @@
-//! Slots whose entities can be in the store, because their last owner has stopped without a successor.
+//! Slots whose entities can be in the store, because their last owner has stopped
+//! without a successor.
 //!
-//! Such a slot waits like one in a handover, until this node has restored its snapshots. So no newer work precedes a snapshot.
-//! The first slots of a node of a site wait in the same way, until it has read the changes that it has missed while joining.
+//! Such a slot waits like one in a handover, until this node has restored its snapshots. So no
+//! newer work precedes a snapshot. The first slots of a node of a site wait in the same way, until
+//! it has read the changes that it has missed while joining.
 
 use std::sync::atomic::Ordering;
 
@@ -9,7 +11,8 @@ use muster_cluster::{Member, Role, RoutingTable, Slot, State};
 
 use crate::context::NodeContext;
 
-/// Whether members own slots that no other member can take. These members can store their entities at any time.
+/// Whether members own slots that no other member can take. These members can store their
+/// entities at any time.
 pub(crate) fn has_draining_owner(table: &RoutingTable) -> bool {
     // A draining member owns slots only if no member of its role is up, so one slot stands for all.
     let is_draining = |role| {

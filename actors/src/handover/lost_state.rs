@@ -1,7 +1,8 @@
 //! Tells sessions and rooms about those that were lost with their owner and its backup.
 //!
-//! If one view removes both nodes, every node sees the loss in its table. But while the [`Redundancy`] is reduced, the table
-//! can name a backup node that may have all replicas, some, or none. Only the next owner knows which, so it reports the entities that it has.
+//! If one view removes both nodes, every node sees the loss in its table. But while the
+//! [`Redundancy`] is reduced, the table can name a backup node that may have all replicas, some, or
+//! none. Only the next owner knows which, so it reports the entities that it has.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,7 +44,8 @@ impl HandoverDriver<'_> {
             })
     }
 
-    /// Records the replicas that a view removes. Returns whether a node that it removes can have had the last copy of an entity.
+    /// Records the replicas that a view removes. Returns whether a node that it removes can have
+    /// had the last copy of an entity.
     pub(super) fn reduce_redundancy(
         &self,
         new: &RoutingTable,
@@ -65,7 +67,8 @@ impl HandoverDriver<'_> {
         })
     }
 
-    /// Records full redundancy when all active members have reported it for the applied view. `own` is this node's report.
+    /// Records full redundancy when all active members have reported it for the applied view. `own`
+    /// is this node's report.
     pub fn check_redundancy(&self, own: Load) {
         let table = self.membership.table();
         let is_active = table
@@ -88,9 +91,11 @@ impl HandoverDriver<'_> {
         }
     }
 
-    /// Tells all nodes which entities these slots have. All have arrived, and no parked call has loaded another one.
+    /// Tells all nodes which entities these slots have. All have arrived, and no parked call has
+    /// loaded another one.
     ///
-    /// The slots start after a flush. So each room has the report before a client can log in and enter it again.
+    /// The slots start after a flush. So each room has the report before a client can log in
+    /// and enter it again.
     pub(super) fn report_lost_state(&self, slots: &[SlotKey]) {
         let slots: HashSet<SlotKey> = slots.iter().copied().collect();
         reached!("owner-dies-before-repair");
@@ -115,7 +120,8 @@ impl HandoverDriver<'_> {
         self.handle_lost_state(lost);
     }
 
-    /// Tells an entity that has just started here about the losses that it can have missed on its way.
+    /// Tells an entity that has just started here about the losses that it can have
+    /// missed on its way.
     pub(crate) fn repeat_losses(&self, registry: &EntityRegistry, slot: Slot, address: &BareJid) {
         let losses = self
             .handovers
@@ -129,8 +135,8 @@ impl HandoverDriver<'_> {
         }
     }
 
-    /// Passes lost rooms on to the next owners of this node's sessions.
-    /// Such an owner can have handled the report before it knew of the handover, and before the sessions arrived.
+    /// Passes lost rooms on to the next owners of this node's sessions. Such an owner can have
+    /// handled the report before it knew of the handover, and before the sessions arrived.
     fn forward_lost_rooms(&self, lost: &LostState) {
         let epoch = self.membership.epoch();
         let slots = Vec::from_iter(

@@ -1,7 +1,8 @@
-//! Moves slots between nodes without losing or reordering messages. `docs/protocol.md` explains the protocol.
+//! Moves slots between nodes without losing or reordering messages. `docs/protocol.md`
+//! explains the protocol.
 //!
-//! Each moving slot has a state machine, a [`muster_cluster::handover::Handover`], which makes all decisions.
-//! This module turns views into its events, and [`actions`] performs its actions.
+//! Each moving slot has a state machine, a [`muster_cluster::handover::Handover`], which makes all
+//! decisions. This module turns views into its events, and [`actions`] performs its actions.
 
 mod actions;
 mod barriers;
@@ -54,8 +55,9 @@ impl NodeContext {
 }
 
 impl HandoverDriver<'_> {
-    /// Applies a new table. Tables that were missed are applied first, because each handover is defined by two consecutive
-    /// tables. If they are no longer known, the node applies no table until it has left the view.
+    /// Applies a new table. Tables that were missed are applied first, because each handover is
+    /// defined by two consecutive tables. If they are no longer known, the node applies no table
+    /// until it has left the view.
     pub fn apply_table(&self, new: Arc<RoutingTable>, handle: Handler) {
         let acted = self.membership.epoch();
         // The next owners wait for the end of a node that stores its entities.
@@ -88,7 +90,8 @@ impl HandoverDriver<'_> {
         self.apply_next_table(new, handle);
     }
 
-    /// Applies the next table. Other threads route messages meanwhile, so the order of the phases matters.
+    /// Applies the next table. Other threads route messages meanwhile, so the order of
+    /// the phases matters.
     fn apply_next_table(&self, new: Arc<RoutingTable>, handle: Handler) {
         let old = self.membership.table();
         debug_assert!(new.epoch() > old.epoch(), "epochs rise");
@@ -151,10 +154,11 @@ impl HandoverDriver<'_> {
         self.context.mark_stale_replicas();
     }
 
-    /// Begins the arrivals of the new slots. Returns the slots that need none, each with its dead owner.
+    /// Begins the arrivals of the new slots. Returns the slots that need none, each
+    /// with its dead owner.
     ///
-    /// A dead owner may have reported that it had all its entities, and that its backup nodes had all replicas.
-    /// That is the usual failover, and it waits for no other node.
+    /// A dead owner may have reported that it had all its entities, and that its backup nodes had
+    /// all replicas. That is the usual failover, and it waits for no other node.
     fn expect_slots(
         &self,
         [old, new]: [&RoutingTable; 2],
@@ -230,7 +234,8 @@ impl HandoverDriver<'_> {
         });
     }
 
-    /// Begins the departures of the lost slots. Tells the entities of all leaving slots where they go now.
+    /// Begins the departures of the lost slots. Tells the entities of all leaving slots
+    /// where they go now.
     fn release_slots(&self, [old, new]: [&RoutingTable; 2], diff: &TableDiff) {
         self.handovers.with(|moves| {
             for (slot_key, to) in &diff.leaving {
@@ -316,8 +321,8 @@ impl HandoverDriver<'_> {
         }
     }
 
-    /// Handles the deferred messages that waited for the current view. The lock is not held, because receiving threads wait for
-    /// it.
+    /// Handles the deferred messages that waited for the current view. The lock is not held,
+    /// because receiving threads wait for it.
     fn catch_up(&self, handle: Handler) {
         self.handovers.early.lock().is_catching_up = true;
         let mut later = VecDeque::new();

@@ -1,5 +1,6 @@
-//! Tracks the unfinished handovers of all nodes. If an old owner dies, its traffic with the sockets of the moved sessions can be lost.
-//! So these sockets fail over, although their slots keep the new owner.
+//! Tracks the unfinished handovers of all nodes. If an old owner dies, its traffic with the
+//! sockets of the moved sessions can be lost. So these sockets fail over, although their slots
+//! keep the new owner.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,8 @@ use crate::context::NodeContext;
 use crate::requests::Request;
 use crate::state::moving_slots::table_diff::TableDiff;
 
-/// All nodes have received the messages of this node for the slots that it has given away up to this epoch.
+/// All nodes have received the messages of this node for the slots that it has given
+/// away up to this epoch.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct HandoverEnd {
     node: Incarnation,
@@ -37,7 +39,8 @@ impl Request for HandoverEnd {
 }
 
 impl HandoverDriver<'_> {
-    /// Records the handovers of a new view. Returns for each slot whether its sockets must fail over, unless none must.
+    /// Records the handovers of a new view. Returns for each slot whether its sockets must fail
+    /// over, unless none must.
     pub(super) fn track_old_owners(&self, diff: &TableDiff, epoch: Epoch) -> Option<Vec<bool>> {
         let mut interrupted = diff.owner_died.clone();
         self.handovers.with(|moves| {
@@ -62,7 +65,8 @@ impl HandoverDriver<'_> {
         lost.contains(&true).then_some(lost)
     }
 
-    /// Tells all nodes that the slots of this node have left. `None`: some have not left, or all nodes know it.
+    /// Tells all nodes that the slots of this node have left. `None`: some have not left, or
+    /// all nodes know it.
     pub fn announce_handover_end(&self) -> Option<impl Future<Output = ()> + use<>> {
         let (node, epoch) = (self.membership.me(), self.handovers.applied_epoch());
         let is_old_owner = self

@@ -1,7 +1,9 @@
-//! Recovers the slots of a dead owner. Any member can have its replicas, or entities that were on their way to it.
+//! Recovers the slots of a dead owner. Any member can have its replicas, or entities that were
+//! on their way to it.
 //!
-//! So the new owner asks all members. A member answers when it has sent all that it has, and the new owner repeats its
-//! question until then. A live previous owner gets the same question, because it may have missed the view that moved the slot.
+//! So the new owner asks all members. A member answers when it has sent all that it has, and the
+//! new owner repeats its question until then. A live previous owner gets the same question, because
+//! it may have missed the view that moved the slot.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +23,8 @@ use crate::state::moving_slots::SlotKey;
 use crate::state::registry::EntityRegistry;
 use crate::state::replicas::{EntityName, slot_of};
 
-/// A replica that the view does not need stays at least for this time. No safety rests on it: see [`muster_cluster::ReplicaSet`].
+/// A replica that the view does not need stays at least for this time. No safety rests on it: see
+/// [`muster_cluster::ReplicaSet`].
 const UNCLAIMED_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// Whether a node had all its entities and replicas in the view of that epoch, by this report.
@@ -53,8 +56,9 @@ impl HandoverDriver<'_> {
 
     /// Drops old replicas that the view does not need. Called periodically.
     ///
-    /// Such a replica can be the only second copy of its entity, or the only copy after a death.
-    /// So it stays while a slot moves here, and until all other active members have reported their slots and replicas.
+    /// Such a replica can be the only second copy of its entity, or the only copy after a death. So
+    /// it stays while a slot moves here, and until all other active members have reported their
+    /// slots and replicas.
     pub fn drop_unclaimed_replicas(&self) {
         let others = self.membership.active_others().into_iter().collect();
         if self.handovers.has_moves()
@@ -141,7 +145,8 @@ impl HandoverDriver<'_> {
         self.send_slots_moved(new_owner, role, slots, transfer, false);
     }
 
-    /// Keeps the replica of a dead owner until all members have answered. The entity itself can still arrive before that.
+    /// Keeps the replica of a dead owner until all members have answered. The entity itself can
+    /// still arrive before that.
     pub fn keep_orphan(&self, role: Role, entity: EntityName, snapshot: EntitySnapshot) {
         self.handovers
             .with_slot((role, slot_of(&entity.1)), |moving| {
@@ -157,7 +162,8 @@ impl HandoverDriver<'_> {
 
     /// Turns the replicas of these slots into entities. Each slot comes with its dead owner.
     ///
-    /// Only that owner's replicas have all commits. A replica from an earlier owner can be older than the store.
+    /// Only that owner's replicas have all commits. A replica from an earlier owner can be
+    /// older than the store.
     pub(super) fn promote(&self, slots: &HashMap<SlotKey, Incarnation>) -> Vec<EntityName> {
         if slots.is_empty() {
             return Vec::new();
@@ -165,7 +171,8 @@ impl HandoverDriver<'_> {
 
         let mut replicas = Vec::new();
         for registry in self.context.kinds.iter() {
-            // An entity that has moved on can have returned to the dead owner. Then a later arrival needs its replica.
+            // An entity that has moved on can have returned to the dead owner. Then a later arrival
+            // needs its replica.
             let eligible = registry.replicas.take_if(|address, replica| {
                 slots.get(&(registry.kind.role, replica.slot)) == Some(&replica.owner)
                     && !self.has_moved_on(registry, address)
@@ -221,7 +228,8 @@ impl HandoverDriver<'_> {
         has_moved == Some(true)
     }
 
-    /// Lets promoted entities repeat the pending effects of their previous owner, by the current table.
+    /// Lets promoted entities repeat the pending effects of their previous owner, by
+    /// the current table.
     pub(super) fn resume_promoted(&self, promoted: &[EntityName]) {
         for (kind, address) in promoted {
             let Some(registry) = self.context.kinds.get(*kind) else {

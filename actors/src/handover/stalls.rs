@@ -1,4 +1,5 @@
-//! Notices handovers that make no progress. No time limit ends a handover: it can only warn, or remove this node from the view.
+//! Notices handovers that make no progress. No time limit ends a handover: it can only warn, or
+//! remove this node from the view.
 
 use std::time::Duration;
 
@@ -54,7 +55,8 @@ impl HandoverDriver<'_> {
             .collect()
     }
 
-    /// Whether entities of this node block a handover. The node then withdraws, so that their replicas take over.
+    /// Whether entities of this node block a handover. The node then withdraws, so that their
+    /// replicas take over.
     pub(crate) fn blocks_handover(&self) -> bool {
         self.handovers.with(|moves| {
             moves

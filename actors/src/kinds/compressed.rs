@@ -1,4 +1,5 @@
-//! A machine as a compressed snapshot. It needs a fraction of the memory, and the next input decompresses it.
+//! A machine as a compressed snapshot. It needs a fraction of the memory, and the next
+//! input decompresses it.
 
 use std::marker::PhantomData;
 use std::time::Duration;

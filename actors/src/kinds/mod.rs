@@ -1,7 +1,8 @@
 //! The kinds of entities: the trait, and its implementation for each machine.
 //!
-//! A new kind is one file in this directory and one line in [`crate::system::assembly`]. Replication, failover, handover and routing
-//! work for every kind in the table. Sites add their two kinds to the table; the orphan rule keeps those files here.
+//! A new kind is one file in this directory and one line in [`crate::system::assembly`].
+//! Replication, failover, handover and routing work for every kind in the table. Sites add their
+//! two kinds to the table; the orphan rule keeps those files here.
 
 mod component;
 pub(crate) mod compressed;
@@ -32,8 +33,8 @@ use serde::{Deserialize, Serialize};
 use crate::diagnostics::Peer;
 use crate::other_sites::SiteHandle;
 
-/// Identifies a kind of entity on links. The number of a kind never changes. Numbers from 128 on are free for kinds
-/// outside this crate.
+/// Identifies a kind of entity on links. The number of a kind never changes. Numbers from 128 on
+/// are free for kinds outside this crate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KindId(pub u8);
 
@@ -48,29 +49,36 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     const NAME: &'static str;
     /// The role whose nodes own these entities. A kind with connections needs the default.
     const ROLE: Role = Role::Sessions;
-    /// Whether the entity is an account. The answer of its provider then precedes the answers to [`Machine::load`].
+    /// Whether the entity is an account. The answer of its provider then precedes the answers to
+    /// [`Machine::load`].
     const IS_ACCOUNT: bool = false;
-    /// Whether one input can cause many messages. Such an entity postpones its inputs while links are loaded.
+    /// Whether one input can cause many messages. Such an entity postpones its inputs
+    /// while links are loaded.
     const FANS_OUT: bool = false;
-    /// Whether the entity learns of connections without a login, as the partitions of an external domain do.
+    /// Whether the entity learns of connections without a login, as the partitions of an
+    /// external domain do.
     const SHARES_CONNECTIONS: bool = false;
-    /// Whether the home registry has a record for each entity. A site loads such an entity only if it is the home.
+    /// Whether the home registry has a record for each entity. A site loads such an entity only
+    /// if it is the home.
     const HAS_HOME: bool = false;
-    /// Whether a stanza can create the entity, as for a room. The entity then claims its name, and keeps its state in a move.
+    /// Whether a stanza can create the entity, as for a room. The entity then claims its name, and
+    /// keeps its state in a move.
     const CLAIMS_NAME: bool = false;
     /// Whether the last node stores a snapshot of the entity when it stops.
     const SURVIVES_STOP: bool = true;
 
-    /// The address of the entity that serves `to`, if it is of this kind. The slot is a hash of that address.
-    /// `stanza` is the stanza that is being routed; an order has none.
+    /// The address of the entity that serves `to`, if it is of this kind. The slot is a hash of
+    /// that address. `stanza` is the stanza that is being routed; an order has none.
     fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> Option<BareJid>;
 
-    /// The question that a filter must answer before the machine gets this input. `asked` names the filters that have answered.
+    /// The question that a filter must answer before the machine gets this input. `asked` names the
+    /// filters that have answered.
     fn question(&self, _: &Input, _asked: &[String], _: &Env<'_>) -> Option<Question> {
         None
     }
 
-    /// The size of a snapshot, in records that take about a microsecond to encode. Another thread encodes a large one.
+    /// The size of a snapshot, in records that take about a microsecond to encode. Another thread
+    /// encodes a large one.
     fn records(&self) -> usize {
         0
     }
@@ -80,17 +88,20 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
         muster_cluster::encoded_len(self)
     }
 
-    /// The approximate memory of a change in a batch for the backup, in bytes. `None`: the change is always sent at once.
+    /// The approximate memory of a change in a batch for the backup, in bytes. `None`: the change
+    /// is always sent at once.
     fn batch_bytes(_change: &Self::Change) -> Option<usize> {
         None
     }
 
-    /// The clients whose nodes can keep a [`SocketCopy`]. Only a kind with such clients needs the next three methods.
+    /// The clients whose nodes can keep a [`SocketCopy`]. Only a kind with such clients needs the
+    /// next three methods.
     fn managed_clients(&self) -> impl Iterator<Item = Client> {
         std::iter::empty()
     }
 
-    /// Divides the changes of a step among the nodes of these clients. `None`: the backup node needs the changes now.
+    /// Divides the changes of a step among the nodes of these clients. `None`: the backup node
+    /// needs the changes now.
     fn unreplicated_outputs(
         &self,
         _: &Out<Self>,
@@ -99,7 +110,8 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
         None
     }
 
-    /// Adds a change to those that the replica lacks. Returns the bytes of the stanzas that the replica no longer needs.
+    /// Adds a change to those that the replica lacks. Returns the bytes of the stanzas that the
+    /// replica no longer needs.
     fn defer_change(&self, deferred: &mut Vec<Self::Change>, change: Self::Change) -> usize {
         deferred.push(change);
         0
@@ -114,8 +126,9 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
         Box::new(|_, (), _| {})
     }
 
-    /// Removes what the store must not have from a machine that stops. Returns the accepted messages that only the machine has.
-    /// If its snapshot cannot be used, a new machine gets each as [`Input::Undelivered`].
+    /// Removes what the store must not have from a machine that stops. Returns the accepted
+    /// messages that only the machine has. If its snapshot cannot be used, a new machine gets each
+    /// as [`Input::Undelivered`].
     fn prepare_stop(&mut self, _: Clocks) -> Vec<Stanza> {
         Vec::new()
     }
@@ -135,7 +148,8 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
         true
     }
 
-    /// Whether the machine has state that is not in the store and must move with it to another site.
+    /// Whether the machine has state that is not in the store and must move with
+    /// it to another site.
     fn has_state_to_move(&self) -> bool {
         false
     }
@@ -150,12 +164,14 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
         0
     }
 
-    /// Whether the machine may become a compressed snapshot while it is quiet. Such a machine has no connections.
+    /// Whether the machine may become a compressed snapshot while it is quiet. Such a machine
+    /// has no connections.
     fn is_compressible(&self) -> bool {
         false
     }
 
-    /// Removes the state that a snapshot lacks, before the machine is compressed. `None`: it is too early for that.
+    /// Removes the state that a snapshot lacks, before the machine is compressed. `None`: it is
+    /// too early for that.
     fn take_transient(&mut self, _now: ClusterTime) -> Option<RestoreTransient<Self>> {
         None
     }
@@ -198,11 +214,12 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     /// All inputs of a connection up to the stanza of that number are safe.
     fn count(&mut self, _sid: SessionId, _number: u32, _step: &mut Step<'_, Self>) {}
 
-    /// Commits a change without content, so that the replica gets the key of the input and the effects of the step.
-    /// Only a kind that answers requests needs this.
+    /// Commits a change without content, so that the replica gets the key of the input and the
+    /// effects of the step. Only a kind that answers requests needs this.
     fn record_input(&mut self, _step: &mut Step<'_, Self>) {}
 
-    /// The time for which the confirmation of an entry from a backlog waits, so that slow clients can catch up.
+    /// The time for which the confirmation of an entry from a backlog waits, so that slow
+    /// clients can catch up.
     fn backlog_pause(&mut self, _env: &Env<'_>) -> Duration {
         Duration::ZERO
     }
@@ -211,7 +228,8 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     fn publish(&mut self, _sites: &SiteHandle) {}
 }
 
-/// The input type of a machine. [`Stanza`] suits a kind that only takes routed stanzas; [`Input`] has all inputs.
+/// The input type of a machine. [`Stanza`] suits a kind that only takes routed stanzas;
+/// [`Input`] has all inputs.
 pub trait EntityInput: Sized {
     /// Converts an input. `None`: the machine ignores it.
     fn from_input(input: Input) -> Option<Self>;

@@ -12,7 +12,8 @@ use crate::other_sites::{NodeEvent, SiteHandle};
 impl EntityKind for Outbox {
     const ID: KindId = KindId(6);
     const NAME: &'static str = "site_outbox";
-    /// The store has all entries. A loaded outbox begins a new producer, so an older copy of the store repeats no numbers.
+    /// The store has all entries. A loaded outbox begins a new producer, so an older copy of the
+    /// store repeats no numbers.
     const SURVIVES_STOP: bool = false;
 
     /// No stanza can name an outbox.

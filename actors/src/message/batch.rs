@@ -1,7 +1,8 @@
 //! Related messages for one node, with their common parts stated once.
 //!
-//! A batch has outputs that share sockets or stanzas, or stanzas for one entity.
-//! The receiver restores the single messages in their order, so keys, numbers and views apply as without a batch.
+//! A batch has outputs that share sockets or stanzas, or stanzas for one entity. The
+//! receiver restores the single messages in their order, so keys, numbers and views apply
+//! as without a batch.
 
 use jid::BareJid;
 use muster_cluster::Epoch;
@@ -121,7 +122,8 @@ pub struct Batch {
 struct Output {
     /// An index of [`Batch::sockets`].
     socket: usize,
-    /// The index of an earlier output with the same stanza. The stanza in `message` then has only its `to`.
+    /// The index of an earlier output with the same stanza. The stanza in `message` then
+    /// has only its `to`.
     original: Option<usize>,
     message: ToSocket,
 }
@@ -152,7 +154,8 @@ fn is_copy(one: &Stanza, other: &Stanza) -> bool {
 }
 
 impl Batch {
-    /// The approximate bytes of a message. `None`: no batch takes the message, because its sender must learn of an error.
+    /// The approximate bytes of a message. `None`: no batch takes the message, because its sender
+    /// must learn of an error.
     pub(super) fn bytes_of(message: &mut NodeMessage) -> Option<usize> {
         match message {
             NodeMessage::Socket {
@@ -240,7 +243,8 @@ impl Batch {
         None
     }
 
-    /// Removes the messages, and passes each to `take` in order. `None`: the batch is invalid, and messages are missing.
+    /// Removes the messages, and passes each to `take` in order. `None`: the batch is invalid, and
+    /// messages are missing.
     pub(crate) fn unpack(&mut self, mut take: impl FnMut(NodeMessage)) -> Option<()> {
         self.acks.take_inputs().for_each(&mut take);
         for index in 0..self.outputs.len() {

@@ -1,6 +1,8 @@
-//! The bodies of the messages that carry a machine or its changes. The kind in the message gives their type.
+//! The bodies of the messages that carry a machine or its changes. The kind in the
+//! message gives their type.
 //!
-//! A sender encodes the body from references, directly into the frame. A receiver decodes it directly from the frame.
+//! A sender encodes the body from references, directly into the frame. A receiver decodes it
+//! directly from the frame.
 
 use std::any::Any;
 
@@ -21,7 +23,8 @@ pub type MachineRef<'a, M> = (&'a BareJid, &'a M, &'a DeliveryTracker);
 /// The body of [`NodeMessage::Changes`].
 pub type ChangesBody<C> = (BareJid, Vec<C>, TrackerDelta);
 
-/// A received [`ChangesBody`], or an address with its [`EntitySnapshot`]. It is empty in a message that this node sends.
+/// A received [`ChangesBody`], or an address with its [`EntitySnapshot`]. It is empty in a message
+/// that this node sends.
 #[derive(Default)]
 pub struct DecodedBody {
     content: Option<Box<dyn Any + Send>>,
@@ -46,7 +49,8 @@ impl DecodedBody {
 
 /// The machine of any kind.
 pub trait AnyMachine: Any + Send {
-    /// Sends the machine as a [`NodeMessage::Orphan`]. Returns `false` if a later attempt can succeed.
+    /// Sends the machine as a [`NodeMessage::Orphan`]. Returns `false` if a later
+    /// attempt can succeed.
     fn send_orphan(
         &self,
         cluster: &Cluster<NodeMessage>,
@@ -55,7 +59,8 @@ pub trait AnyMachine: Any + Send {
         tracker: &DeliveryTracker,
     ) -> bool;
 
-    /// The incarnations of the nodes that have the machine's connections. A compressed machine has none.
+    /// The incarnations of the nodes that have the machine's connections. A
+    /// compressed machine has none.
     fn socket_nodes(&self) -> Vec<Incarnation> {
         Vec::new()
     }
@@ -123,9 +128,11 @@ impl<M: EntityKind> AnyMachine for Compressed<M> {
     }
 }
 
-/// The machine that an old owner keeps as a replica. It has not crossed a link, so it still has its unreplicated fields.
+/// The machine that an old owner keeps as a replica. It has not crossed a link, so it still has its
+/// unreplicated fields.
 ///
-/// These fields describe the work of an actor that has ended, such as its unsafe inputs. A promotion removes them.
+/// These fields describe the work of an actor that has ended, such as its unsafe inputs. A
+/// promotion removes them.
 pub struct HandedOver<M>(pub M);
 
 impl<M: EntityKind> AnyMachine for HandedOver<M> {
@@ -207,6 +214,7 @@ pub struct EntitySnapshot {
     pub machine: Box<dyn AnyMachine>,
     /// The tracker of its previous owner.
     pub tracker: DeliveryTracker,
-    /// The other nodes that keep a replica. The entity revokes these replicas before its next commit.
+    /// The other nodes that keep a replica. The entity revokes these replicas
+    /// before its next commit.
     pub old_holders: Vec<Incarnation>,
 }

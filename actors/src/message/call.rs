@@ -40,17 +40,20 @@ pub enum Call {
     Encoded(u64, Result<Encoded, Condition>),
     /// Run a function that reads the machine.
     Inspect(Inspector),
-    /// Answer if the entity has no sessions and no unfinished work. The answer is the machine as JSON, or empty without state to move.
+    /// Answer if the entity has no sessions and no unfinished work. The answer is the machine as
+    /// JSON, or empty without state to move.
     ReportRest(tokio::sync::oneshot::Sender<serde_json::Result<Vec<u8>>>),
     /// Answer if the entity has unfinished work.
     ReportWork(tokio::sync::mpsc::UnboundedSender<()>),
-    /// The address has moved between sites, or must be reloaded: drop the machine, and end when all replicas are revoked.
-    /// Later inputs wait for that end, and so does `ReportRest`.
+    /// The address has moved between sites, or must be reloaded: drop the machine, and end when all
+    /// replicas are revoked. Later inputs wait for that end, and so does `ReportRest`.
     Evict,
-    /// As `Evict`, if the entity has no sessions, occupants or unfinished work. Only then it answers.
+    /// As `Evict`, if the entity has no sessions, occupants or unfinished work.
+    /// Only then it answers.
     EvictAtRest(tokio::sync::oneshot::Sender<()>),
     /// As `EvictAtRest`, but the entity first stores its idempotency keys for its successors.
     EvictForMaintenance,
-    /// The slot was lost, or the node was removed from the cluster: end at once and drop all state. The sender is dropped at that moment.
+    /// The slot was lost, or the node was removed from the cluster: end at once and drop all state.
+    /// The sender is dropped at that moment.
     Discard(Option<tokio::sync::mpsc::Sender<()>>),
 }

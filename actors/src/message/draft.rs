@@ -73,7 +73,8 @@ impl BatchDraft {
     }
 }
 
-/// The draft of the link to one node. Without a link the node is no member, and needs no acknowledgements.
+/// The draft of the link to one node. Without a link the node is no member, and needs
+/// no acknowledgements.
 #[derive(Clone, Copy)]
 pub struct Link<'a> {
     pub(crate) cluster: Option<&'a Cluster<NodeMessage>>,

@@ -30,7 +30,9 @@ pub enum NodeMessage {
         epoch: Epoch,
         /// The socket from which the input came, and its number there.
         origin: Option<(SocketId, u64)>,
-        /// See [`DeliveryContext::first_epoch`](crate::delivery::completion::DeliveryContext::first_epoch). `None`: it equals `epoch`.
+        /// See
+        /// [`DeliveryContext::first_epoch`](crate::delivery::completion::DeliveryContext::first_epoch).
+        /// `None`: it equals `epoch`.
         first_epoch: Option<Epoch>,
         /// The kind of the entity.
         kind: KindId,
@@ -47,7 +49,9 @@ pub enum NodeMessage {
         number: u64,
         /// Identifies the message if it can be repeated.
         key: Option<IdempotencyKey>,
-        /// See [`DeliveryContext::first_epoch`](crate::delivery::completion::DeliveryContext::first_epoch). `None`: it equals `epoch`.
+        /// See
+        /// [`DeliveryContext::first_epoch`](crate::delivery::completion::DeliveryContext::first_epoch).
+        /// `None`: it equals `epoch`.
         first_epoch: Option<Epoch>,
         /// The content.
         routed: RoutedMessage,
@@ -130,7 +134,8 @@ pub enum NodeMessage {
         /// The reason.
         why: ReplicaError,
     },
-    /// The sender has applied the view of that epoch. All messages that it sent with an older view have arrived.
+    /// The sender has applied the view of that epoch. All messages that it sent with an older
+    /// view have arrived.
     ViewAck {
         /// The epoch.
         epoch: Epoch,
@@ -140,8 +145,8 @@ pub enum NodeMessage {
         /// The account. Empty: any account, because a full link has refused earlier notices.
         account: String,
     },
-    /// The sender waits for these slots. The receiver sends their replicas, and answers with [`Self::SlotsMoved`].
-    /// Its answer omits the slots that are still leaving.
+    /// The sender waits for these slots. The receiver sends their replicas, and answers with
+    /// [`Self::SlotsMoved`]. Its answer omits the slots that are still leaving.
     RequestSlots {
         /// The epoch.
         epoch: Epoch,
@@ -167,11 +172,13 @@ pub enum NodeMessage {
     },
     /// A request for the node itself, not for an account or a room, or a response.
     Request(RequestMessage),
-    /// The state of the sender's queue of writes. It is repeated twice a second unless it is normal.
+    /// The state of the sender's queue of writes. It is repeated twice a second
+    /// unless it is normal.
     WriteQueue(QueueState),
     /// The sender has taken over slots whose replicas may have been incomplete.
     LostState(LostState),
-    /// The sender has taken over an entity, and needs the copy that the receiver keeps for a connection.
+    /// The sender has taken over an entity, and needs the copy that the receiver
+    /// keeps for a connection.
     RequestCopy {
         /// The kind of the entity.
         kind: KindId,
@@ -193,7 +200,8 @@ pub enum NodeMessage {
         /// The copy.
         copy: Box<SocketCopy>,
     },
-    /// The sender wants to commit without the receiver's replica of an entity. The receiver drops it, whichever owner has sent it.
+    /// The sender wants to commit without the receiver's replica of an entity. The receiver drops
+    /// it, whichever owner has sent it.
     RevokeReplica {
         /// The epoch of the sender's view.
         epoch: Epoch,
@@ -235,7 +243,8 @@ impl Message for NodeMessage {
         work()
     }
 
-    /// A backup and a receiver can be different nodes, so no order holds between changes and effects.
+    /// A backup and a receiver can be different nodes, so no order holds between
+    /// changes and effects.
     fn may_overtake_draft(&self) -> bool {
         matches!(self, Self::Changes { .. })
     }
@@ -279,7 +288,8 @@ impl NodeMessage {
         }
     }
 
-    /// The epoch of the view by which the sender chose the receiver. None: neither that nor the order matters.
+    /// The epoch of the view by which the sender chose the receiver. None: neither that nor
+    /// the order matters.
     pub fn epoch(&self) -> Option<Epoch> {
         match self {
             Self::Input { epoch, .. }
@@ -292,8 +302,8 @@ impl NodeMessage {
             | Self::Flush { epoch }
             | Self::RevokeReplica { epoch, .. }
             | Self::ViewAck { epoch } => Some(*epoch),
-            // The sender's view may show that a node is dead. The receiver must apply that view first, to discard the dead
-            // node's messages.
+            // The sender's view may show that a node is dead. The receiver must apply that view
+            // first, to discard the dead node's messages.
             Self::SlotsMoved { epoch, .. } => Some(*epoch),
             // These need no view, but earlier messages must be handled first.
             Self::Orphan { .. } | Self::DropReplica { .. } => Some(Epoch::ZERO),
@@ -311,7 +321,8 @@ impl NodeMessage {
     }
 }
 
-/// Whether an entity of this cluster keeps the stanza in its tracker. Otherwise its confirmation opens the window of a connection.
+/// Whether an entity of this cluster keeps the stanza in its tracker. Otherwise its confirmation
+/// opens the window of a connection.
 pub(crate) fn is_broadcast(stanza: &Stanza, options: &Options) -> bool {
     let Some(from) = &stanza.from else {
         return false;
@@ -356,7 +367,8 @@ pub enum RoutedMessage {
 }
 
 impl RoutedMessage {
-    /// Whether the message waits for a full link. Other messages are refused, and their senders can repeat them.
+    /// Whether the message waits for a full link. Other messages are refused, and their
+    /// senders can repeat them.
     pub(crate) fn must_be_delivered(&self) -> bool {
         match self {
             Self::Input(_, _, Input::Stanza(stanza)) => input::must_be_delivered(stanza),
@@ -364,7 +376,8 @@ impl RoutedMessage {
         }
     }
 
-    /// Whether a client usually waits for the confirmation. Otherwise only the tracker of the sending entity does.
+    /// Whether a client usually waits for the confirmation. Otherwise only the tracker of the
+    /// sending entity does.
     pub(crate) fn is_awaited(&self, options: &Options) -> bool {
         match self {
             Self::Input(_, _, input) => input::routed(input).last().is_none_or(|stanza| {

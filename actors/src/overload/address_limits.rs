@@ -16,7 +16,8 @@ const LISTED_FOR: Duration = Duration::from_secs(60);
 /// The number of entries for each limit. So an attack on one limit does not hide the others.
 const LISTED_MAX: usize = 125;
 
-/// A limit that an address can reach. Each is named after its key in `[limits]`, except those of HTTP listeners.
+/// A limit that an address can reach. Each is named after its key in `[limits]`, except those
+/// of HTTP listeners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AddressLimit {
@@ -57,7 +58,8 @@ pub struct AddressLimits {
     reached: Mutex<BTreeMap<AddressLimit, BTreeMap<LimitedAddress, Duration>>>,
 }
 
-/// The network that counts as one address: an IPv4 address, or an IPv6 network of 64 bits, which one customer usually has.
+/// The network that counts as one address: an IPv4 address, or an IPv6 network of 64 bits, which
+/// one customer usually has.
 pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
@@ -79,7 +81,8 @@ impl AddressLimits {
         self.limits.store(Arc::new(limits));
     }
 
-    /// The value of a limit for this address. A shared network does not raise the limits that protect one account.
+    /// The value of a limit for this address. A shared network does not raise the limits that
+    /// protect one account.
     pub(super) fn value(&self, limit: AddressLimit, address: IpAddr) -> u64 {
         let limits = self.limits.load();
         let of_one_address = match limit {
@@ -105,7 +108,8 @@ impl AddressLimits {
         self.limits.load().failures_per_address_max.into()
     }
 
-    /// Notes that a limit has delayed or refused an address. Returns whether that adds an entry to the list.
+    /// Notes that a limit has delayed or refused an address. Returns whether that adds an
+    /// entry to the list.
     pub(crate) fn note_reached(
         &self,
         limit: AddressLimit,

@@ -1,4 +1,5 @@
-//! The processor time that this process has used, and its limit: the cores, or the CPU quota of a control group.
+//! The processor time that this process has used, and its limit: the cores, or the CPU quota
+//! of a control group.
 //!
 //! A simulated node gets the values of its simulated processor.
 
@@ -16,7 +17,8 @@ pub(super) fn process_time() -> Duration {
 
 /// The processor time of this thread.
 ///
-/// Frequent readings are costly under a CPU quota. Linux enforces the quota at each one, and so cuts the work into shorter slices.
+/// Frequent readings are costly under a CPU quota. Linux enforces the quota at each one, and so
+/// cuts the work into shorter slices.
 pub(super) fn thread_time() -> Duration {
     cpu_time(ClockId::ThreadCPUTime)
 }
@@ -55,7 +57,8 @@ fn affinity() -> f64 {
     f64::INFINITY
 }
 
-/// The smallest quota of these groups and their ancestors, in cores. `groups` has the format of cgroups(7).
+/// The smallest quota of these groups and their ancestors, in cores. `groups` has the
+/// format of cgroups(7).
 fn quota(groups: &str, mount: &Path) -> f64 {
     let of_group = |line: &str| {
         let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;

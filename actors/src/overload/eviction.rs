@@ -1,4 +1,5 @@
-//! Chooses what a full table gives up: an entry of the holder that takes the most space. So no holder can displace a smaller one.
+//! Chooses what a full table gives up: an entry of the holder that takes the most space. So no
+//! holder can displace a smaller one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,7 +9,8 @@ use muster_cluster::hash64;
 /// The parent of the holders at the top of a [`Ranking`].
 pub(super) const ROOT: u64 = u64::MAX;
 
-/// The sizes of holders, such as domains or networks. A holder is ranked among those with the same parent.
+/// The sizes of holders, such as domains or networks. A holder is ranked among those
+/// with the same parent.
 #[derive(Default)]
 pub(super) struct Ranking {
     /// By parent and holder. No size is zero.

@@ -1,14 +1,16 @@
 //! The limits for failed logins. Each node counts for itself.
 //!
-//! An [`Attempt`] reserves a token of each of its counters, so parallel guesses cannot exceed a limit. Only a failure takes the
-//! tokens. So an attempt that succeeds, waits or is refused leaves no debt, and each counter is full a minute after its last failure.
+//! An [`Attempt`] reserves a token of each of its counters, so parallel guesses cannot exceed a
+//! limit. Only a failure takes the tokens. So an attempt that succeeds, waits or is refused leaves
+//! no debt, and each counter is full a minute after its last failure.
 //!
 //! | attempt | counters |
 //! |---|---|
 //! | from an address that is *familiar*, because the account has logged in from there | that account at that address |
 //! | from another address | also the address, and the account at all unfamiliar addresses |
 //!
-//! Other users need those two shared counters too. So the more often a device has failed, the more tokens it must leave in them.
+//! Other users need those two shared counters too. So the more often a device has failed, the more
+//! tokens it must leave in them.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
@@ -31,7 +33,8 @@ use crate::runtime::metrics::count_dropped;
 const WINDOW: Duration = Duration::from_secs(60);
 /// The failures of a device are forgotten after this time without one.
 const FAILURES_KEPT_FOR: Duration = Duration::from_secs(3_600);
-/// After this number of failures, a device must leave half of each shared counter. Before, it leaves proportionally less.
+/// After this number of failures, a device must leave half of each shared counter. Before, it
+/// leaves proportionally less.
 const FAILURES_FOR_HALF: u64 = 8;
 /// The number of counters, of familiar addresses in memory, and of those that wait for the store.
 const ENTRIES_MAX: usize = 100_000;
@@ -40,7 +43,8 @@ const ADDRESSES_PER_BRANCH: u64 = 50;
 /// A further login from a familiar address renews its stored record after this time.
 const RENEW_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
-/// The origin of a login. A branch can invent addresses, so the addresses that it names have counters of their own.
+/// The origin of a login. A branch can invent addresses, so the addresses that it names have
+/// counters of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LoginSource {
     address: IpAddr,
@@ -131,7 +135,8 @@ pub struct FailedLogins {
 #[derive(Default)]
 struct State {
     counters: HashMap<Key, Counter>,
-    /// The familiar addresses that this node knows, each with the time of its next renewal in the store.
+    /// The familiar addresses that this node knows, each with the time of its next
+    /// renewal in the store.
     familiar: HashMap<(LoginSource, BareJid), Duration>,
     /// The previous content of `familiar`, from the time at which it was full.
     earlier_familiar: HashMap<(LoginSource, BareJid), Duration>,
@@ -143,8 +148,8 @@ struct State {
 pub struct Attempt {
     logins: Arc<FailedLogins>,
     counters: Vec<(Key, Rate)>,
-    /// Whether the attempt counts as a failure when it ends. A caller sets it before a test whose result a client could learn
-    /// without waiting for it.
+    /// Whether the attempt counts as a failure when it ends. A caller sets it before a test whose
+    /// result a client could learn without waiting for it.
     pub is_failure: bool,
 }
 
@@ -288,7 +293,8 @@ impl FailedLogins {
             .set_familiar((source, account.clone()), Duration::ZERO);
     }
 
-    /// The account has logged in from there. [`Self::next_unstored`] returns the address, unless it has done so lately.
+    /// The account has logged in from there. [`Self::next_unstored`] returns the address, unless it
+    /// has done so lately.
     pub(crate) fn note_login(&self, source: LoginSource, account: &BareJid) {
         let pair = (source, account.clone());
         let now = clock::now();
@@ -321,7 +327,8 @@ impl FailedLogins {
         }
     }
 
-    /// Forgets the failures of an address, and those of the accounts that their limit has refused there.
+    /// Forgets the failures of an address, and those of the accounts that their limit
+    /// has refused there.
     pub(super) fn release(&self, address: IpAddr) {
         let address = network(address);
         let listed = self.limits.list(clock::now());

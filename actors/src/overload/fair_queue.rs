@@ -1,4 +1,5 @@
-//! A queue that serves its senders in turn (start-time fair queueing). The items of one sender keep their order.
+//! A queue that serves its senders in turn (start-time fair queueing). The items of one
+//! sender keep their order.
 
 use std::collections::BTreeMap;
 

@@ -1,15 +1,18 @@
-//! Limits for the JSON of other programs. A limit on bytes is not enough, because a tree can need 100 times the size of its text.
+//! Limits for the JSON of other programs. A limit on bytes is not enough, because a tree can need
+//! 100 times the size of its text.
 
 use std::io;
 
 /// The depth of arrays and objects.
 const DEPTH_MAX: usize = 64;
-/// The memory of a `serde_json::Value` for the first node of an object, a short array, and each further value or key.
+/// The memory of a `serde_json::Value` for the first node of an object, a short array, and each
+/// further value or key.
 const OBJECT_BYTES: usize = 640;
 const ARRAY_BYTES: usize = 128;
 const VALUE_BYTES: usize = 64;
 
-/// Estimates the bytes of memory for the tree of a text, without recursion or allocation. It does not check the syntax.
+/// Estimates the bytes of memory for the tree of a text, without recursion or allocation. It does
+/// not check the syntax.
 ///
 /// # Errors
 /// The text is nested too deeply, or its tree needs more than `tree_bytes_max`.

@@ -1,7 +1,8 @@
 //! Measures the load of a node: how long work waits, and how much of its processor time is in use.
 //!
-//! Each thread sets a timer ten times a second. A timer runs after the work that is queued before it, so its lateness is the
-//! queueing delay. The lateness includes pauses of the process, such as those of a CPU quota. Messages cause no measurement.
+//! Each thread sets a timer ten times a second. A timer runs after the work that is queued before
+//! it, so its lateness is the queueing delay. The lateness includes pauses of the process, such as
+//! those of a CPU quota. Messages cause no measurement.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,8 @@ const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 const WINDOW: Duration = Duration::from_secs(1);
 /// Below this utilization, a thread has too little work to show how much processor time it can get.
 const UTILIZATION_MIN: f64 = 0.05;
-/// The part of its cores on which a node always counts. After a pause, its threads have measured none.
+/// The part of its cores on which a node always counts. After a pause, its threads
+/// have measured none.
 const CORES_PART_MIN: f64 = 0.1;
 
 /// The working time of a thread.
@@ -75,7 +77,8 @@ impl ThreadLoad {
         }
     }
 
-    /// The averages after a sample. `work` is that since the last sample. A late thread was not idle, either.
+    /// The averages after a sample. `work` is that since the last sample. A late thread
+    /// was not idle, either.
     fn with_sample(self, read_wait: Duration, work: WorkTime, now: Instant) -> Self {
         let passed = now.saturating_duration_since(self.sampled_at);
         let (lateness, weight) = (
@@ -96,7 +99,8 @@ impl ThreadLoad {
         }
     }
 
-    /// The averages at this time. They rise while a sample is overdue, so a thread that hangs is noticed.
+    /// The averages at this time. They rise while a sample is overdue, so a thread
+    /// that hangs is noticed.
     fn at(self, now: Instant) -> Self {
         let overdue = self.with_sample(Duration::ZERO, WorkTime::default(), now);
         Self {
@@ -118,7 +122,8 @@ struct Readings {
     peer_delay: Duration,
 }
 
-/// The load of this node. Each reading takes a lock, so it does not belong on the path of a message.
+/// The load of this node. Each reading takes a lock, so it does not belong on the
+/// path of a message.
 #[derive(Default)]
 pub struct LoadMeter(Mutex<Readings>);
 
@@ -152,7 +157,8 @@ impl LoadMeter {
         });
     }
 
-    /// Under a quota, a thread seems idle until the quota is nearly used up. So the processor time is compared with the quota.
+    /// Under a quota, a thread seems idle until the quota is nearly used up. So the processor time
+    /// is compared with the quota.
     fn sample_quota(self: Arc<Self>, tasks: &Tasks) {
         let mut before = (cpu_quota::process_time(), Instant::now());
         tasks.every("load", WINDOW, async move || {
@@ -167,7 +173,8 @@ impl LoadMeter {
         });
     }
 
-    /// How long the work of online users waits at the slowest thread: in its queue, and for read credit.
+    /// How long the work of online users waits at the slowest thread: in its queue,
+    /// and for read credit.
     pub fn delay(&self) -> Duration {
         let now = Instant::now();
         self.0
@@ -179,7 +186,8 @@ impl LoadMeter {
             .unwrap_or_default()
     }
 
-    /// From 0 to 1: the busy share of the busiest thread, or the used share of the CPU quota if that is higher.
+    /// From 0 to 1: the busy share of the busiest thread, or the used share of the CPU quota
+    /// if that is higher.
     pub fn utilization(&self) -> f64 {
         let (readings, now) = (self.0.lock(), Instant::now());
         readings
@@ -189,8 +197,8 @@ impl LoadMeter {
             .fold(readings.quota_used, f64::max)
     }
 
-    /// From 0 to 1: the part of their busy time in which the threads run. In the rest, they wait for a core or for the quota.
-    /// It approaches 0 while they have too little work to show that.
+    /// From 0 to 1: the part of their busy time in which the threads run. In the rest, they wait
+    /// for a core or for the quota. It approaches 0 while they have too little work to show that.
     pub(crate) fn running_part(&self) -> f64 {
         let readings = self.0.lock();
         let running: f64 = readings.threads.iter().map(|thread| thread.cores).sum();
@@ -203,7 +211,8 @@ impl LoadMeter {
         (running / busy.max(UTILIZATION_MIN)).min(1.0)
     }
 
-    /// From 0 to 1: the share of a core that the slowest thread gets while it has work. More work does not reduce it.
+    /// From 0 to 1: the share of a core that the slowest thread gets while it has work. More work
+    /// does not reduce it.
     pub(crate) fn thread_cores(&self) -> f64 {
         let readings = self.0.lock();
         let busy = readings
@@ -214,7 +223,8 @@ impl LoadMeter {
             .fold(readings.quota.min(1.0), f64::min)
     }
 
-    /// The cores that this number of busy threads would get, within the CPU quota and beside other processes.
+    /// The cores that this number of busy threads would get, within the CPU quota and
+    /// beside other processes.
     pub(crate) fn cores(&self, threads: usize) -> f64 {
         let Readings {
             quota, quota_used, ..
@@ -223,7 +233,8 @@ impl LoadMeter {
             return threads as f64;
         }
 
-        // Under a quota, the threads also wait for each other. The whole process then gets more than each of them shows.
+        // Under a quota, the threads also wait for each other. The whole process then gets more
+        // than each of them shows.
         let measured = (self.thread_cores() * threads as f64).max(quota_used * quota);
         let available = quota.min(threads as f64);
         measured.clamp(available * CORES_PART_MIN, available)
@@ -239,7 +250,8 @@ impl LoadMeter {
         self.0.lock().admission_wait = wait;
     }
 
-    /// The [`Self::delay`] of this node, or that of its busier peers if it is longer. Gossip brings their values in about a second.
+    /// The [`Self::delay`] of this node, or that of its busier peers if it is longer. Gossip brings
+    /// their values in about a second.
     pub fn cluster_delay(&self) -> Duration {
         self.delay().max(self.0.lock().peer_delay)
     }
@@ -262,7 +274,8 @@ mod tests {
 
     #[test]
     fn the_averages_follow_the_samples_of_about_a_second() {
-        // The lateness, the wait for a read, the busy time and the number of samples. Then the delay and the utilization.
+        // The lateness, the wait for a read, the busy time and the number of samples. Then the
+        // delay and the utilization.
         for (millis, samples, expected) in [
             ([0, 0, 30], 50, (0, 30)),
             ([400, 0, 0], 20, (400, 80)),

@@ -11,8 +11,9 @@
 //! | [`Pacer`] | work to the rate at which queues stay short |
 //! | [`ReadGate`](read_gate::ReadGate) | the reads of one socket |
 //!
-//! [`rate_limits`] and [`failed_logins`] apply some of them to IP addresses, with the values of [`address_limits`].
-//! [`admission`] paces new connections and new sessions. `docs/overload.md` explains the whole design.
+//! [`rate_limits`] and [`failed_logins`] apply some of them to IP addresses, with the values of
+//! [`address_limits`]. [`admission`] paces new connections and new sessions. `docs/overload.md`
+//! explains the whole design.
 
 pub mod address_limits;
 pub mod admission;
@@ -70,7 +71,8 @@ pub struct Overload {
     pub failed_logins: Arc<FailedLogins>,
     /// The queue of new connections.
     pub admission: Arc<AdmissionQueue>,
-    /// Limits the log lines about refused stanzas: first those of components and servers, then those of clients.
+    /// Limits the log lines about refused stanzas: first those of components and servers,
+    /// then those of clients.
     pub(crate) refusal_lines: [Mutex<TokenBucket>; 2],
     /// The memory of the entities of each domain that has a quota.
     memory_by_domain: Mutex<HashMap<String, Weak<DomainBytes>>>,
@@ -110,7 +112,8 @@ impl Overload {
         }
     }
 
-    /// Exchanges the measurements of the load meter and the admission queue. `peer_delay` is the delay of the busier peers.
+    /// Exchanges the measurements of the load meter and the admission queue. `peer_delay` is the
+    /// delay of the busier peers.
     pub(crate) fn tick(&self, peer_delay: Duration) {
         self.load.set_admission_wait(self.admission.longest_wait());
         self.load.set_peer_delay(peer_delay);
@@ -125,7 +128,8 @@ impl Overload {
         self.address_limits.release(address);
     }
 
-    /// How long the work of users waits at this node, at its busier peers, or for the store. Planned work follows this delay.
+    /// How long the work of users waits at this node, at its busier peers, or for the store.
+    /// Planned work follows this delay.
     pub(crate) fn users_delay(&self, storage: &dyn muster_storage::Storage) -> Duration {
         self.load.cluster_delay().max(storage.write_delay())
     }

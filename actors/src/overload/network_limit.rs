@@ -1,14 +1,17 @@
 //! A limit on connections or memory that a few addresses cannot use up.
 //!
-//! Near the limit, a new permit evicts one of the network that has the most, or else of the address that has the most in its
-//! own network. So an attacker needs hundreds of networks. A share of the free permits would not
-//! suffice: if each address may take half of them, eleven addresses take 1,024.
+//! Near the limit, a new permit evicts one of the network that has the most, or else of the
+//! address that has the most in its own network. So an attacker needs hundreds of networks. A
+//! share of the free permits would not suffice: if each address may take half of them, eleven
+//! addresses take 1,024.
 //!
-//! If nobody has more, a new connection *replaces* an old one of its own address. Many users can share an address, and the silent or
-//! slow connections of one must not keep the others out. The first connection of a network replaces an old one of any network.
-//! A [protected](Priority::Protected) connection is never replaced.
+//! If nobody has more, a new connection *replaces* an old one of its own address. Many users can
+//! share an address, and the silent or slow connections of one must not keep the others out. The
+//! first connection of a network replaces an old one of any network. A
+//! [protected](Priority::Protected) connection is never replaced.
 //!
-//! Evictions begin at seven eighths of the limit, because an evicted permit counts until its holder drops it.
+//! Evictions begin at seven eighths of the limit, because an evicted permit counts until
+//! its holder drops it.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Range;
@@ -64,11 +67,13 @@ pub enum Priority {
     Idle,
     /// A TLS handshake or an HTTP request is in progress, and has proved no user.
     Anonymous,
-    /// An admitted login or a request of a user is in progress. It gives way only to a smaller network or address.
+    /// An admitted login or a request of a user is in progress. It gives way only to a smaller
+    /// network or address.
     Protected,
 }
 
-/// A connection or session that has permits. It must drop all of them after the eviction of one. Clones share the state.
+/// A connection or session that has permits. It must drop all of them after the eviction of one.
+/// Clones share the state.
 #[derive(Clone, Default)]
 pub struct PermitHolder(watch::Sender<HolderState>);
 
@@ -81,7 +86,8 @@ struct HolderState {
 
 impl NetworkLimit {
     /// A limit on connections. It calls `count_eviction` once for each holder that it evicts.
-    /// That holder may finish its work in `grace_period`, unless a sixteenth of all permits are evicted already.
+    /// That holder may finish its work in `grace_period`, unless a sixteenth of all permits
+    /// are evicted already.
     pub fn of_connections(grace_period: Duration, count_eviction: fn()) -> Self {
         Self {
             state: Arc::default(),
@@ -91,7 +97,8 @@ impl NetworkLimit {
         }
     }
 
-    /// A limit on memory. It has no grace period. A holder has many permits, so a new one replaces none.
+    /// A limit on memory. It has no grace period. A holder has many permits, so a new
+    /// one replaces none.
     pub fn of_memory(count_eviction: fn()) -> Self {
         Self {
             state: Arc::default(),
@@ -101,9 +108,9 @@ impl NetworkLimit {
         }
     }
 
-    /// A permit for a holder at this address.
-    /// `None`: the holder is evicted, no permit is free, or the address is at a limit and can replace no permit.
-    /// It is at a limit if it has `address_max` permits, or if nobody has more than it near `total_max`.
+    /// A permit for a holder at this address. `None`: the holder is evicted, no permit is free, or
+    /// the address is at a limit and can replace no permit. It is at a limit if it has
+    /// `address_max` permits, or if nobody has more than it near `total_max`.
     pub fn try_acquire(
         &self,
         (address, holder): (IpAddr, &PermitHolder),
@@ -200,7 +207,8 @@ impl State {
     /// The permit that a new one of this address replaces.
     fn replaceable(&self, network: u64, address: u64) -> Option<Key> {
         if self.ranking.size(ROOT, network) == 0 {
-            // The search begins at another place for each network, so it takes a sample of all permits.
+            // The search begins at another place for each network, so it takes a
+            // sample of all permits.
             let start = (network, 0, 0);
             return choose_replaced(self.active.range(start..).chain(self.active.range(..start)));
         }
@@ -222,9 +230,11 @@ impl State {
     }
 }
 
-/// Among the first of these permits, the oldest one of the lowest priority. Protected ones do not count.
+/// Among the first of these permits, the oldest one of the lowest priority. Protected
+/// ones do not count.
 ///
-/// The newer half is spared. A new connection is idle at first, and would otherwise be the next victim beside slow requests.
+/// The newer half is spared. A new connection is idle at first, and would otherwise be the next
+/// victim beside slow requests.
 fn choose_replaced<'a>(permits: impl Iterator<Item = (&'a Key, &'a PermitHolder)>) -> Option<Key> {
     let searched = permits
         .take(SEARCHED_MAX)
@@ -269,7 +279,8 @@ impl PermitHolder {
         })
     }
 
-    /// Completes with the grace period at the eviction, and with `None` when the holder and its permits are dropped before.
+    /// Completes with the grace period at the eviction, and with `None` when the holder and its
+    /// permits are dropped before.
     pub fn evicted(&self) -> impl Future<Output = Option<Duration>> + use<> {
         let mut state = self.0.subscribe();
         async move {
@@ -435,7 +446,8 @@ mod tests {
         assert_eq!(evicted(), [7, 20]);
     }
 
-    /// Fills an address with permits of these priorities, oldest first. Returns the index of the one that a further permit replaces.
+    /// Fills an address with permits of these priorities, oldest first. Returns the index of the
+    /// one that a further permit replaces.
     fn replaced(limit: &NetworkLimit, priorities: &[Priority]) -> Option<usize> {
         let acquire = || acquire(limit, [10, 0, 0, 1], 2 * priorities.len());
         let held = Vec::from_iter(priorities.iter().map(|_| acquire().unwrap()));

@@ -1,7 +1,9 @@
-//! Admits work only as fast as it is completed, so that mailboxes and links stay short. The pacer refuses nothing.
+//! Admits work only as fast as it is completed, so that mailboxes and links stay short. The
+//! pacer refuses nothing.
 //!
-//! Work costs credit. When the credit of a round is spent, producers wait in order while a barrier passes the queues. The
-//! delay of the barrier determines the credit of the next round. Two classes of work have separate credit:
+//! Work costs credit. When the credit of a round is spent, producers wait in order while a barrier
+//! passes the queues. The delay of the barrier determines the credit of the next round. Two classes
+//! of work have separate credit:
 //!
 //! | class | work | credit belongs to | barrier passes | protects |
 //! |---|---|---|---|---|
@@ -9,7 +11,8 @@
 //! | [`BULK`] | copies of busy rooms | each node that the room uses | that node | ordinary users |
 //! | [`READS`] | each [turn](super::read_gate) of a socket with a session | the thread | this node | logins and resumptions |
 //!
-//! Bulk work has the lower target delay, so it slows down first. A slow peer never delays the reads of ordinary users.
+//! Bulk work has the lower target delay, so it slows down first. A slow peer never delays the reads
+//! of ordinary users.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -129,8 +132,8 @@ impl Round {
 
     /// As [`Self::next`], with a target delay that grows while sockets wait.
     ///
-    /// Most work of a node comes over links, which the pacer does not slow.
-    /// With a fixed target, the clients of the busiest node would hold the backlog of the whole cluster.
+    /// Most work of a node comes over links, which the pacer does not slow. With a fixed target,
+    /// the clients of the busiest node would hold the backlog of the whole cluster.
     fn next_reads(&mut self, delay: Duration) {
         let wait = self.longest_wait(Instant::now());
         self.class.delay_target = (wait / 4).clamp(READS.delay_target, READ_DELAY_TARGET_MAX);
@@ -177,7 +180,8 @@ impl BulkRound {
         }
     }
 
-    /// Replaces old credit first, because the next burst may cost more for each stanza than the last one did.
+    /// Replaces old credit first, because the next burst may cost more for each stanza
+    /// than the last one did.
     fn acquire(&mut self, cost: usize, now: Instant) -> Option<oneshot::Receiver<()>> {
         let lifetimes = now.duration_since(self.began).as_millis() / CREDIT_LIFETIME.as_millis();
         if lifetimes > 0 && self.round.waiting.is_empty() {
@@ -209,13 +213,15 @@ impl Pacer {
         }
     }
 
-    /// Takes credit for bulk work. `None`: the caller may continue at once. Otherwise it waits for the future.
+    /// Takes credit for bulk work. `None`: the caller may continue at once. Otherwise it
+    /// waits for the future.
     pub fn pace(self: &Arc<Self>, cost: usize) -> Option<impl Future<Output = ()> + use<>> {
         let admitted = self.acquire(None, cost)?;
         Some(async { drop(timeout(WAIT_MAX, admitted).await) })
     }
 
-    /// As [`Self::pace`], for work that reaches only these nodes. The delays of other nodes do not slow it down.
+    /// As [`Self::pace`], for work that reaches only these nodes. The delays of other nodes
+    /// do not slow it down.
     pub fn pace_on(
         self: &Arc<Self>,
         nodes: &[Incarnation],
@@ -250,8 +256,8 @@ impl Pacer {
         Some(admitted)
     }
 
-    /// Takes credit for one turn of a socket, like [`Self::pace`]. The barrier starts when half of the credit is left, so no read waits
-    /// on a node that keeps up.
+    /// Takes credit for one turn of a socket, like [`Self::pace`]. The barrier starts when half of
+    /// the credit is left, so no read waits on a node that keeps up.
     pub(super) fn pace_read(self: &Arc<Self>) -> Option<impl Future<Output = ()> + use<>> {
         let admitted = READ_ROUND.with_borrow_mut(|round| {
             let admitted = round.acquire(1);
@@ -263,7 +269,8 @@ impl Pacer {
         Some(async { drop(admitted.await) })
     }
 
-    /// The barrier passes all actor threads, because the reads of one thread cause work on the others.
+    /// The barrier passes all actor threads, because the reads of one thread cause
+    /// work on the others.
     async fn run_read_rounds(self: Arc<Self>) {
         while READ_ROUND.with_borrow(|round| round.is_running) {
             let since = Instant::now();

@@ -1,15 +1,19 @@
-//! The pace of work that nobody waits for: retention, imports and backups. It has no fixed rate, and pauses while users wait.
+//! The pace of work that nobody waits for: retention, imports and backups. It has no fixed rate,
+//! and pauses while users wait.
 
 use std::time::Duration;
 
 use muster_cluster::Load;
 
-/// The longest pause, as a multiple of the work before it. So the work keeps a tenth of its speed, and always ends.
+/// The longest pause, as a multiple of the work before it. So the work keeps a tenth of its
+/// speed, and always ends.
 const FACTOR_MAX: f64 = 9.0;
-/// The longest pause. A step is long if the store is slow, and one measurement must not stop the work for an hour.
+/// The longest pause. A step is long if the store is slow, and one measurement must not stop
+/// the work for an hour.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// The pause after a step of planned work that took `work`. `delay` is the delay of users' work in the cluster.
+/// The pause after a step of planned work that took `work`. `delay` is the delay of users'
+/// work in the cluster.
 pub fn pause_after(work: Duration, delay: Duration) -> Duration {
     work.mul_f64((delay.div_duration_f64(Load::DELAY_TARGET) - 1.0).clamp(0.0, FACTOR_MAX))
         .min(PAUSE_MAX)

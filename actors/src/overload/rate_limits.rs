@@ -103,7 +103,8 @@ impl RateLimits {
         }
     }
 
-    /// Counts a new connection of an address, while the node has room for `free` more. `None` refuses the connection.
+    /// Counts a new connection of an address, while the node has room for `free` more. `None`
+    /// refuses the connection.
     ///
     /// At the limit of the address, the connection replaces an old one that has not had its turn.
     pub fn admit(&self, address: IpAddr, free: usize) -> Option<Admission> {
@@ -129,7 +130,8 @@ impl RateLimits {
         ))
     }
 
-    /// Counts a connection that a site relays. That site has applied the limits of the address. `None` refuses the connection.
+    /// Counts a connection that a site relays. That site has applied the limits of the address.
+    /// `None` refuses the connection.
     pub fn admit_relayed(&self, address: IpAddr, site: SiteId) -> Option<Admission> {
         Some(Admission::limited(
             address,

@@ -1,10 +1,13 @@
-//! Decides whether a socket takes more input, and counts each wait by its reason. Input that waits stays in the kernel, so
-//! TCP slows down the sender.
+//! Decides whether a socket takes more input, and counts each wait by its reason. Input that waits
+//! stays in the kernel, so TCP slows down the sender.
 //!
-//! On an overloaded thread, sockets read in *turns*. A wait must not cause further work, or the overload would sustain itself:
+//! On an overloaded thread, sockets read in *turns*. A wait must not cause further work, or the
+//! overload would sustain itself:
 //!
-//! - A turn covers a few stanzas, and all acknowledgements between them. So an ordinary client waits for one turn.
-//! - Acknowledgements (XEP-0198 §4) do not wait. A session keeps and replicates the stanzas whose acknowledgement is unread.
+//! - A turn covers a few stanzas, and all acknowledgements between them. So an ordinary client
+//!   waits for one turn.
+//! - Acknowledgements (XEP-0198 §4) do not wait. A session keeps and replicates the stanzas whose
+//!   acknowledgement is unread.
 
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
@@ -16,11 +19,13 @@ use muster_proto::token_bucket::{Rate, TokenBucket};
 use super::pacer::{Pacer, has_read_credit};
 use crate::runtime::metrics::WAIT_REASONS;
 
-/// The budget of a turn. Each read, batch and stanza costs one unit, and each new acknowledgement returns one.
+/// The budget of a turn. Each read, batch and stanza costs one unit, and each new
+/// acknowledgement returns one.
 const TURN_UNITS: u8 = 8;
 /// The budget of a turn for acknowledgements. Its last read finds nothing.
 const ACK_TURN_UNITS: u8 = 2;
-/// The batches of a new session that need no credit for bulk work. Its client sends many requests at once.
+/// The batches of a new session that need no credit for bulk work. Its client sends
+/// many requests at once.
 const FIRST_BATCHES: u8 = 32;
 
 /// Why a socket takes no input.
@@ -45,7 +50,8 @@ pub enum WaitReason {
 /// The state of a socket that wants to take input.
 #[derive(Clone, Copy, Default)]
 pub struct SocketStatus {
-    /// The input is the next batch of an earlier read. It waits only for the session and for bulk credit.
+    /// The input is the next batch of an earlier read. It waits only for the session
+    /// and for bulk credit.
     pub has_unparsed: bool,
     /// See [`WaitReason::Login`].
     pub awaits_login: bool,
@@ -53,7 +59,8 @@ pub struct SocketStatus {
     pub is_window_full: bool,
     /// See [`WaitReason::SlowReader`].
     pub is_output_full: bool,
-    /// The login of the socket has ended, and the kernel has data for it. The admission queue paces logins.
+    /// The login of the socket has ended, and the kernel has data for it. The admission
+    /// queue paces logins.
     pub needs_read_credit: bool,
 }
 
@@ -87,7 +94,8 @@ pub struct ReadGate {
 impl ReadGate {
     /// Returns why the socket must wait. `None`: it may take one read or one batch.
     ///
-    /// When a wait for the pacer begins, `spawn` gets a future. The socket calls [`Self::admit`] after that future.
+    /// When a wait for the pacer begins, `spawn` gets a future. The socket calls [`Self::admit`]
+    /// after that future.
     pub fn check(
         &mut self,
         socket: SocketStatus,
@@ -143,7 +151,8 @@ impl ReadGate {
         None
     }
 
-    /// A new session has begun. The admission queue has paced it, so its first requests are no burst.
+    /// A new session has begun. The admission queue has paced it, so its first
+    /// requests are no burst.
     pub fn begin_session(&mut self) {
         self.free_batches = FIRST_BATCHES;
     }
@@ -155,8 +164,9 @@ impl ReadGate {
         }
     }
 
-    /// Begins a turn without credit if the socket would have to wait for one, and its input seems to be only acknowledgements.
-    /// The next such turn needs [`Self::note_ack`], so a client gets at most one for each stanza that it receives.
+    /// Begins a turn without credit if the socket would have to wait for one, and its input seems
+    /// to be only acknowledgements. The next such turn needs [`Self::note_ack`], so a client gets
+    /// at most one for each stanza that it receives.
     pub fn admit_acks(&mut self, has_only_acks: impl FnOnce() -> bool) {
         let would_wait = self.units_left == 0 && self.credit == Credit::Free && !has_read_credit();
         if would_wait && !self.owes_ack && has_only_acks() {
@@ -180,7 +190,8 @@ impl ReadGate {
         self.units_left = 0;
     }
 
-    /// Makes the next input cost credit for bulk work, unless the turn covers it or the session is new.
+    /// Makes the next input cost credit for bulk work, unless the turn covers it or
+    /// the session is new.
     pub fn note_burst(&mut self) {
         if self.free_batches > 0 {
             self.free_batches -= 1;
@@ -217,8 +228,8 @@ const UNAUTHENTICATED_FACTOR: u64 = 16;
 /// The cost of an element that is no stanza, in bytes. The session has to handle it.
 const ELEMENT_BYTES: u64 = 256;
 
-/// Limits the input of a client that its account does not pay for: spaces, acknowledgements, incomplete stanzas, and everything
-/// before login.
+/// Limits the input of a client that its account does not pay for: spaces, acknowledgements,
+/// incomplete stanzas, and everything before login.
 #[derive(Default)]
 pub struct ReadRate(TokenBucket);
 
@@ -303,7 +314,8 @@ mod tests {
         );
         gate.resume();
 
-        // No barrier runs, because this test does not yield. Credit does not expire while a producer waits.
+        // No barrier runs, because this test does not yield. Credit does not expire
+        // while a producer waits.
         while context.overload.pacer.pace(1).is_none() {}
         let session = SocketStatus {
             needs_read_credit: true,

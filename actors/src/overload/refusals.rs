@@ -1,4 +1,5 @@
-//! The faults for which this node refuses messages. Health, `muster doctor` and an alert report each of them.
+//! The faults for which this node refuses messages. Health, `muster doctor` and an alert
+//! report each of them.
 //!
 //! Decisions of rules and the rate limits of single accounts are no faults.
 
@@ -30,7 +31,8 @@ pub enum RefusalCause {
     EventQueue,
     /// The store does not take writes fast enough.
     Store,
-    /// The store keeps answering a write of an entity with an error. The entity takes no stanzas meanwhile.
+    /// The store keeps answering a write of an entity with an error. The entity takes no
+    /// stanzas meanwhile.
     RejectedWrite,
     /// A domain has used its quota of memory.
     Memory,
@@ -41,7 +43,8 @@ pub enum RefusalCause {
 }
 
 impl RefusalCause {
-    /// Records that the fault exists now. `subject` names the filter, journal, table, domain or site.
+    /// Records that the fault exists now. `subject` names the filter, journal,
+    /// table, domain or site.
     pub fn report(self, subject: &str) {
         let label = [
             "filter",

@@ -1,4 +1,5 @@
-//! Semaphores with a second limit for each key, so that one address or domain cannot take all permits.
+//! Semaphores with a second limit for each key, so that one address or domain
+//! cannot take all permits.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::Hash;
@@ -68,7 +69,8 @@ impl<K: Eq + Hash> Drop for Permit<K> {
     }
 }
 
-/// Divides permits by [`Shares`]. A free permit goes to the waiting domain that holds the fewest, whose accounts take turns.
+/// Divides permits by [`Shares`]. A free permit goes to the waiting domain that holds the fewest,
+/// whose accounts take turns.
 pub struct FairSemaphore(Arc<Mutex<Pool>>);
 
 #[derive(Default)]
@@ -97,7 +99,8 @@ impl FairSemaphore {
         })))
     }
 
-    /// A semaphore for few permits, with a fixed limit for each domain. One account can use all of that limit.
+    /// A semaphore for few permits, with a fixed limit for each domain. One account can use
+    /// all of that limit.
     pub fn new(max: usize, per_domain_max: usize) -> Self {
         Self(Arc::new(Mutex::new(Pool {
             max,
@@ -116,9 +119,11 @@ impl FairSemaphore {
         }
     }
 
-    /// Waits for a permit among at most `waiting_max` requests. All requests of a semaphore must have the same bound.
+    /// Waits for a permit among at most `waiting_max` requests. All requests of a semaphore must
+    /// have the same bound.
     ///
-    /// `None`: the queue was full, and this was the newest request of the key with the most requests.
+    /// `None`: the queue was full, and this was the newest request of the key with
+    /// the most requests.
     pub fn acquire_bounded(
         &self,
         key: ShareKey,
@@ -166,7 +171,8 @@ impl Pool {
         self.waiting_count += 1;
     }
 
-    /// Removes one request of the longest queue if too many wait. Among equal queues, that of `latest` loses.
+    /// Removes one request of the longest queue if too many wait. Among equal queues, that
+    /// of `latest` loses.
     fn evict_if_over(&mut self, waiting_max: usize, latest: ShareKey) {
         if self.waiting_count <= waiting_max {
             return;
@@ -196,7 +202,8 @@ impl Pool {
         }
     }
 
-    /// Removes the request that gets the next permit. Among equal domains, the one after `changed` is first.
+    /// Removes the request that gets the next permit. Among equal domains, the one after
+    /// `changed` is first.
     fn pop(&mut self, changed: u64) -> Option<(ShareKey, oneshot::Sender<FairPermit>)> {
         // Without a total limit, a change concerns no other domain.
         let domains = self.turns.range(if self.max == usize::MAX {

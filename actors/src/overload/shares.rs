@@ -1,7 +1,8 @@
 //! Divides a pool by domain, and then by account.
 //!
-//! A domain may use three quarters of what the other domains leave. Its busy accounts compete for one half of that limit:
-//! each may use half of what the others leave. The second half remains for accounts within their *reserve*.
+//! A domain may use three quarters of what the other domains leave. Its busy accounts compete for
+//! one half of that limit: each may use half of what the others leave. The second half remains for
+//! accounts within their *reserve*.
 
 use std::net::IpAddr;
 
@@ -19,7 +20,8 @@ const RESERVES: usize = 256;
 pub struct ShareKey(pub u64, pub u64);
 
 impl ShareKey {
-    /// The share of a client that has not logged in to the domain yet. Its network takes the place of the account.
+    /// The share of a client that has not logged in to the domain yet. Its network takes the
+    /// place of the account.
     pub fn of_network(domain: &str, address: IpAddr) -> Self {
         let (network, _) = network_and_address(address);
         Self(hash64(domain.as_bytes()), network)
@@ -76,7 +78,8 @@ impl Shares {
             .all(|(held, limit)| held < limit)
     }
 
-    /// The largest account of the largest domain. A full pool that cannot refuse removes a unit of this account.
+    /// The largest account of the largest domain. A full pool that cannot refuse removes a
+    /// unit of this account.
     pub fn largest(&self) -> Option<ShareKey> {
         let domain = self.ranking.largest(ROOT)?;
         Some(ShareKey(domain, self.ranking.largest(domain)?))

@@ -1,13 +1,16 @@
 //! Two files in the data directory that tell a process how its predecessors died.
 //!
-//! `in-progress` exists while a process runs, and has one entry for each thread. `crashes.json` lists the recent deaths.
-//! Neither is flushed to the disk: the page cache survives the process, and no input ends the machine.
+//! `in-progress` exists while a process runs, and has one entry for each thread. `crashes.json`
+//! lists the recent deaths. Neither is flushed to the disk: the page cache survives the process,
+//! and no input ends the machine.
 //!
-//! The threads record their inputs in memory, because a failover leaves no time for a system call for each input.
-//! A fatal signal saves the entries. A kill for lack of memory gives no signal, so a task also saves them often.
+//! The threads record their inputs in memory, because a failover leaves no time for a system call
+//! for each input. A fatal signal saves the entries. A kill for lack of memory gives no signal, so
+//! a task also saves them often.
 //!
-//! A death blames its inputs only with evidence that the process has ended by itself. Either it has recorded a fatal signal, or the
-//! kernel has counted a kill for lack of memory. A process also blames an input whose step hangs.
+//! A death blames its inputs only with evidence that the process has ended by itself. Either it has
+//! recorded a fatal signal, or the kernel has counted a kill for lack of memory. A process also
+//! blames an input whose step hangs.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -60,7 +63,8 @@ impl Crash {
 /// The files of this process.
 pub(super) struct CrashLog {
     path: PathBuf,
-    /// An entry has two numbers. The first entry has a fatal signal and [`memory_kills`]. Each other one has a fingerprint and a serial number.
+    /// An entry has two numbers. The first entry has a fatal signal and [`memory_kills`]. Each
+    /// other one has a fingerprint and a serial number.
     in_progress: Arc<CrashRecord>,
     /// The crashes of this process and of earlier ones with this data directory, oldest first.
     pub(super) crashes: Mutex<Vec<Crash>>,
@@ -68,7 +72,8 @@ pub(super) struct CrashLog {
     checked: Mutex<HashMap<(u64, u64), u32>>,
 }
 
-/// The number of processes that the kernel has killed for lack of memory since its start. 0 if it is unknown.
+/// The number of processes that the kernel has killed for lack of memory since its start.
+/// 0 if it is unknown.
 pub(super) fn memory_kills() -> u64 {
     let counters = fs::read_to_string("/proc/vmstat").unwrap_or_default();
     counters
@@ -146,7 +151,8 @@ impl CrashLog {
         }
     }
 
-    /// Notes that this process has survived these [`memory_kills`], and adds a crash for the steps that hang.
+    /// Notes that this process has survived these [`memory_kills`], and adds a crash for
+    /// the steps that hang.
     pub(super) fn check(&self, now: Timestamp, memory_kills: u64) {
         let (numbers, mut checked) = (&self.in_progress.numbers, self.checked.lock());
         numbers[1].store(memory_kills, Ordering::Relaxed);

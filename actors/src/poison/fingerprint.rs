@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 pub struct Fingerprint(pub(super) NonZeroU64);
 
 impl Fingerprint {
-    /// The fingerprint of a stanza at the entity with this address. All copies of a message or a presence have the same one.
+    /// The fingerprint of a stanza at the entity with this address. All copies of a message or a
+    /// presence have the same one.
     pub fn of_stanza(address: &BareJid, stanza: &Stanza) -> Self {
         let sender = stanza
             .from

@@ -1,8 +1,8 @@
 //! Supervision that survives a panic.
 //!
-//! actix's supervisor shares the future of the actor and ends with it. Here the panic of a step is caught: committed
-//! changes stay, effects of the step are dropped, and the actor continues. An address that panics too often is refused
-//! for a while.
+//! actix's supervisor shares the future of the actor and ends with it. Here the panic of a step is
+//! caught: committed changes stay, effects of the step are dropped, and the actor continues. An
+//! address that panics too often is refused for a while.
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};

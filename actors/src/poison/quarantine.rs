@@ -1,4 +1,5 @@
-//! Finds the inputs that were being handled at several deaths. Nodes share their crash logs through the store.
+//! Finds the inputs that were being handled at several deaths. Nodes share their crash logs
+//! through the store.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::Path;
@@ -25,17 +26,21 @@ table! {
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;
 }
 
-/// An input is refused after this number of processes has died while handling it. One such death can be a coincidence.
+/// An input is refused after this number of processes has died while handling it. One such death
+/// can be a coincidence.
 const CRASHES_MAX: usize = 2;
 /// How long a death counts, in milliseconds.
 pub(super) const RETENTION_MS: u64 = 3_600_000;
-/// How long inputs are recorded after a single death, in milliseconds. After a second one they are recorded for [`RETENTION_MS`].
+/// How long inputs are recorded after a single death, in milliseconds. After a second one they are
+/// recorded for [`RETENTION_MS`].
 const RECORDING_MS: u64 = 60_000;
 /// Deaths that follow each other within this time can be a cascade.
 const CASCADE_TIME: Duration = Duration::from_secs(2);
-/// The failover of such a death waits for this time, in which the dead node can restart and publish its crash.
+/// The failover of such a death waits for this time, in which the dead node can restart and
+/// publish its crash.
 const CASCADE_PAUSE: Duration = Duration::from_secs(3);
-/// The interval at which the recorded inputs are saved. A step needs longer to exhaust the memory of a node.
+/// The interval at which the recorded inputs are saved. A step needs longer to exhaust
+/// the memory of a node.
 pub(super) const SAVE_INTERVAL: Duration = Duration::from_millis(25);
 /// The timeout for one exchange with the store.
 const STORE_TIME_MAX: Duration = Duration::from_secs(2);
@@ -60,7 +65,8 @@ struct CrashHistory {
     crashes: BTreeMap<String, Crash>,
 }
 
-/// An input is recorded as being handled until this is dropped. Then the record has the enclosing input again.
+/// An input is recorded as being handled until this is dropped. Then the record has the
+/// enclosing input again.
 pub struct InProgress<'a>(&'a CrashLog, Option<Fingerprint>);
 
 impl Drop for InProgress<'_> {
@@ -77,8 +83,8 @@ impl Quarantine {
     /// Interval between queries for the crashes of other nodes, while inputs are recorded.
     pub const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 
-    /// Opens the crash log in the node's data directory. Without one, the node still refuses the inputs that other nodes have
-    /// found.
+    /// Opens the crash log in the node's data directory. Without one, the node still refuses the
+    /// inputs that other nodes have found.
     pub fn open(&self, directory: &Path) {
         match CrashLog::open(directory, now(), memory_kills()) {
             Ok(log) => self
@@ -99,9 +105,11 @@ impl Quarantine {
         self.log.get().into_iter().for_each(CrashLog::close);
     }
 
-    /// Begins to record inputs if a member has died between two tables. A member that has drained does not count.
+    /// Begins to record inputs if a member has died between two tables. A member that has
+    /// drained does not count.
     ///
-    /// Returns the pause before the new table is applied. Without it, poison would end many nodes before the first has restarted.
+    /// Returns the pause before the new table is applied. Without it, poison would end many nodes
+    /// before the first has restarted.
     pub fn note_table(&self, old: &RoutingTable, new: &RoutingTable) -> Option<Duration> {
         let mut were_up = old
             .view()
@@ -173,7 +181,8 @@ impl Quarantine {
         Some(InProgress(log, log.record(input)))
     }
 
-    /// Exchanges crashes with the store, and decides which inputs are refused. The node's own crashes count without the store, too.
+    /// Exchanges crashes with the store, and decides which inputs are refused. The node's own
+    /// crashes count without the store, too.
     ///
     /// # Errors
     /// The store has failed or has not answered, so the crashes of other nodes can be missing.

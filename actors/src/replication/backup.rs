@@ -11,7 +11,8 @@ use crate::message::{NodeMessage, ReplicaError};
 use crate::state::replicas::{Replica, slot_of};
 
 impl NodeContext {
-    /// Sends the replicas of a dead owner in these slots to its successor. Returns the slots for which the link had no room.
+    /// Sends the replicas of a dead owner in these slots to its successor. Returns the slots for
+    /// which the link had no room.
     pub fn send_orphans(
         &self,
         dead_owner: Incarnation,
@@ -53,7 +54,8 @@ impl NodeContext {
     /// If an owner in between has died, no entity knows of such a replica, and so none revokes it.
     /// The next death would promote it. An entity that has never left sends a new snapshot.
     ///
-    /// A replica stays while its entity is on its way to this node. No owner has been in between, and the replica is the second copy.
+    /// A replica stays while its entity is on its way to this node. No owner has been in between,
+    /// and the replica is the second copy.
     pub fn drop_replicas_of_returning_owners(&self, old: &RoutingTable, new: &RoutingTable) {
         for registry in self.kinds.iter() {
             let owns = |table: &RoutingTable, node, slot| {

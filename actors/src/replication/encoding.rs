@@ -1,5 +1,5 @@
-//! Encodes the snapshot of a large machine on a blocking thread, so that the other entities of its actor thread are not
-//! delayed.
+//! Encodes the snapshot of a large machine on a blocking thread, so that the other entities of its
+//! actor thread are not delayed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -25,12 +25,14 @@ static PERMITS: LazyLock<Semaphore> =
 static LAST: AtomicU64 = AtomicU64::new(0);
 /// In simulations, machines in one of so many slots count as large, and encoding takes this time.
 const SIMULATED: (u16, Duration) = (4, Duration::from_millis(30));
-/// A machine with more records than this is encoded on another thread. One record takes about a microsecond.
+/// A machine with more records than this is encoded on another thread. One record takes
+/// about a microsecond.
 const LARGE_RECORDS: usize = 500;
 /// Messages that can wait for a snapshot.
 const QUEUED_MAX: usize = 4_096;
 
-/// A snapshot that is being encoded. The backup must get it before all later messages about the machine.
+/// A snapshot that is being encoded. The backup must get it before all later messages
+/// about the machine.
 pub struct Encoding {
     number: u64,
     /// The epoch in which the snapshot was made.

@@ -1,5 +1,5 @@
-//! Entities that lost their replica and wait for another. The number of snapshots that are sent at once is limited, so
-//! that other messages are not delayed.
+//! Entities that lost their replica and wait for another. The number of snapshots that are sent at
+//! once is limited, so that other messages are not delayed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -99,7 +99,8 @@ impl NodeContext {
 
     /// Lets at most so many waiting entities send their snapshots, if there is room.
     ///
-    /// An entity takes its room only when it runs. So a finished snapshot calls only one: more would find no room and wait again.
+    /// An entity takes its room only when it runs. So a finished snapshot calls only one: more
+    /// would find no room and wait again.
     fn send_queued_snapshots(&self, count_max: usize) {
         let room = IN_FLIGHT_MAX.saturating_sub(self.repair.in_flight.load(Ordering::Acquire));
         // A change sends the snapshot without waiting.

@@ -1,4 +1,5 @@
-//! The messages with which an owner revokes a replica before it commits without it: see [`muster_cluster::ReplicaSet`].
+//! The messages with which an owner revokes a replica before it commits without it: see
+//! [`muster_cluster::ReplicaSet`].
 
 use jid::BareJid;
 use muster_cluster::{Incarnation, reached};
@@ -17,7 +18,8 @@ impl NodeContext {
         kind: KindId,
         address: &BareJid,
     ) -> bool {
-        // The lock gives the queue the order of the link. It also keeps this call from missing the death of the holder.
+        // The lock gives the queue the order of the link. It also keeps this call from missing the
+        // death of the holder.
         let mut revocations = self.repair.revocations.lock();
         if self.membership.is_dead(holder) {
             return false;
@@ -41,7 +43,8 @@ impl NodeContext {
 
     /// See `NodeMessage::RevokeReplica`.
     pub fn handle_revocation(&self, owner: Incarnation, kind: KindId, address: &BareJid) {
-        // A removed owner must never commit again, because its replicas belong to its successor now.
+        // A removed owner must never commit again, because its replicas belong to
+        // its successor now.
         if self.membership.is_dead(owner) {
             return;
         }

@@ -1,14 +1,16 @@
-//! Replicates an entity to the backup of its slot. Effects are released when the backup has the changes that caused
-//! them.
+//! Replicates an entity to the backup of its slot. Effects are released when the backup has the
+//! changes that caused them.
 //!
-//! The first change sends a snapshot, and later changes are sent alone. Links keep messages in order and lose none, so
-//! the replica equals the machine. A [`ReplicaSet`] decides which changes are committed.
+//! The first change sends a snapshot, and later changes are sent alone. Links keep messages in
+//! order and lose none, so the replica equals the machine. A [`ReplicaSet`] decides which
+//! changes are committed.
 //!
-//! A full link only delays commits. The owner commits alone if the slot has no backup node, or if that node cannot take
-//! the snapshot at all, unless two copies are required.
+//! A full link only delays commits. The owner commits alone if the slot has no backup node, or if
+//! that node cannot take the snapshot at all, unless two copies are required.
 //!
-//! When the slot gets another backup, the previous one keeps its replica until the new one is complete. An entity that
-//! is moving continues with its present backup, or else with its next owner.
+//! When the slot gets another backup, the previous one keeps its replica until the new
+//! one is complete. An entity that is moving continues with its present backup, or else
+//! with its next owner.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,8 +34,8 @@ use crate::runtime::sabotage;
 /// How long inputs are accepted while two copies are required and there is no backup.
 const ALONE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// The pause after a failed snapshot, as a multiple of the time that the snapshot took. A machine that is too large for a link
-/// must not keep its thread busy.
+/// The pause after a failed snapshot, as a multiple of the time that the snapshot took. A machine
+/// that is too large for a link must not keep its thread busy.
 const PAUSE_FACTOR: u32 = 50;
 
 /// The replication state of one entity. `C` is the change type of its machine.
@@ -94,8 +96,8 @@ impl<C: Serialize> ReplicaSender<C> {
             .filter(|node| *node != membership.me())
     }
 
-    /// Whether no node has a replica or could have one. Then changes need not be recorded. If a node joins before they
-    /// are committed, it gets a snapshot.
+    /// Whether no node has a replica or could have one. Then changes need not be recorded. If a
+    /// node joins before they are committed, it gets a snapshot.
     pub fn is_unreplicated(&self, context: &NodeContext) -> bool {
         self.holder().is_none() && context.membership.is_alone()
     }
@@ -105,7 +107,8 @@ impl<C: Serialize> ReplicaSender<C> {
         self.log.appended()
     }
 
-    /// The place for deferred changes. `None`: it is full, or the backup has not confirmed its snapshot.
+    /// The place for deferred changes. `None`: it is full, or the backup has not
+    /// confirmed its snapshot.
     pub(crate) fn room_to_defer(&mut self) -> Option<&mut Unsent<C>> {
         self.log
             .is_in_sync()
@@ -159,7 +162,8 @@ impl<C: Serialize> ReplicaSender<C> {
         changes: &mut Vec<C>,
         delta: &mut TrackerDelta,
     ) -> bool {
-        // A later step of the batch could close an open request, and a replica removes entries before it adds any.
+        // A later step of the batch could close an open request, and a replica removes entries
+        // before it adds any.
         if !self.log.is_in_sync() || delta.copies.is_some() || !delta.pending_earlier.is_empty() {
             return false;
         }
@@ -177,7 +181,8 @@ impl<C: Serialize> ReplicaSender<C> {
         fits
     }
 
-    /// The machine has changed: sends the changes or a snapshot. Returns the number of the last change.
+    /// The machine has changed: sends the changes or a snapshot. Returns the number
+    /// of the last change.
     ///
     /// With `may_wait`, the changes can join a batch. The caller sends it with [`Self::flush`].
     pub fn append<M: EntityKind<Change = C>>(
@@ -267,7 +272,8 @@ impl<C: Serialize> ReplicaSender<C> {
         self.unsent.as_ref().is_some_and(|unsent| unsent.is_stale())
     }
 
-    /// Sends changes to the backup. A node of an older version that does not know them gets a snapshot instead.
+    /// Sends changes to the backup. A node of an older version that does not know them gets
+    /// a snapshot instead.
     fn send_changes<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
@@ -410,8 +416,8 @@ impl<C: Serialize> ReplicaSender<C> {
         let began = encoding.began;
         match encoded.and_then(|encoded| encoding.send(context, at, encoded)) {
             Ok(()) => {}
-            // A node of an older version does not know one of the changes. No further change may be sent before the next
-            // snapshot.
+            // A node of an older version does not know one of the changes. No further change may be
+            // sent before the next snapshot.
             Err(Condition::FeatureNotImplemented) => {
                 self.send_snapshot_with(context, slot, at, state, false);
             }
@@ -556,7 +562,8 @@ impl<C: Serialize> ReplicaSender<C> {
                     .unconfirmed_snapshot()
                     .is_some_and(|snapshot| lsn <= snapshot) => {}
             ReplicaError::Changes | ReplicaError::Outdated => self.replace(context, slot, state),
-            // The node could not decode another snapshot either. The repair tries again from time to time.
+            // The node could not decode another snapshot either. The repair tries again
+            // from time to time.
             ReplicaError::Unreadable => {
                 self.failure.get_or_insert_default().is_permanent = true;
                 self.fail::<M>(context, slot, state.0);

@@ -1,16 +1,19 @@
 //! Changes that the owner has applied, and that the next frame to the backup will carry.
 //!
-//! A *deferred* change has its second copy elsewhere, or needs none. A *batch* has the steps that ran while an earlier frame was unconfirmed,
-//! or while further inputs waited. Their effects wait for the backup as usual (group commit).
+//! A *deferred* change has its second copy elsewhere, or needs none. A *batch* has the steps that
+//! ran while an earlier frame was unconfirmed, or while further inputs waited. Their effects wait
+//! for the backup as usual (group commit).
 
 use crate::delivery::completion::IdempotencyKey;
 use crate::delivery::tracker::{PendingEffects, TrackerDelta};
 
-/// The size of a batch, in bytes. A step that does not fit is sent at once, together with the batch.
+/// The size of a batch, in bytes. A step that does not fit is sent at once,
+/// together with the batch.
 const BATCH_BYTES_MAX: usize = 64 * 1024;
 /// The number of deferred inputs. The owner and the nodes of the sockets keep a key for each.
 const DEFERRED_INPUTS_MAX: usize = 256;
-/// More inputs stay deferred only for a moment. Meanwhile a client acknowledges a burst, which then needs no replication.
+/// More inputs stay deferred only for a moment. Meanwhile a client acknowledges a burst, which then
+/// needs no replication.
 const STALE_INPUTS_MAX: usize = 64;
 /// The size of all changes that were deferred since the last frame, in bytes.
 pub(crate) const DEFERRED_BYTES_MAX: usize = 256 * 1024;
@@ -51,7 +54,8 @@ impl<C> Default for Unsent<C> {
 }
 
 impl<C> Unsent<C> {
-    /// Defers a step whose changes have so many bytes. `add` adds them, and returns the bytes that become stale at the replica.
+    /// Defers a step whose changes have so many bytes. `add` adds them, and returns the bytes that
+    /// become stale at the replica.
     pub(crate) fn defer(
         &mut self,
         seen: Option<IdempotencyKey>,

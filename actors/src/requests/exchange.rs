@@ -1,4 +1,5 @@
-//! Sends requests to the nodes of this cluster, and matches the responses. Nodes are named by their incarnations.
+//! Sends requests to the nodes of this cluster, and matches the responses. Nodes are named by
+//! their incarnations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,7 +81,8 @@ impl Drop for PendingRequest {
 }
 
 impl Requests {
-    /// Asks a node, which can be this one. The request leaves at once, and the future waits at most [`Request::TIME_MAX`].
+    /// Asks a node, which can be this one. The request leaves at once, and the future waits at most
+    /// [`Request::TIME_MAX`].
     pub fn ask<R: Request>(
         &self,
         node: Incarnation,
@@ -103,7 +105,8 @@ impl Requests {
         join_all(nodes.into_iter().map(|node| self.ask(node, request)))
     }
 
-    /// Asks these nodes at once. Returns those that have not carried out the request, and are still members.
+    /// Asks these nodes at once. Returns those that have not carried out the request, and
+    /// are still members.
     pub(crate) async fn unconfirmed<R: Request<Response = ()>>(
         &self,
         nodes: Vec<Incarnation>,
@@ -121,7 +124,8 @@ impl Requests {
             .collect()
     }
 
-    /// Repeats an idempotent request until each other active member has carried it out. A joining member is asked once.
+    /// Repeats an idempotent request until each other active member has carried it out. A joining
+    /// member is asked once.
     ///
     /// # Errors
     /// An active member has neither confirmed the request nor left the view in time.
@@ -169,8 +173,9 @@ impl Requests {
         self.send(node, None, request)
     }
 
-    /// Completes when the threads of a node have run their queued work. Links keep the order, so all earlier messages have
-    /// arrived by then. The barrier leaves at once. It is no [`Request`], because the pacer measures its duration.
+    /// Completes when the threads of a node have run their queued work. Links keep the order, so
+    /// all earlier messages have arrived by then. The barrier leaves at once. It is no [`Request`],
+    /// because the pacer measures its duration.
     pub fn barrier(
         &self,
         node: Incarnation,
@@ -186,7 +191,8 @@ impl Requests {
         }
     }
 
-    /// The time that a barrier to a node spends in queues, up to `delay_max`. The distance to the node does not count.
+    /// The time that a barrier to a node spends in queues, up to `delay_max`. The distance to the
+    /// node does not count.
     pub(crate) async fn queueing_delay(&self, node: Incarnation, delay_max: Duration) -> Duration {
         let rtt = self
             .links()

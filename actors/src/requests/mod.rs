@@ -1,7 +1,9 @@
-//! Requests between nodes and between sites. They are not stored or repeated: the caller gets a response or an error.
+//! Requests between nodes and between sites. They are not stored or repeated: the caller gets a
+//! response or an error.
 //!
-//! A request is a type that implements [`Request`]. Its crate registers it with the state that the answer needs. The name and
-//! the JSON of the request cross the link, so a new request needs no new version of the links.
+//! A request is a type that implements [`Request`]. Its crate registers it with the state that the
+//! answer needs. The name and the JSON of the request cross the link, so a new request needs no new
+//! version of the links.
 
 mod exchange;
 #[cfg(test)]
@@ -28,7 +30,8 @@ pub(crate) use exchange::{NodeLinks, RequestMessage};
 
 // queue: Requests of other nodes | {ANSWERS_MAX} at once | concurrent | none | The caller gets an error. A costly read is cancelled at its deadline.
 
-/// The number of requests of nodes that this node answers at once. Further ones get [`RequestError::Busy`].
+/// The number of requests of nodes that this node answers at once. Further ones get
+/// [`RequestError::Busy`].
 const ANSWERS_MAX: usize = 16_384;
 
 /// Gives the sites that may send a request. `None`: only the nodes of this cluster may send it.
@@ -38,21 +41,26 @@ pub type SiteSenders<R> = Option<fn(&R) -> Senders<'_>>;
 pub trait Request: Serialize + DeserializeOwned + Send + 'static {
     /// The name on the link. No other request has it.
     const NAME: &'static str;
-    /// The time limit for the response, at most ten minutes. It includes the wait for a connection to another site.
+    /// The time limit for the response, at most ten minutes. It includes the wait for a
+    /// connection to another site.
     const TIME_MAX: Duration = Duration::from_secs(10);
-    /// The other sites that may send this request. By default no site may, not even the primary site.
+    /// The other sites that may send this request. By default no site may, not
+    /// even the primary site.
     const SENDERS: SiteSenders<Self> = None;
-    /// Whether the answer changes nothing. Such an answer is cancelled [`Request::TIME_MAX`] after its arrival, because its caller has left.
+    /// Whether the answer changes nothing. Such an answer is cancelled [`Request::TIME_MAX`] after
+    /// its arrival, because its caller has left.
     const IS_READ: bool = false;
     /// The state that the answer needs.
     type State: Send + Sync + 'static;
     /// The response.
     type Response: Serialize + DeserializeOwned;
 
-    /// Runs before the answer, and before the node handles the next message of the asking node. It must not block.
+    /// Runs before the answer, and before the node handles the next message of the asking node.
+    /// It must not block.
     fn on_arrival(&self, _state: &Arc<Self::State>) {}
 
-    /// Answers the request. `from` is the site of the asking node, which gets an error as [`RequestError::Failed`].
+    /// Answers the request. `from` is the site of the asking node, which gets an error as
+    /// [`RequestError::Failed`].
     fn answer(
         self,
         state: Arc<Self::State>,
@@ -134,7 +142,8 @@ async fn answer_in_time<R: Request>(
     }
 }
 
-/// Starts the answer to a node, which gives JSON. The future cannot change its thread, but this function can.
+/// Starts the answer to a node, which gives JSON. The future cannot change its thread, but
+/// this function can.
 type Answer =
     Box<dyn FnOnce(SiteId) -> LocalBoxFuture<'static, Result<String, RequestError>> + Send>;
 type SiteDecoder = fn(&Requests, Value) -> Result<Box<dyn Received>, RequestError>;
@@ -177,7 +186,8 @@ impl Requests {
         }
     }
 
-    /// Answers a request for as long as the caller keeps `state` alive. The first thread of the actors answers nodes.
+    /// Answers a request for as long as the caller keeps `state` alive. The first thread of the
+    /// actors answers nodes.
     ///
     /// # Panics
     /// Another request has the same name.
@@ -185,7 +195,8 @@ impl Requests {
         self.register_on::<R>(state, self.executors[0].clone());
     }
 
-    /// As [`Requests::register`], but the calling arbiter answers nodes. Slow answers then delay no actor.
+    /// As [`Requests::register`], but the calling arbiter answers nodes. Slow answers
+    /// then delay no actor.
     pub fn register_on_this_thread<R: Request>(&self, state: &Arc<R::State>) {
         self.register_on::<R>(state, Executor::Arbiter(Arbiter::current()));
     }
@@ -222,7 +233,8 @@ impl Requests {
     /// Decodes a request of another site.
     ///
     /// # Errors
-    /// [`RequestError::Unknown`], also for a request without [`Request::SENDERS`]; or the JSON does not fit.
+    /// [`RequestError::Unknown`], also for a request without [`Request::SENDERS`]; or the
+    /// JSON does not fit.
     pub fn decode_from_site(
         &self,
         name: &str,

@@ -1,13 +1,17 @@
-//! Combines the stanzas of one answer, so that they need one delivery, one idempotency key and one step of their receiver.
+//! Combines the stanzas of one answer, so that they need one delivery, one idempotency key and one
+//! step of their receiver.
 //!
-//! A login gets hundreds of stanzas from its contacts and rooms: their presence, their last items, lists of occupants and pages of
-//! archives. Consecutive stanzas of these kinds form a *bundle* if they have the same sender and the same receiving client.
+//! A login gets hundreds of stanzas from its contacts and rooms: their presence, their last items,
+//! lists of occupants and pages of archives. Consecutive stanzas of these kinds form a *bundle* if
+//! they have the same sender and the same receiving client.
 //!
-//! The bundles depend only on the effects of the step. So a new owner that repeats these effects forms the same bundles.
-//! A bundle has the key of its first stanza. A page of an archive ends with its response, and has the key of that response.
-//! So a client gets exactly one page, even if a repeated query finds other messages.
+//! The bundles depend only on the effects of the step. So a new owner that repeats these effects
+//! forms the same bundles. A bundle has the key of its first stanza. A page of an archive ends with
+//! its response, and has the key of that response. So a client gets exactly one page, even if a
+//! repeated query finds other messages.
 //!
-//! A cluster with several sites forms no bundles. There, the stanzas for an account can wait in stored logs, which have single stanzas.
+//! A cluster with several sites forms no bundles. There, the stanzas for an account can wait in
+//! stored logs, which have single stanzas.
 
 use std::sync::Arc;
 
@@ -21,7 +25,8 @@ use crate::delivery::completion::DeliveryContext;
 use crate::kinds::EntityKind;
 use crate::message::call::Call;
 
-/// A bundle of presence and events ends when it has this size, in bytes. An archive limits the size of its pages itself.
+/// A bundle of presence and events ends when it has this size, in bytes. An archive limits the size
+/// of its pages itself.
 const BYTES_MAX: usize = 64 * 1024;
 
 /// The stanzas that can be part of a bundle.
@@ -53,8 +58,8 @@ impl Part {
     }
 }
 
-/// Routes the stanzas of one step in their order. The caller must [flush](Self::flush) it before any other message to an
-/// entity, and at the end of the step.
+/// Routes the stanzas of one step in their order. The caller must [flush](Self::flush) it before
+/// any other message to an entity, and at the end of the step.
 #[derive(Default)]
 pub(crate) struct Bundler(Option<OpenBundle>);
 
@@ -148,7 +153,8 @@ impl Bundler {
     }
 }
 
-/// Whether the stanza goes from a local account or room to a local client. No outside filter examines such a stanza on its arrival.
+/// Whether the stanza goes from a local account or room to a local client. No outside filter
+/// examines such a stanza on its arrival.
 fn is_for_local_client(stanza: &Stanza, context: &NodeContext) -> bool {
     let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
         return false;

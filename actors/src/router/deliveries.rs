@@ -1,5 +1,5 @@
-//! Messages to the owners on other nodes. Each message has a number on its link and is kept until the other node
-//! confirms it. When a node dies, its unconfirmed messages go to the new owners.
+//! Messages to the owners on other nodes. Each message has a number on its link and is kept until
+//! the other node confirms it. When a node dies, its unconfirmed messages go to the new owners.
 
 use std::sync::Arc;
 
@@ -29,7 +29,8 @@ enum DeliveryError {
     Refused(RoutedMessage, DeliveryContext, Condition),
 }
 
-/// A received message. If its completion is lost, this value is dropped, and the node takes the next repetition.
+/// A received message. If its completion is lost, this value is dropped, and the node takes
+/// the next repetition.
 struct OpenDelivery {
     context: Arc<NodeContext>,
     id: DeliveryId,
@@ -53,7 +54,8 @@ impl Drop for OpenDelivery {
 }
 
 impl NodeContext {
-    /// Sends a message to the owner of its address in that table, and keeps it until the owner confirms it.
+    /// Sends a message to the owner of its address in that table, and keeps it until the
+    /// owner confirms it.
     ///
     /// # Errors
     /// Gives the message back.
@@ -72,7 +74,8 @@ impl NodeContext {
         let first_epoch = delivery.first_epoch.filter(|first| *first != epoch);
         let number = {
             let messages = self.deliveries.of(to);
-            // This check happens under the lock, because a new table collects the messages of dead nodes.
+            // This check happens under the lock, because a new table collects the
+            // messages of dead nodes.
             if !self.membership.is_current_table(table) {
                 return Err(DeliveryError::Moved(routed, delivery));
             }
@@ -102,8 +105,8 @@ impl NodeContext {
             arrival,
         };
         match self.send(to, message) {
-            // The node is dead, and its messages go to the new owners with the next table. Or this node was removed
-            // from the cluster, and drops them when it joins again.
+            // The node is dead, and its messages go to the new owners with the next table. Or this
+            // node was removed from the cluster, and drops them when it joins again.
             Ok(()) | Err((_, Condition::RecipientUnavailable)) => Ok(()),
             Err((NodeMessage::Delivery { routed, .. }, Condition::ResourceConstraint))
                 if routed.must_be_delivered() =>
@@ -127,7 +130,8 @@ impl NodeContext {
         }
     }
 
-    /// Sends the messages that wait for a link, until it is full again. After another error the message is repeated later.
+    /// Sends the messages that wait for a link, until it is full again. After another error the
+    /// message is repeated later.
     fn send_unsent(&self, to: Incarnation, unconfirmed: &mut UnconfirmedMessages) {
         while let Some(next) = unconfirmed.unsent.pop_front() {
             match next {
@@ -177,8 +181,8 @@ impl NodeContext {
         }
     }
 
-    /// Sends a message to another node, or answers it with an error. A message that must be delivered waits if the link is
-    /// full.
+    /// Sends a message to another node, or answers it with an error. A message that must be
+    /// delivered waits if the link is full.
     ///
     /// # Errors
     /// Gives the message back if `table` is no longer the current one.
@@ -310,7 +314,8 @@ impl NodeContext {
             .for_each(|in_flight| in_flight.delivery.completion.settle());
     }
 
-    /// Applies a new table. Messages to dead nodes go to the new owners before any message that is routed with the new table.
+    /// Applies a new table. Messages to dead nodes go to the new owners before any message that is
+    /// routed with the new table.
     pub fn change_table(self: &Arc<Self>, new: &Arc<RoutingTable>, dead: &HashSet<Incarnation>) {
         let is_new_here = self
             .membership
@@ -322,7 +327,8 @@ impl NodeContext {
         {
             let mut unconfirmed = self.deliveries.unconfirmed.write();
             if is_new_here {
-                // Messages of a previous incarnation of this node are void: other nodes own its sessions now.
+                // Messages of a previous incarnation of this node are void: other nodes
+                // own its sessions now.
                 void.extend(unconfirmed.values_mut().map(|it| it.get_mut().clear()));
             }
             let orphans: Vec<InFlight> = dead
@@ -369,8 +375,8 @@ impl NodeContext {
         }
     }
 
-    /// Repeats messages that have waited too long for a confirmation. The time of an outage of the store does not count,
-    /// because a message is confirmed only after it is stored.
+    /// Repeats messages that have waited too long for a confirmation. The time of an outage of the
+    /// store does not count, because a message is confirmed only after it is stored.
     pub fn resend_unconfirmed(self: &Arc<Self>) {
         for (to, unconfirmed) in self.deliveries.unconfirmed.read().iter() {
             self.send_unsent(*to, &mut unconfirmed.lock());

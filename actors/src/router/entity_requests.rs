@@ -1,8 +1,8 @@
 //! Stanzas that this node sends to an account or a room, and whose responses it awaits.
 //!
-//! Such a stanza comes from an address of the server itself, so it is routed like any other. The resource of that address
-//! contains the node and the id of the request. A message shows its sender to users, so it carries the id in its trace, and
-//! its refusal is reported to all nodes.
+//! Such a stanza comes from an address of the server itself, so it is routed like any other. The
+//! resource of that address contains the node and the id of the request. A message shows its sender
+//! to users, so it carries the id in its trace, and its refusal is reported to all nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +59,8 @@ impl NodeContext {
         Ok(())
     }
 
-    /// Whether the stanza refuses a message of [`crate::System::send`]. An occupant's error goes to its room and does not count.
+    /// Whether the stanza refuses a message of [`crate::System::send`]. An occupant's error goes to
+    /// its room and does not count.
     pub(crate) fn is_awaited_refusal(&self, stanza: &Stanza) -> bool {
         stanza.trace.is_awaited()
             && stanza.is_answer()
@@ -81,7 +82,8 @@ impl NodeContext {
         }
     }
 
-    /// Sends a request to an account or a room in the name of the server. The request leaves at once.
+    /// Sends a request to an account or a room in the name of the server. The
+    /// request leaves at once.
     pub fn request_entity(
         self: &Arc<Self>,
         request: Stanza,

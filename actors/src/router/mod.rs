@@ -1,5 +1,5 @@
-//! Routes stanzas and calls to the owners of their addresses, on this node or another. The router is a shared handle,
-//! not an actor.
+//! Routes stanzas and calls to the owners of their addresses, on this node or another. The router
+//! is a shared handle, not an actor.
 
 pub(crate) mod bundles;
 mod deliveries;
@@ -38,7 +38,8 @@ fn was_routed(call: &Call) -> bool {
 }
 
 impl NodeContext {
-    /// Routes a stanza to the owner of the address in `to`. An unreachable address is answered with an error.
+    /// Routes a stanza to the owner of the address in `to`. An unreachable address is
+    /// answered with an error.
     pub fn route(self: &Arc<Self>, stanza: Stanza, delivery: DeliveryContext) {
         if self.is_awaited_refusal(&stanza) {
             self.report_awaited_refusal(&stanza);
@@ -189,14 +190,16 @@ impl NodeContext {
         }
     }
 
-    /// Sends an order, and waits until it is carried out, or stored for another site. `delivery` makes the context of an attempt.
+    /// Sends an order, and waits until it is carried out, or stored for another site. `delivery`
+    /// makes the context of an attempt.
     pub(crate) async fn order_until_safe(
         self: &Arc<Self>,
         account: &BareJid,
         order: Order,
         delivery: impl Fn(Completion) -> DeliveryContext,
     ) -> Result<(), RequestError> {
-        // An account that waits for its own operation cannot leave, so the order must not wait for it at the next owner.
+        // An account that waits for its own operation cannot leave, so the order must not wait for
+        // it at the next owner.
         let (registry, slot) = (self.kind_at(account), Slot::of(account.as_str().as_bytes()));
         if self
             .handovers
@@ -232,7 +235,8 @@ impl NodeContext {
         );
     }
 
-    /// The kind of the entity that has this address. The configuration may no longer have its domain.
+    /// The kind of the entity that has this address. The configuration may no
+    /// longer have its domain.
     fn kind_at(&self, address: &BareJid) -> &EntityRegistry {
         match self.kinds.entity_for(address, None, &self.options.load()) {
             Some((registry, entity)) if entity == *address => registry,
@@ -243,7 +247,8 @@ impl NodeContext {
         }
     }
 
-    /// Calls the entity of that kind and address on any node. A call for a kind that only a newer node knows is refused.
+    /// Calls the entity of that kind and address on any node. A call for a kind that only a newer
+    /// node knows is refused.
     pub fn call(self: &Arc<Self>, kind: KindId, address: &BareJid, call: Call) {
         match self.kinds.get(kind) {
             Some(registry) => self.call_in(registry, address, call),
@@ -251,14 +256,16 @@ impl NodeContext {
         }
     }
 
-    /// Calls an entity of this registry on any node. The call is parked while its slot is moving to this node.
+    /// Calls an entity of this registry on any node. The call is parked while its slot is
+    /// moving to this node.
     fn call_in(self: &Arc<Self>, registry: &EntityRegistry, address: &BareJid, mut call: Call) {
         let (kind, slot) = (&registry.kind, Slot::of(address.as_str().as_bytes()));
         loop {
             let table = self.membership.table();
             let mut receiver = table.owner(kind.role, slot).map(|owner| owner.incarnation);
 
-            // A new call for another owner is newer than all that wait here, and goes straight to that owner.
+            // A new call for another owner is newer than all that wait here, and goes
+            // straight to that owner.
             if self.handovers.has_moves()
                 && (receiver == Some(self.membership.me()) || was_routed(&call))
             {
@@ -315,7 +322,8 @@ impl NodeContext {
         }
     }
 
-    /// Routes a call that waited here for its slot. If the slot has moved on, the call follows it to its `next_owner`.
+    /// Routes a call that waited here for its slot. If the slot has moved on, the call follows it
+    /// to its `next_owner`.
     pub fn call_after_waiting(
         self: &Arc<Self>,
         kind: KindId,

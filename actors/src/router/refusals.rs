@@ -39,16 +39,19 @@ impl NodeContext {
         }
     }
 
-    /// Refuses a stanza that a connection of `account` has read. `number` is its number in a managed stream.
+    /// Refuses a stanza that a connection of `account` has read. `number` is its number
+    /// in a managed stream.
     ///
-    /// Returns the event that replaces the stanza, so that the numbers of the connection have no gap.
+    /// Returns the event that replaces the stanza, so that the numbers of the
+    /// connection have no gap.
     fn refuse_poison_of_socket(
         self: &Arc<Self>,
         (account, socket): (&jid::BareJid, SocketId),
         number: Option<u32>,
         stanza: &Stanza,
     ) -> SmEvent {
-        // Only stanzas of other servers and components have a sender here. Their errors may need another connection.
+        // Only stanzas of other servers and components have a sender here. Their errors may need
+        // another connection.
         let error = if stanza.from.is_some() {
             self.refuse_poison(stanza, &DeliveryContext::default());
             None
@@ -124,7 +127,8 @@ impl NodeContext {
                         .error(condition)
                         .into_iter()
                         .for_each(|error| self.send_to_socket(socket, ToSocket::Stanza(error))),
-                    // Another server or a component. The entity of its domain cannot send errors to it either.
+                    // Another server or a component. The entity of its domain cannot send
+                    // errors to it either.
                     Some(_) => self.send_to_socket(socket, too_busy()),
                 }
             }
@@ -152,7 +156,8 @@ impl NodeContext {
         }
     }
 
-    /// Refuses an input that is in quarantine. Returns the input that the machine gets in its place.
+    /// Refuses an input that is in quarantine. Returns the input that the machine
+    /// gets in its place.
     pub(crate) fn refuse_quarantined(
         self: &Arc<Self>,
         address: &BareJid,

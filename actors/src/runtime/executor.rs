@@ -23,12 +23,14 @@ impl Executor {
     pub fn run(&self, work: impl FnOnce() + Send + 'static) {
         match self {
             Self::Arbiter(arbiter) => drop(arbiter.spawn_fn(work)),
-            // The box gives all such tasks one type, so the program has one copy of tokio's code for them.
+            // The box gives all such tasks one type, so the program has one copy of
+            // tokio's code for them.
             Self::Local => drop(actix_rt::spawn(async move { work() }.boxed_local())),
         }
     }
 
-    /// Completes when everything that is queued now has run. The duration shows how busy the thread is.
+    /// Completes when everything that is queued now has run. The duration shows how
+    /// busy the thread is.
     pub fn barrier(&self) -> impl Future<Output = ()> + use<> {
         let (done, turned) = oneshot::channel();
         // The sender is dropped when the function runs, or when the thread ends.

@@ -45,7 +45,8 @@ impl Deref for LiveOptions {
     }
 }
 
-/// The versions that one operation has borrowed. A long operation must see a new legal hold, so one version is not enough.
+/// The versions that one operation has borrowed. A long operation must see a new legal hold, so one
+/// version is not enough.
 #[derive(Default)]
 pub(crate) struct BorrowedOptions(OnceLock<Box<(Arc<Options>, Self)>>);
 

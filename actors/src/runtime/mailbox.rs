@@ -1,8 +1,8 @@
 //! Bounded mailboxes.
 //!
-//! actix bounds a mailbox only for senders that wait, and an entity must never wait for another one. Therefore this module
-//! counts the messages: each carries a permit that is released when the message is dropped. This is the only file that uses
-//! `do_send`.
+//! actix bounds a mailbox only for senders that wait, and an entity must never wait for another
+//! one. Therefore this module counts the messages: each carries a permit that is released when the
+//! message is dropped. This is the only file that uses `do_send`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -70,11 +70,11 @@ impl<A: Actor> Message for DeferredCall<A> {
     type Result = ();
 }
 
-/// Runs a function in an actor after a delay. actix polls functions of `run_later` whenever the actor wakes up. This function
-/// is not polled, so it suits busy actors.
+/// Runs a function in an actor after a delay. actix polls functions of `run_later` whenever the
+/// actor wakes up. This function is not polled, so it suits busy actors.
 ///
-/// A delay of a second or more ends up to 100 ms early, together with others. So many timers wake a thread once, and their frames
-/// leave in one write.
+/// A delay of a second or more ends up to 100 ms early, together with others. So many timers wake a
+/// thread once, and their frames leave in one write.
 pub fn later<A>(
     ctx: &Context<A>,
     wait: Duration,

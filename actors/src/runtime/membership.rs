@@ -1,4 +1,5 @@
-//! The table of owners by which this node acts, and the place of this node in it. Nodes are named by their incarnations.
+//! The table of owners by which this node acts, and the place of this node in it. Nodes are named
+//! by their incarnations.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -66,8 +67,8 @@ impl Membership {
         self.table.store(table);
     }
 
-    /// Whether this node is the only member, including members that are down. Then no replica is needed, and no message
-    /// can arrive twice.
+    /// Whether this node is the only member, including members that are down. Then no replica is
+    /// needed, and no message can arrive twice.
     pub fn is_alone(&self) -> bool {
         self.alone.load(Ordering::Acquire)
     }
@@ -111,9 +112,11 @@ impl Membership {
             .map(|owner| owner.incarnation)
     }
 
-    /// The same for one partition of that work. The partitions go round-robin to the nodes, beginning at the owner of the name.
+    /// The same for one partition of that work. The partitions go round-robin to the nodes,
+    /// beginning at the owner of the name.
     ///
-    /// With a hash for each of a few partitions, one node could keep half of them while the cluster grows.
+    /// With a hash for each of a few partitions, one node could keep half of them while
+    /// the cluster grows.
     pub fn owner_of_partition(&self, name: &str, partition: u8) -> Option<Incarnation> {
         let (table, (role, slot)) = (self.table.load(), slot_of_name(name));
         let owner = table.owner(role, slot)?;

@@ -1,4 +1,5 @@
-//! The basic parts that all actors use: threads, mailboxes, time, options, the routing table, metrics and log lines.
+//! The basic parts that all actors use: threads, mailboxes, time, options, the routing table,
+//! metrics and log lines.
 
 pub mod clock;
 pub mod executor;

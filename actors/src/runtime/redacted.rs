@@ -1,5 +1,5 @@
-//! JIDs in log lines. If logs may not contain JIDs, a line has a keyed hash instead, which is always the same for an
-//! account.
+//! JIDs in log lines. If logs may not contain JIDs, a line has a keyed hash instead, which is
+//! always the same for an account.
 
 use std::fmt;
 
@@ -16,8 +16,8 @@ const HASH_BYTES: usize = 6;
 pub struct Redacted<'a> {
     /// The JID.
     pub jid: &'a Jid,
-    /// The key of the hash. None: the JID is written. All nodes have the same key, so an account can be followed over
-    /// all of them, and names cannot be guessed from outside.
+    /// The key of the hash. None: the JID is written. All nodes have the same key, so an account
+    /// can be followed over all of them, and names cannot be guessed from outside.
     pub secret: Option<LiveSecret<[u8; 32]>>,
 }
 

@@ -1,5 +1,6 @@
-//! Ways to break a server on purpose, for `muster-chaos prove`, which must detect each of them. They exist only in builds with
-//! the feature `sabotage`, which no release has. In other builds each check is `false` at compile time.
+//! Ways to break a server on purpose, for `muster-chaos prove`, which must detect each of them.
+//! They exist only in builds with the feature `sabotage`, which no release has. In other builds
+//! each check is `false` at compile time.
 
 /// Effects are released before the backup has their changes.
 pub const ACKS_BEFORE_BACKUP: &str = "acks-before-backup";
@@ -21,7 +22,8 @@ pub const ADMIT_ALL: &str = "admit-all";
 pub const SITE_GRANTS_TWICE: &str = "site-grants-twice";
 /// A move copies the data without waiting for the stanzas that other sites have sent before.
 pub const SITE_MOVE_NO_MARKERS: &str = "site-move-no-markers";
-/// A stanza with the text `abort-at-sender`, `abort-at-session` or `abort-at-room` ends the process that handles it there.
+/// A stanza with the text `abort-at-sender`, `abort-at-session` or `abort-at-room` ends the process
+/// that handles it there.
 pub const POISON: &str = "poison";
 /// An inbox routes the entries that another site repeats like new ones.
 pub const SITE_DEDUP_OFF: &str = "site-dedup-off";

@@ -1,7 +1,8 @@
-//! Follows the shared block lists. One node of a site subscribes and writes each list to the store, and all nodes read it there.
+//! Follows the shared block lists. One node of a site subscribes and writes each list to the store,
+//! and all nodes read it there.
 //!
-//! A notification can arrive at any site, which passes it to the subscribing node of each site. A periodic fetch of all items
-//! repairs lost notifications.
+//! A notification can arrive at any site, which passes it to the subscribing node of each site. A
+//! periodic fetch of all items repairs lost notifications.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -49,7 +50,8 @@ muster_metrics::declare! {
 /// The state of a node's subscriptions.
 pub(crate) struct Subscriptions {
     context: Arc<NodeContext>,
-    /// The changes that are not stored yet, for each source that this node follows. [`ENTRIES_MAX`] of them cause a fetch instead.
+    /// The changes that are not stored yet, for each source that this node follows. [`ENTRIES_MAX`]
+    /// of them cause a fetch instead.
     pending: Mutex<BTreeMap<String, Vec<ListChange>>>,
 }
 
@@ -160,7 +162,8 @@ pub(crate) fn start(context: &Arc<NodeContext>, on_owner: OnOwner) {
 /// The revision and the hashes of each source.
 type Copies = BTreeMap<String, (Option<u64>, Arc<Hashes>)>;
 
-/// Reads the lists that have changed. Their former subscribers erase those that the settings no longer have.
+/// Reads the lists that have changed. Their former subscribers erase those that the
+/// settings no longer have.
 async fn refresh(context: &NodeContext, copies: &mut Copies) -> Outcome {
     let (lists, store) = (
         &context.options.load_full().block_lists,
@@ -245,7 +248,8 @@ impl Subscriber {
             .map_or(Ok(Next::Interval), |failure| Err(failure.into()))
     }
 
-    /// Stores the pending changes, and then fetches the list if that is due. Changes during the fetch apply after it.
+    /// Stores the pending changes, and then fetches the list if that is due. Changes during the
+    /// fetch apply after it.
     async fn update(&mut self, list: &BlockList) -> Result<(), Box<dyn Error>> {
         let changes = std::mem::take(
             self.state

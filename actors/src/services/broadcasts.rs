@@ -1,5 +1,5 @@
-//! Messages and requests of entities to all nodes and sites: notices to users, settings of administrators, changes of
-//! groups, states of write queues, and lists.
+//! Messages and requests of entities to all nodes and sites: notices to users, settings of
+//! administrators, changes of groups, states of write queues, and lists.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +42,8 @@ const SETTINGS_INTERVAL_PER_DOMAIN: Duration = Duration::from_millis(60);
 /// The number of domains whose settings are read at once.
 const READS_AT_ONCE: usize = 32;
 
-/// A [`NodeBroadcast`] with its stanza as XML. The node handles it, and then responds as to a barrier.
+/// A [`NodeBroadcast`] with its stanza as XML. The node handles it, and then
+/// responds as to a barrier.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Broadcast {
     Announce(Box<str>, String),
@@ -76,7 +77,8 @@ impl Request for Broadcast {
                     .options
                     .runtime_settings
                     .set(domain, name, json.as_deref());
-                // Changes by two administrators can arrive in any order. The store knows the last one.
+                // Changes by two administrators can arrive in any order. The store
+                // knows the last one.
                 context.settings_outdated.request(Some(domain.to_string()));
             }
         }
@@ -122,7 +124,8 @@ impl Request for CountSessions {
 }
 
 impl NodeContext {
-    /// Sends a message to this node and all others. The future gives the number of nodes that have not confirmed it in time.
+    /// Sends a message to this node and all others. The future gives the number of nodes that have
+    /// not confirmed it in time.
     pub fn broadcast(self: &Arc<Self>, what: NodeBroadcast) -> impl Future<Output = usize> + use<> {
         let request = match what {
             NodeBroadcast::Announce(domain, message) => {
@@ -141,8 +144,9 @@ impl NodeContext {
         }
     }
 
-    /// Waits until the other nodes have handled all earlier messages of this node, or until the timeout.
-    /// Returns `false` if a member that is still active has not answered, or lacks a notice of changed credentials.
+    /// Waits until the other nodes have handled all earlier messages of this node, or until the
+    /// timeout. Returns `false` if a member that is still active has not answered, or lacks a
+    /// notice of changed credentials.
     pub async fn await_nodes(self: &Arc<Self>) -> bool {
         let nodes = self.membership.others();
         let uninformed = self.send_missed_notices();
@@ -181,7 +185,8 @@ impl NodeContext {
         Ok(())
     }
 
-    /// Sends a message to the nodes of all sites. The future gives the number of nodes and sites that have not confirmed it.
+    /// Sends a message to the nodes of all sites. The future gives the number of nodes and sites
+    /// that have not confirmed it.
     pub(crate) fn broadcast_to_sites(
         self: &Arc<Self>,
         what: NodeBroadcast,
@@ -220,7 +225,8 @@ impl NodeContext {
         }
     }
 
-    /// Answers the query of an entity. The home registry knows whether an account of another site exists.
+    /// Answers the query of an entity. The home registry knows whether an account of
+    /// another site exists.
     pub(crate) fn read_for_entity(
         &self,
         read: Read,
@@ -241,7 +247,8 @@ impl NodeContext {
         }
     }
 
-    /// Lets all nodes read a changed group. Returns `false` if an active member has neither read it nor left the view in time.
+    /// Lets all nodes read a changed group. Returns `false` if an active member has neither read it
+    /// nor left the view in time.
     pub async fn announce_group(self: &Arc<Self>, id: GroupId) -> bool {
         let request = ReloadGroup(id);
         let here = self.requests.ask(self.membership.me(), &request);

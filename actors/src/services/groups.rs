@@ -1,4 +1,5 @@
-//! Keeps the node's copy of the shared groups and the delivery rules up to date, and tells running sessions and rooms about changes.
+//! Keeps the node's copy of the shared groups and the delivery rules up to date, and tells running
+//! sessions and rooms about changes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,7 +21,8 @@ use crate::message::call::Call;
 use crate::state::registry::EntityRegistry;
 use crate::tasks::{Changes, Next};
 
-/// The interval at which a node compares the revisions in the store, in case it has missed a message.
+/// The interval at which a node compares the revisions in the store, in case it
+/// has missed a message.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between attempts of a starting node to read the groups.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -31,7 +33,8 @@ const WAKE_BATCH: usize = 50;
 const WAKE_PAUSE: Duration = Duration::from_millis(5);
 
 impl NodeContext {
-    /// Starts the task that follows the groups, and waits until it has read them. A node must do this before it owns a slot.
+    /// Starts the task that follows the groups, and waits until it has read them. A node must do
+    /// this before it owns a slot.
     pub(crate) async fn load_groups(self: &Arc<Self>) {
         let (context, refresher) = (self.clone(), &self.group_reloads.refresher);
         if !self.group_reloads.is_started.swap(true, Ordering::Relaxed) {
@@ -89,7 +92,8 @@ impl NodeContext {
         read
     }
 
-    /// Tells the rooms and sessions of some domains, or of [`ALL_DOMAINS`], that the rules decide differently.
+    /// Tells the rooms and sessions of some domains, or of [`ALL_DOMAINS`], that the rules
+    /// decide differently.
     async fn wake_domains(&self, owners: &[String]) {
         let is_concerned = |address: &BareJid| {
             let found = self.options.domains.find(address.domain().as_str());
@@ -109,7 +113,8 @@ impl NodeContext {
         }
     }
 
-    /// Tells those of these entities that run on this node about a change. The pauses let other work pass.
+    /// Tells those of these entities that run on this node about a change. The pauses
+    /// let other work pass.
     async fn wake(&self, registry: &EntityRegistry, addresses: impl Iterator<Item = &BareJid>) {
         let with_slots = addresses.map(|address| (Slot::of(address.as_str().as_bytes()), address));
         for (index, (slot, address)) in

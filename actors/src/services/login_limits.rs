@@ -1,6 +1,8 @@
-//! Applies the [limits for failed logins](crate::overload::failed_logins), with the familiar addresses that the store has.
+//! Applies the [limits for failed logins](crate::overload::failed_logins), with the familiar
+//! addresses that the store has.
 //!
-//! A login reads the store only if a limit blocks it. A background task stores the addresses of successful logins.
+//! A login reads the store only if a limit blocks it. A background task stores the addresses of
+//! successful logins.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,9 +28,11 @@ const DELAY_MAX: Duration = Duration::from_secs(8);
 const UNDECIDED_TIME_MAX: Duration = Duration::from_secs(30);
 /// The shortest pause of an attempt that waits.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The number of addresses that are stored at once. A larger burst would delay the users of a slow node.
+/// The number of addresses that are stored at once. A larger burst would delay the
+/// users of a slow node.
 const STORED_AT_ONCE: usize = 8;
-/// From this utilization of the node on, the addresses are stored at the lowest speed of planned work.
+/// From this utilization of the node on, the addresses are stored at the lowest
+/// speed of planned work.
 const UTILIZATION_MAX: f64 = 0.5;
 /// The pause after the store has failed.
 const STORE_RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -83,7 +87,8 @@ pub(crate) async fn attempt(
     }
 }
 
-/// Starts the task that stores the addresses of logins. It takes a tenth of the time while the node is busy.
+/// Starts the task that stores the addresses of logins. It takes a tenth of the time
+/// while the node is busy.
 pub(crate) fn start(context: &Arc<NodeContext>) {
     let node = context.clone();
     context.tasks.serve("familiar-addresses", async move || {
@@ -118,7 +123,8 @@ pub(crate) fn start(context: &Arc<NodeContext>) {
                 sleep(STORE_RETRY_PAUSE).await;
             }
 
-            // A storm of logins leaves a long queue. Work that slows down only for waiting users would keep them waiting.
+            // A storm of logins leaves a long queue. Work that slows down only for waiting users
+            // would keep them waiting.
             let is_busy = node.overload.load.utilization() >= UTILIZATION_MAX;
             let delay = if is_busy {
                 Duration::MAX
@@ -138,7 +144,8 @@ fn field(context: &NodeContext, source: LoginSource, account: &BareJid) -> Strin
     )
 }
 
-/// Whether the store has a recent login of the account from there. Without the store, the address is unfamiliar.
+/// Whether the store has a recent login of the account from there. Without the store, the
+/// address is unfamiliar.
 async fn is_stored(context: &NodeContext, source: LoginSource, account: &BareJid) -> bool {
     let stored = FAMILIAR_ADDRESSES
         .get(account, &field(context, source, account))

@@ -1,4 +1,5 @@
-//! The work of a node beside its entities: accounts, groups, block lists, limits for logins, and messages to all nodes.
+//! The work of a node beside its entities: accounts, groups, block lists, limits for logins, and
+//! messages to all nodes.
 
 pub mod accounts;
 pub mod block_lists;

@@ -34,8 +34,8 @@ impl NodeContext {
         Ok(accounts::invitation(&self.accounts(), token, now()).await?)
     }
 
-    /// Creates an account, and makes the inviting user a contact. `from` is the IP address of the new user, if a rate limit
-    /// applies.
+    /// Creates an account, and makes the inviting user a contact. `from` is the IP address of the
+    /// new user, if a rate limit applies.
     ///
     /// # Errors
     /// The error for the new user.
@@ -124,7 +124,8 @@ impl NodeContext {
         Ok(())
     }
 
-    /// Records a new account that the site `from` has requested. With `true`, the owner of the invitation becomes a contact.
+    /// Records a new account that the site `from` has requested. With `true`, the owner of the
+    /// invitation becomes a contact.
     pub fn finish_registration(
         self: &Arc<Self>,
         from: SiteId,

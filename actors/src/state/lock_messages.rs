@@ -1,4 +1,5 @@
-//! The messages that this node has sent as the holder of a lock in the store, and that are not handled yet.
+//! The messages that this node has sent as the holder of a lock in the store, and that
+//! are not handled yet.
 
 use std::sync::{Arc, Weak};
 

@@ -1,7 +1,8 @@
-//! The requests with which a command begins and ends the [maintenance](muster_proto::maintenance) of addresses.
+//! The requests with which a command begins and ends the
+//! [maintenance](muster_proto::maintenance) of addresses.
 //!
-//! The command reaches the nodes only through the store. It adds a request, and a node confirms by removing it.
-//! A node that cannot confirm a request replaces its value with the reason.
+//! The command reaches the nodes only through the store. It adds a request, and a node confirms by
+//! removing it. A node that cannot confirm a request replaces its value with the reason.
 
 use std::fmt;
 
@@ -10,12 +11,14 @@ use muster_proto::store::{CLUSTER, Write};
 use serde::{Deserialize, Serialize};
 
 muster_proto::store::table! {
-    /// The requests that no node has confirmed. Each field is a [`MaintenanceRequest`], or [`DELAY_FIELD`].
+    /// The requests that no node has confirmed. Each field is a [`MaintenanceRequest`],
+    /// or [`DELAY_FIELD`].
     pub MAINTENANCE_REQUESTS: Map<str, RequestState> = "maintenance-requests", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;
 }
 
-/// The field in which a command asks how long users wait. Any node answers, so the command depends on no single node.
+/// The field in which a command asks how long users wait. Any node answers, so the command depends
+/// on no single node.
 pub const DELAY_FIELD: &str = "delay";
 
 /// The value of a request: the question of the command, or the answer of a node.

@@ -1,4 +1,5 @@
-//! The entities, replicas and messages that a node holds. [`crate::context`] shares them, and the later layers change them.
+//! The entities, replicas and messages that a node holds. [`crate::context`] shares them, and the
+//! later layers change them.
 
 pub mod lock_messages;
 pub mod maintenance;

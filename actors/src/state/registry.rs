@@ -1,5 +1,5 @@
-//! Finds the entities of one kind. There is one shard for each arbiter, and all entities of a slot are in the same
-//! shard.
+//! Finds the entities of one kind. There is one shard for each arbiter, and all entities of a slot
+//! are in the same shard.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,20 +34,24 @@ use crate::state::replicas::Replicas;
 
 // queue: Mailbox of an account or a room | {MAILBOX_MAX}; {GROUPCHAT_MAILBOX_MAX} for messages to occupants | FIFO | – | The sender gets `resource-constraint`, or must resume.
 
-/// An entity refuses messages and requests with `resource-constraint` while this number of inputs waits. The limit exceeds the
-/// full windows of several clients, and the presence of all contacts of an account.
+/// An entity refuses messages and requests with `resource-constraint` while this number of
+/// inputs waits. The limit exceeds the full windows of several clients, and the presence of all
+/// contacts of an account.
 const MAILBOX_MAX: usize = 32_768;
-/// The same for messages to the occupants of a room. A flooded room still accepts requests of its moderators, and presence of
-/// occupants who leave.
+/// The same for messages to the occupants of a room. A flooded room still accepts requests of its
+/// moderators, and presence of occupants who leave.
 const GROUPCHAT_MAILBOX_MAX: usize = 4_096;
-/// Extra capacity for stanzas that the server must deliver, so that no flood of messages displaces them.
+/// Extra capacity for stanzas that the server must deliver, so that no flood of
+/// messages displaces them.
 pub const MUST_DELIVER_MAX: usize = 32_768;
-/// Extra capacity during and after an outage of the store. A failover then repeats all messages of the outage at once.
+/// Extra capacity during and after an outage of the store. A failover then repeats all messages of
+/// the outage at once.
 const OUTAGE_MAILBOX_MAX: usize = 65_536;
 
 /// Starts the actor for an address and its slot.
 type Start = Box<dyn Fn(&Executor, BareJid, Slot, InitialState) -> Recipient<Call> + Send + Sync>;
-/// [`Replicas::apply`] for a received body. It also returns the address in the body. `None`: the owner needs no answer.
+/// [`Replicas::apply`] for a received body. It also returns the address in the body. `None`: the
+/// owner needs no answer.
 type Apply = fn(
     &Replicas,
     &PanicGuard,
@@ -79,7 +83,8 @@ pub struct PassiveEntity {
 /// A sleeping account whose compressed state is larger is loaded from the store.
 const SLEEPING_BYTES_MAX: usize = 16 * 1024;
 
-/// An account with sleeping devices that has no entity. It is not replicated, because the store has the same data.
+/// An account with sleeping devices that has no entity. It is not replicated, because the store
+/// has the same data.
 pub struct SleepingAccount {
     summary: Box<dyn Summary>,
     /// Starts the entity without the store, so an outage stops no notification.
@@ -105,7 +110,8 @@ pub enum Undelivered {
     Moved(Call),
     /// This node stores its entities. The call stays unconfirmed, as if the node had died.
     Frozen(Call),
-    /// The stanza does not need its account. The caller routes this answer and settles the completion.
+    /// The stanza does not need its account. The caller routes this answer and
+    /// settles the completion.
     Skipped(Option<Stanza>, DeliveryContext),
 }
 
@@ -158,7 +164,8 @@ fn node_bit(node: Incarnation) -> u64 {
 struct Shard {
     executor: Executor,
     actors: Mutex<HashMap<BareJid, RunningEntity>>,
-    /// The sleeping accounts of this node, by slot. A starting entity takes its entry. It is locked after `actors`.
+    /// The sleeping accounts of this node, by slot. A starting entity takes its entry. It is
+    /// locked after `actors`.
     sleeping: Mutex<BTreeMap<Slot, SortedMap<BareJid, SleepingAccount>>>,
     /// Each [`PassiveEntity::due`]. It is locked after `actors`.
     timers: Mutex<BTreeSet<(Instant, BareJid)>>,
@@ -186,7 +193,8 @@ impl Shard {
             .then_some(first)
     }
 
-    /// Decides for a stanza to an account, which can have this entity. `None`: the entity gets the stanza.
+    /// Decides for a stanza to an account, which can have this entity. `None`: the
+    /// entity gets the stanza.
     fn decide(
         &self,
         (slot, address): (Slot, &BareJid),
@@ -235,9 +243,10 @@ impl EntityRegistry {
         }
     }
 
-    /// Calls the entity at this address and starts it if needed. `still_ours` is evaluated under the lock of the shard,
-    /// so no call can follow the one that tells the entity to leave. A call without `checks` has waited in another bounded queue.
-    /// It is not refused, and always starts the entity. Other stanzas start an account only if they need it: see `Unloaded`.
+    /// Calls the entity at this address and starts it if needed. `still_ours` is evaluated under
+    /// the lock of the shard, so no call can follow the one that tells the entity to leave. A call
+    /// without `checks` has waited in another bounded queue. It is not refused, and always starts
+    /// the entity. Other stanzas start an account only if they need it: see `Unloaded`.
     ///
     /// # Errors
     /// No entity has received the call.
@@ -278,7 +287,8 @@ impl EntityRegistry {
             _ => usize::MAX,
         };
         let entity = actors.get_mut(address).filter(|it| it.is_alive());
-        // A call that has waited can come under the lock of the unconfirmed messages, and must not be settled there.
+        // A call that has waited can come under the lock of the unconfirmed messages, and must
+        // not be settled there.
         if let Call::Input(input, _) = &call
             && let Some((options, _)) = checks
             && self.kind.id == Session::ID
@@ -361,7 +371,8 @@ impl EntityRegistry {
         }
     }
 
-    /// Replaces the actor with the result of `passive`, unless a call waits. `passive` is evaluated under the lock of the shard.
+    /// Replaces the actor with the result of `passive`, unless a call waits. `passive` is evaluated
+    /// under the lock of the shard.
     pub fn passivate_if_quiet<A: actix::Actor>(
         &self,
         slot: Slot,
@@ -463,7 +474,8 @@ impl EntityRegistry {
         self.try_retire(slot, address, mailbox, usize::MAX);
     }
 
-    /// As [`Self::retire`]. Returns `false`, and does nothing, if more than `waiting_max` calls wait.
+    /// As [`Self::retire`]. Returns `false`, and does nothing, if more than
+    /// `waiting_max` calls wait.
     pub fn try_retire<A: actix::Actor>(
         &self,
         slot: Slot,
@@ -486,9 +498,11 @@ impl EntityRegistry {
         true
     }
 
-    /// Removes an entity, and gives these inputs to a new one. The lock of the shard lets no other call overtake them.
+    /// Removes an entity, and gives these inputs to a new one. The lock of the shard lets no other
+    /// call overtake them.
     ///
-    /// Returns `false`, and does nothing, while a call waits. Takes no input if the entity has lost its address, or the registry is frozen.
+    /// Returns `false`, and does nothing, while a call waits. Takes no input if the entity has lost
+    /// its address, or the registry is frozen.
     pub fn replace_if_quiet<A: actix::Actor>(
         &self,
         slot: Slot,
@@ -522,7 +536,8 @@ impl EntityRegistry {
         true
     }
 
-    /// Removes an entity if no call waits for it. Returns whether it did. `account` is evaluated under the lock of the shard.
+    /// Removes an entity if no call waits for it. Returns whether it did. `account` is evaluated
+    /// under the lock of the shard.
     pub fn retire_if_quiet(
         &self,
         slot: Slot,
@@ -676,7 +691,8 @@ impl EntityRegistry {
         }
     }
 
-    /// As [`Self::call_each`] for some slots, one after the other. So the first slot of a handover does not wait for the last.
+    /// As [`Self::call_each`] for some slots, one after the other. So the first slot of a handover
+    /// does not wait for the last.
     pub(crate) fn call_in_slots(
         &self,
         is_selected: impl Fn((Role, Slot)) -> bool,
@@ -695,8 +711,8 @@ impl EntityRegistry {
         }
     }
 
-    /// Ends all entities, after the node was removed from the cluster. An entity first handles its earlier calls.
-    /// The future completes when all entities have ended.
+    /// Ends all entities, after the node was removed from the cluster. An entity first handles its
+    /// earlier calls. The future completes when all entities have ended.
     pub fn discard_all(&self) -> impl Future<Output = ()> + use<> {
         let (running, mut ended) = tokio::sync::mpsc::channel(1);
         for shard in &self.shards {
@@ -724,7 +740,8 @@ impl EntityRegistry {
         self.sessions.load(Ordering::Relaxed)
     }
 
-    /// The number of devices that stay in rooms without a session, in all entities and sleeping accounts.
+    /// The number of devices that stay in rooms without a session, in all entities and
+    /// sleeping accounts.
     pub fn sleeping_devices(&self) -> usize {
         self.sleeping_devices.load(Ordering::Relaxed)
     }

@@ -22,7 +22,8 @@ use crate::runtime::executor::Executor;
 // queue: Changes for replicas | {QUEUED_MAX} for each shard | FIFO | – | The link reads more slowly.
 // queue: Snapshots for new replicas | {IN_FLIGHT_MAX} at once | FIFO | 50 times the duration of a failed snapshot | The entity waits. A change sends its snapshot at once.
 
-/// With so many queued changes in a shard, the thread of the link applies them itself. The link then reads more slowly.
+/// With so many queued changes in a shard, the thread of the link applies them itself. The link
+/// then reads more slowly.
 const QUEUED_MAX: usize = 1_024;
 
 /// Applies received changes, and answers their owner.
@@ -39,9 +40,11 @@ struct Shard {
     queued: Mutex<Vec<QueuedChanges>>,
     /// Locked while queued changes are applied, which keeps their order.
     applying: Mutex<()>,
-    /// No replica has been stale for longer. So no search is needed until this one expires. It is locked after `machines`.
+    /// No replica has been stale for longer. So no search is needed until this one expires. It is
+    /// locked after `machines`.
     stale_since: Mutex<Option<Instant>>,
-    /// The time of the last change of each replica that will be compressed, or the time at which its tracker can shrink.
+    /// The time of the last change of each replica that will be compressed, or the time at which
+    /// its tracker can shrink.
     to_compress: Mutex<HashMap<BareJid, Instant>>,
 }
 
@@ -53,7 +56,8 @@ pub(crate) struct Replica {
     epoch: Epoch,
     /// The number of the last applied change.
     pub(crate) lsn: u64,
-    /// The replica. If this node handed the machine over, the snapshot also lists the nodes that keep the older replicas.
+    /// The replica. If this node handed the machine over, the snapshot also lists the nodes that
+    /// keep the older replicas.
     pub(crate) snapshot: EntitySnapshot,
     /// Since when the view no longer requires this replica. Another node may still need it.
     stale: Option<Instant>,
@@ -92,7 +96,8 @@ impl Shard {
         queued.into_iter().for_each(|apply| apply());
     }
 
-    /// The replicas with all changes that have arrived. So no snapshot, handover or failover overtakes a queued change.
+    /// The replicas with all changes that have arrived. So no snapshot, handover or failover
+    /// overtakes a queued change.
     fn machines(&self) -> MutexGuard<'_, HashMap<BareJid, Replica>> {
         self.apply_queued();
         self.machines.lock()
@@ -162,9 +167,11 @@ impl Replicas {
         self.machines(address).remove(address);
     }
 
-    /// Applies entries of the log, which are changes and removals of writes. `lsn` is the number of the last one. Returns their count.
+    /// Applies entries of the log, which are changes and removals of writes. `lsn` is the number of
+    /// the last one. Returns their count.
     ///
-    /// `None`: the replica lacks them. After a gap it stays unchanged until the owner sends a snapshot. If a change fails, the replica is dropped.
+    /// `None`: the replica lacks them. After a gap it stays unchanged until the owner sends a
+    /// snapshot. If a change fails, the replica is dropped.
     pub fn apply<M: EntityKind>(
         &self,
         panic_guard: &PanicGuard,
@@ -221,7 +228,8 @@ impl Replicas {
             .unwrap_or_default()
     }
 
-    /// Compresses the replicas that have become quiet, each on the thread of its slot. Called periodically.
+    /// Compresses the replicas that have become quiet, each on the thread of its slot.
+    /// Called periodically.
     pub fn compress_quiet(&self, executors: &[Executor], time: TrackerTime) {
         let now = Instant::now();
         for (shard, executor) in self.shards.iter().zip(executors) {

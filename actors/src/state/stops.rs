@@ -1,13 +1,17 @@
-//! At an orderly stop, the last nodes of a cluster store a snapshot of each entity, and a record of each stop.
+//! At an orderly stop, the last nodes of a cluster store a snapshot of each entity, and a
+//! record of each stop.
 //!
-//! A snapshot has the encoding of links, so only its version and the next one can read it. Its header is JSON, and repeats the
-//! undelivered messages. So a node that cannot use the snapshot still delivers these. A backup has only the header.
+//! A snapshot has the encoding of links, so only its version and the next one can read it. Its
+//! header is JSON, and repeats the undelivered messages. So a node that cannot use the snapshot
+//! still delivers these. A backup has only the header.
 //!
-//! If a handover is unfinished, its entities can be in a link, and no node stores them. So the node also stores the header of
-//! each replica that it has. Their messages are delivered only for an entity that has no snapshot, and does not run.
+//! If a handover is unfinished, its entities can be in a link, and no node stores them. So the node
+//! also stores the header of each replica that it has. Their messages are delivered only for an
+//! entity that has no snapshot, and does not run.
 //!
-//! Each write of a node to these tables carries the epoch of a view in which that node is a member. A node raises the store's
-//! epoch before it reads. So the store refuses a late write of a removed node.
+//! Each write of a node to these tables carries the epoch of a view in which that node is a
+//! member. A node raises the store's epoch before it reads. So the store refuses a late write
+//! of a removed node.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 
@@ -30,8 +34,9 @@ use crate::state::replicas::slot_of;
 use crate::storage::{Batch, Record, Storage, compress_frame, decompress_frame};
 
 muster_proto::store::table! {
-    /// The stops whose snapshots are not all restored, by the incarnation of the node. A snapshot without its stop is not used.
-    /// A node that removes snapshots adds a field with [`RESTORER_PREFIX`].
+    /// The stops whose snapshots are not all restored, by the incarnation of the node. A snapshot
+    /// without its stop is not used. A node that removes snapshots adds a field with
+    /// [`RESTORER_PREFIX`].
     pub(crate) STOPS: Map<str, Stop> = "stops", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
     /// The snapshots. A record is a [`partition_name`], and a field is a [`SnapshotName`].
@@ -39,7 +44,8 @@ muster_proto::store::table! {
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Paged];
 }
 
-/// Precedes the incarnation of a node that restores snapshots. If that node dies, the remaining snapshots are incomplete.
+/// Precedes the incarnation of a node that restores snapshots. If that node dies, the remaining
+/// snapshots are incomplete.
 pub(crate) const RESTORER_PREFIX: &str = "restorer ";
 /// Ends the field of a snapshot that comes from a replica. An address has no spaces.
 const REPLICA_SUFFIX: &str = " replica";
@@ -47,7 +53,8 @@ const REPLICA_SUFFIX: &str = " replica";
 pub(crate) const STORE: Incarnation = Incarnation(u64::MAX);
 /// The number of records in [`SNAPSHOTS`].
 pub(crate) const PARTITIONS: u16 = 64;
-/// A longer time between a stop and a start counts as this time, in milliseconds: one year. The wall clock can be wrong.
+/// A longer time between a stop and a start counts as this time, in milliseconds: one year. The
+/// wall clock can be wrong.
 const DOWNTIME_MILLIS_MAX: u64 = 365 * 86_400_000;
 
 /// The stages of a node that stores its entities, in their order.
@@ -70,7 +77,8 @@ pub(crate) enum Stage {
 pub(crate) struct StopState {
     /// The last [`Stage`], or zero.
     pub(crate) stage: AtomicU8,
-    /// A view has removed this node during its drain, when it may have had the last copies of entities.
+    /// A view has removed this node during its drain, when it may have had the last
+    /// copies of entities.
     pub(crate) has_lost_entities: AtomicBool,
     /// The snapshots that wait for their write.
     pub(crate) unwritten: Mutex<Vec<(SnapshotName, Vec<u8>)>>,
@@ -78,9 +86,11 @@ pub(crate) struct StopState {
     pub(crate) writing: AtomicUsize,
     /// The epoch to which this node has raised the fence of [`STOPS`].
     pub(crate) fenced_epoch: AtomicU64,
-    /// This node of a site can have missed changes while it was joining. Its slots wait until it has read them.
+    /// This node of a site can have missed changes while it was joining. Its slots wait
+    /// until it has read them.
     pub(crate) lacks_site_changes: AtomicBool,
-    /// Whether the store can have snapshots. Meanwhile each new slot of this node waits for its snapshots.
+    /// Whether the store can have snapshots. Meanwhile each new slot of this node waits
+    /// for its snapshots.
     pub(crate) expects_snapshots: AtomicBool,
     /// Wakes the task that restores snapshots.
     pub(crate) restore_due: Notify,
@@ -100,7 +110,8 @@ impl StopState {
     }
 }
 
-/// The stop of one node. The node writes it before its first snapshot, and again after the last one.
+/// The stop of one node. The node writes it before its first snapshot, and again
+/// after the last one.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Stop {
@@ -122,8 +133,9 @@ impl Stop {
     }
 }
 
-/// Keeps nodes from restoring the sessions and rooms of the last stop. They only deliver the waiting messages.
-/// A command calls this before it replaces stored data that an entity can have in memory.
+/// Keeps nodes from restoring the sessions and rooms of the last stop. They only deliver
+/// the waiting messages. A command calls this before it replaces stored data that an entity
+/// can have in memory.
 ///
 /// # Errors
 /// The store has failed.
@@ -136,7 +148,8 @@ pub fn is_record_of_stop(record: &Record<'_>) -> bool {
     [STOPS.name, SNAPSHOTS.name].contains(&record.collection)
 }
 
-/// Whether any member may write this fenced batch: it changes only records of stops, or raises the fence of one.
+/// Whether any member may write this fenced batch: it changes only records of stops, or
+/// raises the fence of one.
 pub fn is_batch_of_stop(batch: &Batch) -> bool {
     let has_fence_of = |owner: &str| {
         batch
@@ -154,8 +167,8 @@ pub fn is_batch_of_stop(batch: &Batch) -> bool {
     })
 }
 
-/// The part of a record that belongs in a backup. A snapshot keeps only its waiting messages, because its clients can have
-/// seen newer state before the backup is restored.
+/// The part of a record that belongs in a backup. A snapshot keeps only its waiting messages,
+/// because its clients can have seen newer state before the backup is restored.
 pub fn without_entity_state(record: Record<'_>) -> Record<'_> {
     match record.collection == SNAPSHOTS.name {
         true => Record {
@@ -166,7 +179,8 @@ pub fn without_entity_state(record: Record<'_>) -> Record<'_> {
     }
 }
 
-/// Writes to the record of this owner. The fence is in the record's slot, so every store checks it atomically.
+/// Writes to the record of this owner. The fence is in the record's slot, so every store
+/// checks it atomically.
 pub(crate) fn fenced_batch(owner: &str, epoch: Epoch, writes: Vec<Write>) -> Batch {
     Batch::fenced(Slot::of(owner.as_bytes()), epoch, writes)
 }
@@ -265,7 +279,8 @@ struct Header {
     undelivered: Vec<String>,
 }
 
-/// The stored form of an entity of that node. If the machine cannot be encoded, the result has only the header.
+/// The stored form of an entity of that node. If the machine cannot be encoded, the result
+/// has only the header.
 pub(crate) fn encode<M: EntityKind>(
     node: Incarnation,
     mut machine: Box<M>,
@@ -303,7 +318,8 @@ pub(crate) fn has_entity(value: &[u8]) -> bool {
     !split(value).1.is_empty()
 }
 
-/// Reads the result of [`encode`]. `kind` is `None` if the entity must not continue. `is_valid` gets the node that has stored it.
+/// Reads the result of [`encode`]. `kind` is `None` if the entity must not continue. `is_valid`
+/// gets the node that has stored it.
 ///
 /// # Errors
 /// The snapshot cannot be used. The error has its undelivered messages.

@@ -24,8 +24,8 @@ use crate::runtime::membership::Membership;
 
 /// Unconfirmed messages to one node. Beyond this limit its link counts as full.
 pub(crate) const UNCONFIRMED_MAX: usize = 262_144;
-/// The waits before an unconfirmed message is repeated. The receiver knows it already, or it was lost.
-/// The longest wait is within the [retention](crate::delivery::retention) of keys.
+/// The waits before an unconfirmed message is repeated. The receiver knows it already, or it was
+/// lost. The longest wait is within the [retention](crate::delivery::retention) of keys.
 pub(crate) const RESEND: Backoff = Backoff::millis(30_000, 240_000);
 /// The number of locks of [`OpenDeliveries`].
 const OPEN_SHARDS: usize = 32;
@@ -51,8 +51,8 @@ pub(crate) struct DeliveryId {
     pub(crate) to: Incarnation,
 }
 
-/// The received messages on which this node still works. It ignores their repetitions.
-/// An entity would confirm such a duplicate, although an effect of the first attempt can still be on its way.
+/// The received messages on which this node still works. It ignores their repetitions. An entity
+/// would confirm such a duplicate, although an effect of the first attempt can still be on its way.
 #[derive(Default)]
 pub(crate) struct OpenDeliveries([Mutex<BTreeSet<DeliveryId>>; OPEN_SHARDS]);
 
@@ -76,7 +76,8 @@ pub(crate) struct UnconfirmedMessages {
     pub(crate) count: usize,
     /// The messages that wait for room on the link, in order.
     pub(crate) unsent: VecDeque<Unsent>,
-    /// The repetitions of the last slow message. All messages wait as long, until one is confirmed quickly (RFC 6298 §5).
+    /// The repetitions of the last slow message. All messages wait as long, until one is confirmed
+    /// quickly (RFC 6298 §5).
     last_repetitions: u32,
 }
 
@@ -135,7 +136,8 @@ impl UnconfirmedMessages {
     }
 
     /// Queues the messages that must be repeated, the oldest first. Returns their number.
-    /// They go to the same node again, and keep their numbers. On another way, they could overtake older messages.
+    /// They go to the same node again, and keep their numbers. On another way, they could
+    /// overtake older messages.
     pub(crate) fn queue_late(&mut self, now: ClusterTime) -> usize {
         // A repeated message would wait behind the unsent ones, which are newer.
         if !self.unsent.is_empty() {
@@ -166,7 +168,8 @@ impl UnconfirmedMessages {
             })
     }
 
-    /// Removes all messages. Their numbers are not used again, so a late confirmation cannot match another message.
+    /// Removes all messages. Their numbers are not used again, so a late confirmation cannot
+    /// match another message.
     pub(crate) fn clear(&mut self) -> VecDeque<Option<InFlight>> {
         self.first += self.messages.len() as u64;
         self.count = 0;
@@ -191,8 +194,8 @@ impl Deliveries {
         )
     }
 
-    /// Returns the number of a delivery without receivers. Its confirmation, or the death of the node, settles the completion.
-    /// `None`: the node is dead already.
+    /// Returns the number of a delivery without receivers. Its confirmation, or the death of the
+    /// node, settles the completion. `None`: the node is dead already.
     pub(crate) fn expect_receipt(
         &self,
         membership: &Membership,
@@ -208,7 +211,8 @@ impl Deliveries {
         })
     }
 
-    /// Whether any node has half of its limit of unconfirmed messages, or messages that wait for its link.
+    /// Whether any node has half of its limit of unconfirmed messages, or messages that
+    /// wait for its link.
     pub fn is_any_half_full(&self) -> bool {
         self.unconfirmed
             .read()
@@ -286,8 +290,8 @@ mod tests {
 
     use super::*;
 
-    /// Sends a message in each of 100 seconds. The receiver confirms after `delay`, and loses the first message.
-    /// Returns the number of repetitions, and of the messages that stay unconfirmed.
+    /// Sends a message in each of 100 seconds. The receiver confirms after `delay`, and loses the
+    /// first message. Returns the number of repetitions, and of the messages that stay unconfirmed.
     async fn exchange(delay: u32) -> (usize, usize) {
         let mut link = UnconfirmedMessages::default();
         let mut confirmations = VecDeque::new();

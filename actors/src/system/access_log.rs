@@ -1,4 +1,5 @@
-//! Gives each node a copy of each change of access, so that any node can [repeat it](crate::storage::AccessLog).
+//! Gives each node a copy of each change of access, so that any node can
+//! [repeat it](crate::storage::AccessLog).
 //!
 //! The writer queues a change for the others, and confirms it without waiting for them.
 //! A task later sends the changes that a node has missed, or that precede its start.
@@ -79,7 +80,8 @@ pub(super) fn start(node: &Arc<NodeContext>) {
     let (context, mut known, mut new) = (node.clone(), Vec::new(), Vec::<Incarnation>::new());
     node.tasks.every("access-changes", INTERVAL, async move || {
         let (me, others) = (context.membership.me(), context.membership.others());
-        // The oldest member has the most changes. It sends them after one interval, when all writers know the new member.
+        // The oldest member has the most changes. It sends them after one interval, when all
+        // writers know the new member.
         let is_sender =
             |node: &&Incarnation| others.iter().all(|other| me < *other || other == *node);
         new.iter()

@@ -21,7 +21,8 @@ impl System {
         self.context().accounts()
     }
 
-    /// Sets who removes accounts from the administrators of the stored domains. Only the first call has an effect.
+    /// Sets who removes accounts from the administrators of the stored domains. Only the first
+    /// call has an effect.
     pub fn remove_administrators_with(&self, requests: mpsc::Sender<AdministratorRemoval>) {
         self.context()
             .removal_hooks

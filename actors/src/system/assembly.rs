@@ -1,4 +1,5 @@
-//! Assembles a node. It gives each registry the function that starts its actors, so the router does not import them.
+//! Assembles a node. It gives each registry the function that starts its actors, so the router
+//! does not import them.
 
 use std::sync::{Arc, Weak};
 

@@ -1,8 +1,10 @@
-//! The pace at which a drain closes connections: as fast as the other nodes admit the clients, and slowly while users wait. This module is pure.
+//! The pace at which a drain closes connections: as fast as the other nodes admit the clients, and
+//! slowly while users wait. This module is pure.
 //!
-//! A window limits the clients that are absent, as in TCP. It is the number of clients that have returned in the last seconds.
-//! So that time bounds the absence of a client unless the peers admit fewer than the lowest rate, and late gossip cannot cause a burst.
-//! A rate controller would learn of an overload only when the closed clients return, which can take many seconds.
+//! A window limits the clients that are absent, as in TCP. It is the number of clients that have
+//! returned in the last seconds. So that time bounds the absence of a client unless the peers admit
+//! fewer than the lowest rate, and late gossip cannot cause a burst. A rate controller would learn
+//! of an overload only when the closed clients return, which can take many seconds.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,16 +15,21 @@ use std::time::Duration;
 pub(super) const STEP: Duration = Duration::from_millis(100);
 /// The first window, and the connections of the first step. A small node closes all at once.
 const WINDOW_INITIAL: usize = 50;
-/// The window adds the clients that have returned within this time, less twice the waiting time at the peers.
-/// A longer waiting time shrinks the first window too. From twice this time on, only the lowest rate remains.
+/// The window adds the clients that have returned within this time, less twice the waiting time at
+/// the peers. A longer waiting time shrinks the first window too. From twice this time on, only the
+/// lowest rate remains.
 const WINDOW_TIME: Duration = Duration::from_secs(6);
-/// A client that neither arrives nor waits at a peer within this time counts as returned. Some clients never return.
+/// A client that neither arrives nor waits at a peer within this time counts as returned. Some
+/// clients never return.
 const RETURN_TIME_MAX: Duration = Duration::from_secs(4);
-/// Each step fills this part of the free window, which spreads the closes between two reports of gossip.
+/// Each step fills this part of the free window, which spreads the closes between two
+/// reports of gossip.
 const PART_PER_STEP: f64 = 0.25;
-/// The lowest rate closes five connections in a second, or all within half an hour if that is faster. So each drain ends.
+/// The lowest rate closes five connections in a second, or all within half an hour if that is
+/// faster. So each drain ends.
 const SLOWEST: (f64, f64) = (0.5, 18_000.0);
-/// The highest rate closes 2,000 connections in a second, or all within half a minute if that is faster.
+/// The highest rate closes 2,000 connections in a second, or all within half a minute
+/// if that is faster.
 const FASTEST: (f64, f64) = (200.0, 300.0);
 
 /// The state of the nodes that take the clients.
@@ -30,10 +37,11 @@ const FASTEST: (f64, f64) = (200.0, 300.0);
 pub(super) struct Peers {
     /// The sum of their admitted connections.
     pub(super) connections: usize,
-    /// The logins that wait, before or after their admission, estimated from the median. So a flood at one node does not count.
+    /// The logins that wait, before or after their admission, estimated from the median. So a flood
+    /// at one node does not count.
     pub(super) waiting: usize,
-    /// The wait of new clients at the busier peers, or the delay of their online users if that is longer.
-    /// Clients choose their nodes evenly, so they would gather at a node that admits fewer.
+    /// The wait of new clients at the busier peers, or the delay of their online users if that is
+    /// longer. Clients choose their nodes evenly, so they would gather at a node that admits fewer.
     pub(super) wait: Duration,
 }
 
@@ -122,8 +130,9 @@ fn steps(time: Duration) -> usize {
 mod tests {
     use super::*;
 
-    /// Drains a node. This percentage of its clients returns after `delay` steps, and the peers admit so many in each step. Gossip
-    /// reports once a second, and a second late. Returns the seconds of the drain, and the longest wait of a client.
+    /// Drains a node. This percentage of its clients returns after `delay` steps, and the peers
+    /// admit so many in each step. Gossip reports once a second, and a second late. Returns the
+    /// seconds of the drain, and the longest wait of a client.
     fn drain(
         connections: u64,
         percent: u64,

@@ -1,4 +1,5 @@
-//! Asks the entities of this node for their state, and for pages of online accounts, other servers and components.
+//! Asks the entities of this node for their state, and for pages of online accounts, other
+//! servers and components.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +28,8 @@ pub(crate) const INSPECT_TIME_MAX: Duration = Duration::from_secs(1);
 /// An error is forgotten after one day, in milliseconds.
 const ERROR_MILLIS_MAX: u64 = 24 * 60 * 60 * 1_000;
 
-/// A function for entities to call, and what they have reported when all copies of the function are dropped.
+/// A function for entities to call, and what they have reported when all copies of the
+/// function are dropped.
 fn collect<M: EntityKind, T: Send + 'static>(
     describe: impl Fn(&M) -> Option<(String, T)> + Send + Sync + 'static,
 ) -> (
@@ -71,7 +73,8 @@ fn describe_session(session: &Session) -> Option<(String, OnlineAccount)> {
 }
 
 impl System {
-    /// The number of online accounts that this node owns, and a page of them. Only the accounts on the page are asked.
+    /// The number of online accounts that this node owns, and a page of them. Only the accounts on
+    /// the page are asked.
     pub async fn online_accounts(
         &self,
         range: &PageRange,
@@ -115,7 +118,8 @@ impl System {
         details.await
     }
 
-    /// Applies a function to the machine of one entity, on the thread of that entity. `None`: the entity does not run on this node.
+    /// Applies a function to the machine of one entity, on the thread of that entity. `None`: the
+    /// entity does not run on this node.
     ///
     /// # Errors
     /// The entity has not answered within a second.

@@ -15,7 +15,8 @@ use crate::diagnostics::{
 use crate::runtime::clock::now;
 
 impl System {
-    /// Starts the login history of the node with this name, and the expiry of traces. With 0 days no login is recorded.
+    /// Starts the login history of the node with this name, and the expiry of traces. With 0 days
+    /// no login is recorded.
     pub fn start_diagnostics(&self, node: &str, login_days: u16) {
         self.context.diagnostics.logins.turn_on(node, login_days);
         self.context
@@ -59,7 +60,8 @@ impl System {
         self.context.diagnostics.tracer.all()
     }
 
-    /// Starts a trace, and waits until the other nodes have it. `who` has [`Trace::who`] and [`Trace::tenant`].
+    /// Starts a trace, and waits until the other nodes have it. `who` has [`Trace::who`] and
+    /// [`Trace::tenant`].
     ///
     /// # Errors
     /// Too many traces run.
@@ -92,7 +94,8 @@ impl System {
         self.publish_traces().await;
     }
 
-    /// The events of a trace that this node has recorded. `positions` has the reader's position in each node's buffer.
+    /// The events of a trace that this node has recorded. `positions` has the reader's position in
+    /// each node's buffer.
     pub fn trace_page(&self, id: &str, positions: &HashMap<u32, u64>) -> Option<TracePage> {
         self.context.diagnostics.tracer.page(id, positions)
     }

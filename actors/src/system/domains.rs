@@ -12,7 +12,8 @@ use crate::delivery::completion::DeliveryContext;
 use crate::message::call::Call;
 
 impl System {
-    /// Ends the sessions and empties the rooms of all inactive domains, as far as this node owns them.
+    /// Ends the sessions and empties the rooms of all inactive domains, as far as
+    /// this node owns them.
     pub fn close_inactive_domains(&self) {
         let domains = &self.options().domains;
         if !domains.has_inactive() {
@@ -37,7 +38,8 @@ impl System {
         self.context.group_reloads.refresher.refresh(None).await
     }
 
-    /// Reads the stored settings of a domain soon. A domain that returns from a backup has some already.
+    /// Reads the stored settings of a domain soon. A domain that returns from a
+    /// backup has some already.
     pub fn reload_settings(&self, domain: &str) {
         self.context
             .settings_outdated

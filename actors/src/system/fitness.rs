@@ -1,4 +1,5 @@
-//! Tests the threads of this node and its access to the store. The cluster decides from the result whether the node withdraws.
+//! Tests the threads of this node and its access to the store. The cluster decides from the result
+//! whether the node withdraws.
 
 use std::time::Duration;
 
@@ -18,14 +19,16 @@ const PROVEN_WITHIN: Duration = Duration::from_millis(300);
 const LATE_AFTER: Duration = Duration::from_secs(1);
 /// Probes continue for this time after their cause, because an impairment can be intermittent.
 const PROBE_FOR: Duration = Duration::from_secs(3);
-/// A result is repeated in one further report for so many members. Otherwise the probes of many nodes would delay each other.
+/// A result is repeated in one further report for so many members. Otherwise the probes of many
+/// nodes would delay each other.
 const MEMBERS_PER_REPEAT: usize = 16;
 /// The limit of those reports. They span less time than a node needs to withdraw.
 const REPEATS_MAX: usize = 3;
 /// The number of record owners in a probe. Their slots lie on different servers of a sharded store.
 const PROBE_OWNERS: usize = 16;
 
-/// Tests the store with one write at a time. A query would not do, because a store with a full disk answers it.
+/// Tests the store with one write at a time. A query would not do, because a store with a
+/// full disk answers it.
 #[derive(Default)]
 struct WriteProbe {
     running: Option<(Instant, Pending<()>)>,
@@ -35,7 +38,8 @@ struct WriteProbe {
 }
 
 impl WriteProbe {
-    /// Removes entries that do not exist, from the main store and from that of archives. The store still writes the batch's number.
+    /// Removes entries that do not exist, from the main store and from that of archives. The store
+    /// still writes the batch's number.
     fn start(&mut self, storage: &dyn Storage) {
         let owners = (0..PROBE_OWNERS).map(|number| format!("probe {number}"));
         let writes = owners

@@ -1,4 +1,5 @@
-//! How a node ends while others continue: it hands its slots over, or a later process has replaced it.
+//! How a node ends while others continue: it hands its slots over, or a later
+//! process has replaced it.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -27,8 +28,9 @@ pub(super) fn shutdown_error() -> StreamError {
 }
 
 impl System {
-    /// Makes the node not ready for this time before a drain, so that load balancers send clients elsewhere. The node
-    /// still serves and accepts connections. Returns at once if the node is draining already.
+    /// Makes the node not ready for this time before a drain, so that load balancers send
+    /// clients elsewhere. The node still serves and accepts connections. Returns at once if the
+    /// node is draining already.
     pub async fn announce_drain(&self, delay: Duration) {
         if delay.is_zero() || self.context.lifecycle.draining.load(Ordering::Relaxed) {
             return;
@@ -44,10 +46,11 @@ impl System {
         tokio::time::sleep(delay).await;
     }
 
-    /// Hands all slots over and closes the connections as fast as the other nodes admit the clients. The node accepts no new ones from now on. A second call waits
-    /// for the same drain.
+    /// Hands all slots over and closes the connections as fast as the other nodes admit the
+    /// clients. The node accepts no new ones from now on. A second call waits for the same drain.
     ///
-    /// Returns whether the node is empty. It is not if the drain was cancelled, or made no progress for `stall_time_max`.
+    /// Returns whether the node is empty. It is not if the drain was cancelled, or made no progress
+    /// for `stall_time_max`.
     pub async fn drain(&self, stall_time_max: Duration) -> bool {
         if !self.reduce_share(stall_time_max).await {
             return false;
@@ -116,8 +119,8 @@ impl System {
         is_empty
     }
 
-    /// Hands over all steps of a large handover but the last. Meanwhile the node is not ready, and still does all its work.
-    /// Returns `false` if the drain was cancelled.
+    /// Hands over all steps of a large handover but the last. Meanwhile the node is not ready, and
+    /// still does all its work. Returns `false` if the drain was cancelled.
     async fn reduce_share(&self, stall_time_max: Duration) -> bool {
         self.context
             .lifecycle
@@ -132,7 +135,8 @@ impl System {
         self.cluster.share_to_reduce().is_some()
     }
 
-    /// Waits while this node [must stay up](Self::must_stay_up). The time limit applies only without a lease or without the store.
+    /// Waits while this node [must stay up](Self::must_stay_up). The time limit applies only
+    /// without a lease or without the store.
     async fn wait_for_redundancy(&self, stall_time_max: Duration) {
         let count = || usize::from(self.must_stay_up() && self.cluster.share_to_reduce().is_some());
         while !Progress::new(stall_time_max)
@@ -149,9 +153,11 @@ impl System {
         }
     }
 
-    /// Whether this node can have the only copy of an entity, and the view has backup nodes for a second one.
+    /// Whether this node can have the only copy of an entity, and the view has backup
+    /// nodes for a second one.
     ///
-    /// In a cluster of over two nodes, a draining node with a broken link leaves the view in place of its peer. That would lose the copy.
+    /// In a cluster of over two nodes, a draining node with a broken link leaves the view in place
+    /// of its peer. That would lose the copy.
     fn must_stay_up(&self) -> bool {
         let table = self.context.membership.table();
         let is_up = table
@@ -191,8 +197,8 @@ impl System {
         Ok(())
     }
 
-    /// The other nodes by gossip. Draining nodes count too, so simultaneous drains slow each other down.
-    /// `None`: no node could take a client.
+    /// The other nodes by gossip. Draining nodes count too, so simultaneous drains slow each other
+    /// down. `None`: no node could take a client.
     fn state_of_peers(&self) -> Option<Peers> {
         let status = self.cluster.status();
         let others = status
@@ -223,7 +229,8 @@ impl System {
         })
     }
 
-    /// Waits until no node needs a replica of this one. Returns `false` if the wait has made no progress.
+    /// Waits until no node needs a replica of this one. Returns `false` if the wait
+    /// has made no progress.
     ///
     /// The time limit does not apply while this node can have the only replica of an entity.
     /// That wait ends when the owner has another replica, or when a view removes one of the nodes.
@@ -288,7 +295,8 @@ impl System {
             .sum()
     }
 
-    /// The number of replicas of dead owners for which their successors can still ask. Such a replica can be the only copy.
+    /// The number of replicas of dead owners for which their successors can still ask. Such a
+    /// replica can be the only copy.
     fn needed_orphans(&self) -> usize {
         let membership = &self.context.membership;
         if self.all_owners_report(|load| load.epoch >= membership.epoch() && load.arriving == 0) {
@@ -319,7 +327,8 @@ impl System {
             .any(|member| self.is_other_up_member(member))
     }
 
-    /// The number of slots that must move away. All slots, as long as the view of the drain is not applied.
+    /// The number of slots that must move away. All slots, as long as the view of the
+    /// drain is not applied.
     fn slots_to_hand_over(&self) -> usize {
         let table = self.cluster.table();
         match self.context.membership.epoch() < table.epoch() {
@@ -330,8 +339,9 @@ impl System {
         }
     }
 
-    /// Waits until a newer process has taken this node's name and the client connections are closed. The caller must then exit.
-    /// Returns the start time of this process, as an incarnation.
+    /// Waits until a newer process has taken this node's name and the client
+    /// connections are closed. The caller must then exit. Returns the start time of
+    /// this process, as an incarnation.
     ///
     /// # Errors
     /// Other nodes have taken the store instead of the name. This process must end, too.
@@ -354,7 +364,8 @@ impl System {
     }
 }
 
-/// The time of the last progress of a drain. Only a new minimum of a count is progress, so each drain ends.
+/// The time of the last progress of a drain. Only a new minimum of a count is progress,
+/// so each drain ends.
 pub(super) struct Progress {
     last: Instant,
     stall_time_max: Duration,
@@ -368,7 +379,8 @@ impl Progress {
         }
     }
 
-    /// Waits until the count is zero, and logs the reason. Returns `false` if the count has stopped falling.
+    /// Waits until the count is zero, and logs the reason. Returns `false` if the count
+    /// has stopped falling.
     pub(super) async fn wait_while(
         &mut self,
         what: &str,

@@ -1,4 +1,5 @@
-//! When a node takes new connections. Otherwise its ports refuse them, so that programs try the next address (RFC 6120 §3.2.1).
+//! When a node takes new connections. Otherwise its ports refuse them, so that programs try the
+//! next address (RFC 6120 §3.2.1).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,7 +15,8 @@ impl System {
     /// Whether the node can serve a new connection of such a peer.
     pub fn takes_connections(&self, profile: Profile) -> bool {
         let lifecycle = &self.context.lifecycle;
-        // Handovers do not wait for a member that is still joining, so such a member must have no connections.
+        // Handovers do not wait for a member that is still joining, so such a member must
+        // have no connections.
         let is_active = || {
             self.context
                 .membership
@@ -25,7 +27,8 @@ impl System {
         if self.cluster.is_ready() && is_active() {
             lifecycle.started.store(true, Ordering::Relaxed);
         }
-        // Dialback needs incoming connections while this node still opens outgoing ones (XEP-0220 §2.2).
+        // Dialback needs incoming connections while this node still opens outgoing
+        // ones (XEP-0220 §2.2).
         let ends = if profile == Profile::Server {
             &lifecycle.closing
         } else {
@@ -43,7 +46,8 @@ impl System {
             && !SocketRegistry::of(&self.context).fence.is_closed()
     }
 
-    /// Registers a listener whose port follows [`Self::takes_connections`]. Readiness and drains wait until it has followed.
+    /// Registers a listener whose port follows [`Self::takes_connections`]. Readiness and drains
+    /// wait until it has followed.
     pub fn add_listener(&self, listener: Arc<ClientListener>) {
         SocketRegistry::of(&self.context)
             .listeners

@@ -1,4 +1,5 @@
-//! The task that maintains the indexes and counts of long lists. [`muster_proto::lists`] has the rules.
+//! The task that maintains the indexes and counts of long lists.
+//! [`muster_proto::lists`] has the rules.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -23,20 +24,22 @@ use crate::system::System;
 
 /// The time in which writes are collected for one update.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
-/// The owner of a domain's name checks its lists after this time, and all but the very long ones after each change of the view.
+/// The owner of a domain's name checks its lists after this time, and all but the very long ones
+/// after each change of the view.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The pause after a check that has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The pause between two pages of a check.
 const PAGE_PAUSE: Duration = Duration::from_millis(10);
-/// A list is counted again after one second for this many fields. So the load on the store is the same for each length.
+/// A list is counted again after one second for this many fields. So the load on the store is the
+/// same for each length.
 const FIELDS_PER_SECOND: u64 = 20_000;
 
 /// The lists that need a check.
 type DueLists = RefCell<HashSet<Key>>;
 
-/// The sender has changed a list whose slot the receiver owns. So the number of counts does not grow with the nodes.
-/// The next check makes up for a lost request.
+/// The sender has changed a list whose slot the receiver owns. So the number of counts does not
+/// grow with the nodes. The next check makes up for a lost request.
 #[derive(Serialize, Deserialize)]
 struct CountList(Key);
 
@@ -141,7 +144,8 @@ struct CountSchedule {
     pauses: HashMap<Key, Instant>,
 }
 
-/// Applies the recent writes of this node to the indexes and counts. `tell_owner` returns whether another node counts a list.
+/// Applies the recent writes of this node to the indexes and counts. `tell_owner` returns whether
+/// another node counts a list.
 async fn apply_writes(
     store: &AccountProviders,
     due: &DueLists,

@@ -1,6 +1,7 @@
 //! Serves the requests of imports and restores: see [`muster_proto::maintenance`].
 //!
-//! Each node ends the entities of its own slots. A request stays in the store until it is confirmed, so the next owner continues.
+//! Each node ends the entities of its own slots. A request stays in the store until it is
+//! confirmed, so the next owner continues.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,7 +55,8 @@ impl System {
                     return Ok(Next::Interval);
                 }
 
-                // A command has a few hundred open requests at most, and removes those of earlier commands.
+                // A command has a few hundred open requests at most, and removes those
+                // of earlier commands.
                 let fields = MAINTENANCE_REQUESTS
                     .all(CLUSTER)
                     .read(&*context.storage)
@@ -164,7 +166,8 @@ async fn end_entity(
     Ok(None)
 }
 
-/// Makes this site the home of an account or a room, or returns the answer that refuses the request. Without sites, nothing happens.
+/// Makes this site the home of an account or a room, or returns the answer that refuses the
+/// request. Without sites, nothing happens.
 async fn claim_name(context: &NodeContext, address: &BareJid) -> Option<RequestState> {
     let is_room = match context.options.load().host(address.domain().as_str())? {
         HostKind::Users => false,
@@ -184,7 +187,8 @@ async fn claim_name(context: &NodeContext, address: &BareJid) -> Option<RequestS
     })
 }
 
-/// Gives all nodes the stored rules of a domain. Otherwise they would offer mechanisms for which imported accounts have no keys.
+/// Gives all nodes the stored rules of a domain. Otherwise they would offer mechanisms for which
+/// imported accounts have no keys.
 async fn announce_rules(context: &Arc<NodeContext>, request: &MaintenanceRequest) -> Answer {
     let host = context.accounts();
     let domain = request.address.as_str();

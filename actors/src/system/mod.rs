@@ -72,7 +72,8 @@ use crate::storage::{self, Storage};
 use crate::system::assembly::{KindSpec, assemble};
 use crate::tasks::Tasks;
 
-/// From this number of workers on, links get threads of their own. One link then has more work than one worker.
+/// From this number of workers on, links get threads of their own. One link then has more
+/// work than one worker.
 const LINK_THREADS_WORKERS_MIN: usize = 16;
 /// Interval at which gauges, gossip and late slots are updated.
 const TICK: Duration = Duration::from_millis(500);
@@ -105,7 +106,8 @@ pub struct Setup {
     pub federation: Option<Federation>,
     /// The features, in the order in which their hooks run.
     pub features: Vec<Box<dyn Feature>>,
-    /// Additional kinds of entities. The router asks them before the built-in kinds. All nodes need the same ones.
+    /// Additional kinds of entities. The router asks them before the built-in kinds. All nodes
+    /// need the same ones.
     pub more_kinds: Vec<KindSpec>,
     /// The code for sites. `None`: the cluster is no site, and never becomes one.
     pub sites: Option<SiteSupport>,
@@ -149,7 +151,8 @@ impl System {
         Self::start_with(setup, async |_, _, _| {}).await
     }
 
-    /// As [`System::start`]. `prepare` runs when the store is open, before the node enters the cluster.
+    /// As [`System::start`]. `prepare` runs when the store is open, before the node
+    /// enters the cluster.
     ///
     /// # Errors
     /// As [`System::start`].
@@ -201,7 +204,8 @@ impl System {
         Self::enter(setup, storage, providers).await
     }
 
-    /// Starts the threads and enters the cluster. The box makes this crate compile the links: see the profile `release`.
+    /// Starts the threads and enters the cluster. The box makes this crate compile the links: see
+    /// the profile `release`.
     fn enter(
         setup: Setup,
         storage: Arc<dyn Storage>,
@@ -280,7 +284,8 @@ impl System {
         })
     }
 
-    /// As [`System::start`], for a simulation. The node runs in the caller's local task set and on its thread.
+    /// As [`System::start`], for a simulation. The node runs in the caller's local task set
+    /// and on its thread.
     ///
     /// # Errors
     /// The configuration cannot be used.
@@ -365,7 +370,8 @@ impl System {
         }
     }
 
-    /// Admits a connection from this address. The node has room for `free` more. `None`: the address has too many connections.
+    /// Admits a connection from this address. The node has room for `free` more. `None`: the
+    /// address has too many connections.
     pub fn admit(
         &self,
         peer: SocketAddr,
@@ -382,7 +388,8 @@ impl System {
         admitted
     }
 
-    /// Accepts a connection when the admission queue allows it. The caller checks [`Self::takes_connections`] first.
+    /// Accepts a connection when the admission queue allows it. The caller checks
+    /// [`Self::takes_connections`] first.
     pub fn accept(
         &self,
         transport: impl Into<AcceptedStream>,
@@ -398,12 +405,14 @@ impl System {
         crate::connection::admission::admit(&self.context, connection);
     }
 
-    /// The queue of new connections. [`Self::accept`] uses it, unless the admission has a permit already.
+    /// The queue of new connections. [`Self::accept`] uses it, unless the admission
+    /// has a permit already.
     pub fn admission_queue(&self) -> &Arc<AdmissionQueue> {
         &self.context.overload.admission
     }
 
-    /// The number of further connections for which the node has room, if it has file descriptors for `connections_max`.
+    /// The number of further connections for which the node has room, if it has file descriptors
+    /// for `connections_max`.
     pub fn free_connections(&self, connections_max: usize) -> usize {
         connections_max.saturating_sub(self.connections() + self.admission_queue().waiting())
     }
@@ -428,8 +437,8 @@ impl System {
         self.context.options.load_full()
     }
 
-    /// Uses other options from the next step on. They must share the registries and the secrets of the present ones.
-    /// Calls must not overlap.
+    /// Uses other options from the next step on. They must share the registries and the secrets of
+    /// the present ones. Calls must not overlap.
     pub fn replace_options(&self, options: Options) {
         self.context.options.replace(options);
         self.context
@@ -447,8 +456,8 @@ impl System {
         self.context.invitation(token).await
     }
 
-    /// Creates an account for an invited person, or at a domain with open registration. `from` is the IP address of the new
-    /// user.
+    /// Creates an account for an invited person, or at a domain with open registration. `from` is
+    /// the IP address of the new user.
     ///
     /// # Errors
     /// The reason, for the new user.
@@ -517,8 +526,8 @@ impl System {
         Ok(())
     }
 
-    /// Whether all slots have arrived and all nodes have their replicas, or the time limit has passed. Then the next
-    /// node may be stopped.
+    /// Whether all slots have arrived and all nodes have their replicas, or the time limit has
+    /// passed. Then the next node may be stopped.
     fn is_settled(&self) -> bool {
         let status = self.cluster.status();
         let has_copies = |seen: &MemberStatus| {
@@ -566,7 +575,8 @@ impl System {
         self.context
             .handover()
             .apply_table(self.cluster.table(), NodeContext::handle_message);
-        // The first node continues the cluster time now. If this fails, the slots wait for the next attempt.
+        // The first node continues the cluster time now. If this fails, the slots wait
+        // for the next attempt.
         drop(self.restore().await);
         if self.context.lifecycle.draining.load(Ordering::Acquire) {
             return;
@@ -592,7 +602,8 @@ impl System {
             self.context
                 .handover()
                 .apply_table(table, NodeContext::handle_message);
-            // Only members are told of a change, and a node that died may have told only some of them.
+            // Only members are told of a change, and a node that died may have told
+            // only some of them.
             self.context.settings_outdated.request(None);
             self.context.group_reloads.refresher.request(None);
             if tables.changed().await.is_err() {
@@ -601,8 +612,8 @@ impl System {
         }
     }
 
-    /// Rejoins after other nodes declared this one dead. Its former entities belong to other nodes, so it drops their
-    /// state.
+    /// Rejoins after other nodes declared this one dead. Its former entities belong to other nodes,
+    /// so it drops their state.
     async fn follow_liveness(self) {
         let mut liveness = self.cluster.liveness();
         loop {
@@ -638,7 +649,8 @@ impl System {
         }
     }
 
-    /// Closes the client connections and ends all entities. The future completes when they have ended.
+    /// Closes the client connections and ends all entities. The future completes
+    /// when they have ended.
     fn discard_state(&self, why: &str) -> impl Future<Output = Vec<()>> + use<> {
         let ended = join_all(
             self.context
@@ -653,7 +665,8 @@ impl System {
 
     /// Drops all state of a removed incarnation, and waits for its work.
     ///
-    /// A busy entity can have seconds of work in its mailbox. On the links of the next incarnation, its handover would replace newer state.
+    /// A busy entity can have seconds of work in its mailbox. On the links of the next incarnation,
+    /// its handover would replace newer state.
     async fn end_incarnation(&self) {
         let context = &self.context;
         context
@@ -669,7 +682,8 @@ impl System {
         }
 
         let why = "this node was cut off; please connect again";
-        // A slow node needs many seconds to end all connections. So active users reach the other nodes before idle devices do.
+        // A slow node needs many seconds to end all connections. So active users reach the other
+        // nodes before idle devices do.
         if self.cluster.withdrawn_for() == Some(Fitness::Slow) {
             SocketRegistry::of(context).close_waiting(&StreamError::with_text(
                 StreamCondition::SystemShutdown,
@@ -677,7 +691,8 @@ impl System {
             ));
             self.wait_for_executors().await;
         }
-        // During the first round, a call by the previous table or a promoted replica can still start an entity.
+        // During the first round, a call by the previous table or a promoted replica can
+        // still start an entity.
         for _ in 0..2 {
             self.discard_state(why).await;
             self.wait_for_executors().await;
@@ -739,7 +754,8 @@ impl System {
             self.context
                 .handover()
                 .check_handover_progress(&handover_stall);
-            // An announcement asks all nodes. Overlapping ones would delay each other beyond their time limit.
+            // An announcement asks all nodes. Overlapping ones would delay each other
+            // beyond their time limit.
             if announcing.as_ref().is_none_or(JoinHandle::is_finished) {
                 let announcement = self.context.handover().announce_handover_end();
                 announcing = announcement
@@ -771,7 +787,8 @@ impl System {
             gauges::set(&self.context, load);
             self.cluster.report_load(load);
             self.context.handover().check_redundancy(load);
-            // A round visits each arriving slot. On a slow node, overdue rounds would leave no time to start these slots.
+            // A round visits each arriving slot. On a slow node, overdue rounds would leave no time
+            // to start these slots.
             if began.elapsed() > TICK / 2 {
                 tick.reset();
             }

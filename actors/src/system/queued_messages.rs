@@ -19,8 +19,9 @@ pub fn keep_longest(found: &mut Vec<QueuedMessages>, limit: usize) {
 }
 
 impl System {
-    /// The sessions that this node owns and that have the most waiting messages, at most `limit`. It asks every session
-    /// once, which takes about a microsecond for each. A busy session is left out.
+    /// The sessions that this node owns and that have the most waiting messages, at most
+    /// `limit`. It asks every session once, which takes about a microsecond for each. A busy
+    /// session is left out.
     pub async fn longest_queues(&self, limit: usize) -> Vec<QueuedMessages> {
         let (found, mut reports) = mpsc::unbounded_channel();
         let clocks = self.context().clocks();

@@ -1,10 +1,13 @@
-//! Reloads accounts, rooms and publish-subscribe nodes after the store has lost writes that no node can repeat.
+//! Reloads accounts, rooms and publish-subscribe nodes after the store has lost writes that
+//! no node can repeat.
 //!
-//! Otherwise users would see changes that the next restart removes. Settings, groups and domains follow the store by themselves.
+//! Otherwise users would see changes that the next restart removes. Settings, groups and domains
+//! follow the store by themselves.
 //!
-//! Unlike a maintenance, a reload forgets the idempotency keys of an entity. A key says that the effects of its input are safe, and the store
-//! may have lost them. So a repetition runs again: a message can arrive twice, but a key cannot drop its last copy.
-//! An account still drops a repeated message that its archive has.
+//! Unlike a maintenance, a reload forgets the idempotency keys of an entity. A key says that the
+//! effects of its input are safe, and the store may have lost them. So a repetition runs again: a
+//! message can arrive twice, but a key cannot drop its last copy. An account still drops a repeated
+//! message that its archive has.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,9 +35,11 @@ use crate::tasks::{Next, report_progress};
 
 /// The interval at which a node looks for a loss.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The time in which the other nodes repeat their writes and report their losses. One reload covers all these reports.
+/// The time in which the other nodes repeat their writes and report their losses. One reload covers
+/// all these reports.
 const DELAY: Duration = Duration::from_secs(3);
-/// A node that has died with the store leaves the view within this time after the store's return, besides the grace of the cluster.
+/// A node that has died with the store leaves the view within this time after the store's return,
+/// besides the grace of the cluster.
 const REMOVAL_TIME_MAX: Duration = Duration::from_secs(5);
 /// The number of entities that end at once.
 const ENTITIES_AT_ONCE: usize = 256;
@@ -61,7 +66,8 @@ impl Request for ReloadEntities {
     }
 }
 
-/// Finds rollbacks of the store that can include writes of a stopped node. No other node has those writes.
+/// Finds rollbacks of the store that can include writes of a stopped node. No other
+/// node has those writes.
 #[derive(Default)]
 struct StoppedWriters {
     members: Vec<Incarnation>,
@@ -72,7 +78,8 @@ struct StoppedWriters {
 }
 
 impl StoppedWriters {
-    /// Takes the other members and the beginning of a new rollback. Returns whether writes can be lost.
+    /// Takes the other members and the beginning of a new rollback. Returns whether
+    /// writes can be lost.
     fn observe(
         &mut self,
         members: Vec<Incarnation>,
@@ -162,7 +169,8 @@ pub(super) fn start(node: &Arc<NodeContext>) {
 
 async fn reload_all<M: EntityKind>(context: &Arc<NodeContext>) {
     let mut addresses = Vec::new();
-    // An account can start or end during the listing, so sleeping accounts are removed before and after it.
+    // An account can start or end during the listing, so sleeping accounts are removed
+    // before and after it.
     context.kinds.of::<M>().forget_sleeping_in(|_| true);
     context.kinds.of::<M>().call_each(|address| {
         addresses.push(address.clone());
@@ -175,7 +183,8 @@ async fn reload_all<M: EntityKind>(context: &Arc<NodeContext>) {
     }
 }
 
-/// Ends the sessions or removes the occupants, and then ends the entity. Its next input loads it from the store.
+/// Ends the sessions or removes the occupants, and then ends the entity. Its next input loads
+/// it from the store.
 async fn reload<M: EntityKind>(context: &Arc<NodeContext>, address: &BareJid) {
     let (registry, slot) = (
         context.kinds.of::<M>(),

@@ -1,4 +1,5 @@
-//! Requests of the administration to nodes, accounts and rooms, and the limits for logins over HTTP.
+//! Requests of the administration to nodes, accounts and rooms, and the limits
+//! for logins over HTTP.
 
 use std::net::IpAddr;
 
@@ -29,9 +30,10 @@ impl System {
         self.context().request_entity(request).await
     }
 
-    /// Sends a message from a hosted domain, or the envelope of an account, and waits until it is replicated, stored or refused.
-    /// Returns the error of a refusal. A message with the same key is accepted once within ten minutes, whichever nodes
-    /// send it. A refusal does not use up the key.
+    /// Sends a message from a hosted domain, or the envelope of an account, and waits until it
+    /// is replicated, stored or refused. Returns the error of a refusal. A message with the
+    /// same key is accepted once within ten minutes, whichever nodes send it. A refusal does
+    /// not use up the key.
     ///
     /// # Errors
     /// It is not known whether the message was accepted.
@@ -57,7 +59,8 @@ impl System {
             .transpose()
     }
 
-    /// Sets the client with which delivery rules ask their filters. Only the first call has an effect.
+    /// Sets the client with which delivery rules ask their filters. Only the first
+    /// call has an effect.
     pub fn ask_filters_with(&self, client: crate::context::FilterClient) {
         _ = self.context().clients.filters.set(client);
     }
@@ -72,9 +75,11 @@ impl System {
             .await
     }
 
-    /// Waits until the limits for failed logins allow an attempt over HTTP. `None`: too many attempts have failed.
+    /// Waits until the limits for failed logins allow an attempt over HTTP. `None`: too many
+    /// attempts have failed.
     ///
-    /// The attempt counts as a failure until the caller says otherwise, so also if its client leaves.
+    /// The attempt counts as a failure until the caller says otherwise, so also if
+    /// its client leaves.
     pub async fn login_attempt(&self, source: LoginSource, secret: &Secret) -> Option<Attempt> {
         let mut attempt = login_limits::attempt(self.context(), source, secret)
             .await
@@ -91,7 +96,8 @@ impl System {
             .note_login(source, account);
     }
 
-    /// The limits that have delayed or refused an address at this node in the last minute; at most 1,000.
+    /// The limits that have delayed or refused an address at this node in the last
+    /// minute; at most 1,000.
     pub fn limited_addresses(&self) -> Vec<LimitedAddress> {
         self.context().overload.address_limits.list(clock::now())
     }

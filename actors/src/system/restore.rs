@@ -1,7 +1,9 @@
-//! Restores the entities that the last nodes have stored at their stop: see [`crate::state::stops`].
+//! Restores the entities that the last nodes have stored at their stop: see
+//! [`crate::state::stops`].
 //!
-//! The owner of a slot removes a snapshot from the store before it starts the entity, so no snapshot is used twice.
-//! The entity continues as after a failover in which the nodes of all its connections have died.
+//! The owner of a slot removes a snapshot from the store before it starts the entity, so no
+//! snapshot is used twice. The entity continues as after a failover in which the nodes of all its
+//! connections have died.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,7 +46,8 @@ const PAGE_SIZE: usize = 256;
 const PARTITIONS_AT_ONCE: u16 = 8;
 
 impl System {
-    /// Starts the task that restores snapshots. It also runs during a stop, because slots can still arrive then.
+    /// Starts the task that restores snapshots. It also runs during a stop, because slots can
+    /// still arrive then.
     pub(super) fn start_restoring(&self) {
         let (system, outage) = (self.clone(), Outage::of("snapshots", ""));
         self.context.lifecycle.stops.expect_snapshots();
@@ -147,7 +150,8 @@ impl System {
                     .write(stops::fenced_batch(CLUSTER, table.epoch(), removals))
                     .await
                 {
-                    // A stop can belong to a node of a newer view. The pass for that view decides again.
+                    // A stop can belong to a node of a newer view. The pass for that
+                    // view decides again.
                     Err(StoreError::Stale) => return Ok(()),
                     removed => removed?,
                 }
@@ -196,7 +200,8 @@ struct Counts {
 struct Restore<'a> {
     context: &'a Arc<NodeContext>,
     me: Incarnation,
-    /// The slots that waited before the pass began. Their previous owners have written all snapshots.
+    /// The slots that waited before the pass began. Their previous owners have
+    /// written all snapshots.
     slots: HashSet<SlotKey>,
     stops: Arc<BTreeMap<Incarnation, Stop>>,
     /// The nodes that have begun to remove the snapshots of these stops.
@@ -208,7 +213,8 @@ impl Restore<'_> {
         format!("{RESTORER_PREFIX}{}", self.me)
     }
 
-    /// Fences the nodes that have ended during a stop or a restore, and records that this node removes snapshots.
+    /// Fences the nodes that have ended during a stop or a restore, and records that this node
+    /// removes snapshots.
     async fn prepare(&self, table: &RoutingTable) -> Result<(), StoreError> {
         let is_stored = |node| self.stops.get(node).is_some_and(|stop| stop.is_complete);
         let are_complete = self
@@ -245,7 +251,8 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// The deadlines in the snapshots need the cluster time of the stop. The first node adds the downtime by its wall clock.
+    /// The deadlines in the snapshots need the cluster time of the stop. The first node adds the
+    /// downtime by its wall clock.
     fn continue_time(&self) {
         let table = self.context.membership.table();
         let is_first = table
@@ -296,7 +303,8 @@ impl Restore<'_> {
     async fn read_partitions(&self) -> Result<Counts, StoreError> {
         let mut total = Counts::default();
         for first in (0..PARTITIONS).step_by(PARTITIONS_AT_ONCE.into()) {
-            // The next owner of a slot reads its snapshots. So the first node of a cluster need not restore them all.
+            // The next owner of a slot reads its snapshots. So the first node of a cluster need
+            // not restore them all.
             self.start(|key| !self.owns(key));
             for counts in
                 join_all((first..first + PARTITIONS_AT_ONCE).map(|it| self.read_partition(it)))
@@ -352,7 +360,8 @@ impl Restore<'_> {
         Ok(counts)
     }
 
-    /// Removes those of the fields from the store that this pass takes, and returns their snapshots.
+    /// Removes those of the fields from the store that this pass takes, and
+    /// returns their snapshots.
     async fn take_page(
         &self,
         partition: u16,
@@ -384,7 +393,8 @@ impl Restore<'_> {
         Ok(decoded)
     }
 
-    /// Whether the entity of a replica has neither a snapshot nor a running state. In a slot that has started, it can have continued.
+    /// Whether the entity of a replica has neither a snapshot nor a running state. In a slot that
+    /// has started, it can have continued.
     fn is_lost(&self, name: &SnapshotName, found: &HashSet<EntityName>) -> bool {
         let key = self.slot_key(name);
         let registry = self.context.kinds.get(name.kind);
@@ -394,7 +404,8 @@ impl Restore<'_> {
             && registry.is_some_and(|registry| !registry.is_running(key.1, &name.address))
     }
 
-    /// A node that is about to be removed leaves the snapshots to the next owner. A lease also lapses briefly while nodes join.
+    /// A node that is about to be removed leaves the snapshots to the next owner. A lease also
+    /// lapses briefly while nodes join.
     async fn wait_for_lease(&self) -> Result<(), StoreError> {
         let until = Instant::now() + LEASE_TIME_MAX;
         while self.context.is_fenced() && Instant::now() < until {
@@ -440,7 +451,8 @@ impl Restore<'_> {
         SnapshotName { kind, address, .. }: &SnapshotName,
         mut snapshot: EntitySnapshot,
     ) {
-        // If this node was removed meanwhile, the next owner has found no snapshot and has started without it.
+        // If this node was removed meanwhile, the next owner has found no snapshot and has
+        // started without it.
         let registry = self
             .context
             .kinds
@@ -476,8 +488,8 @@ impl Restore<'_> {
 
     /// Delivers the messages of an entity that does not continue.
     ///
-    /// If the slot waits for this pass, a new entity gets them here and then follows the slot. Another node would take
-    /// them for new messages.
+    /// If the slot waits for this pass, a new entity gets them here and then follows the slot.
+    /// Another node would take them for new messages.
     fn deliver(&self, name: &SnapshotName, messages: Vec<Stanza>) {
         let (context, key) = (self.context, self.slot_key(name));
         self.mark_incomplete(key);

@@ -38,7 +38,8 @@ pub struct SiteSupport {
 }
 
 impl System {
-    /// Whether the home registry is up to date. A recovered site must first read the registries of the other sites.
+    /// Whether the home registry is up to date. A recovered site must first read the registries
+    /// of the other sites.
     pub fn knows_homes(&self) -> bool {
         self.other_sites().is_none_or(OtherSites::knows_homes)
     }
@@ -93,7 +94,8 @@ impl System {
 
 /// Reads the changes of sites and homes that this node can have missed while it was joining.
 ///
-/// All active members must know that this node is active, so that each later change waits for it. The arrival of a slot shows that.
+/// All active members must know that this node is active, so that each later change waits for it.
+/// The arrival of a slot shows that.
 pub(super) async fn read_site_changes(context: &NodeContext) {
     let lacks_changes = &context.lifecycle.stops.lacks_site_changes;
     if !lacks_changes.load(Ordering::Acquire) {
@@ -109,7 +111,8 @@ pub(super) async fn read_site_changes(context: &NodeContext) {
     }
 }
 
-/// Waits until this node has missed no change of a home. A message that comes from no entity needs this, because it waits for no slot.
+/// Waits until this node has missed no change of a home. A message that comes from no entity needs
+/// this, because it waits for no slot.
 pub(super) async fn await_current_homes(context: &Arc<NodeContext>) -> Result<(), RequestError> {
     let current = async {
         while context.options.sites.is_enabled() {

@@ -1,6 +1,7 @@
 //! Checks the accounts of this node's slots that an [`Index`] lists.
 //!
-//! A slot is due once an hour. It is also due when this node gets it, because its accounts may have lost rooms or sessions in a restart.
+//! A slot is due once an hour. It is also due when this node gets it, because its accounts may have
+//! lost rooms or sessions in a restart.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -210,7 +211,8 @@ async fn check_partition(
     Ok(())
 }
 
-/// Sends the stanzas, and the orders for these accounts. Waits until they are handled, so that a busy cluster checks more slowly.
+/// Sends the stanzas, and the orders for these accounts. Waits until they are handled, so that a
+/// busy cluster checks more slowly.
 async fn route_and_wait(context: &Arc<NodeContext>, stanzas: Vec<Stanza>, announced: Vec<BareJid>) {
     let handled = until_safe(|done| {
         for stanza in stanzas {
@@ -262,7 +264,8 @@ async fn check_account(
     let (store, registry) = (&*context.storage, context.kinds.of::<Session>());
     if !context.is_account(account) || !context.options.load().is_here(account) {
         registry.forget_sleeping(slot, account);
-        // A move to another site or the removal of the domain erases the account, but not its entry.
+        // A move to another site or the removal of the domain erases the account,
+        // but not its entry.
         if !context.options.load().is_moving(account)
             && !FEATURES
                 .contains(account, sleeping::STATE_NAME)

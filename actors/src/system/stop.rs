@@ -1,8 +1,10 @@
-//! The end of a node. A node without a successor hands its entities over to the store: see [`crate::state::stops`].
+//! The end of a node. A node without a successor hands its entities over to the store: see
+//! [`crate::state::stops`].
 //!
-//! Nodes that stop together pass each [`Stage`] together, and each stores its own slots. So no input is on its way when the
-//! entities are stored. If a wait ends early, the snapshots are still as good as replicas: senders repeat what is unconfirmed.
-//! Only the entities of a moving slot can be missing then. Such a stop stores the messages of its replicas, and ends with an
+//! Nodes that stop together pass each [`Stage`] together, and each stores its own slots. So no
+//! input is on its way when the entities are stored. If a wait ends early, the snapshots are still
+//! as good as replicas: senders repeat what is unconfirmed. Only the entities of a moving slot can
+//! be missing then. Such a stop stores the messages of its replicas, and ends with an
 //! [`IncompleteStop`].
 
 use std::ops::Range;
@@ -36,11 +38,13 @@ use crate::storage::{Batch, Retry};
 const STALL_TIME_MAX: Duration = Duration::from_secs(15);
 /// The same for the work of entities. The HTTP API and other sites can add new work at any time.
 const WORK_TIME_MAX: Duration = Duration::from_secs(5);
-/// All waits before [`Stage::Frozen`] together take at most this time, unless a handover still makes progress.
+/// All waits before [`Stage::Frozen`] together take at most this time, unless a handover
+/// still makes progress.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(25);
 /// A stop waits so long for the store, which can be in a failover.
 const STORE_TIME_MAX: Duration = Duration::from_secs(60);
-/// All entities must be without work so many times in a row. In each round, a stanza advances by at least one mailbox.
+/// All entities must be without work so many times in a row. In each round, a stanza advances by at
+/// least one mailbox.
 const QUIET_ROUNDS: usize = 6;
 /// A batch ends at this number of snapshots, or at so many bytes.
 const BATCH_MAX: (usize, usize) = (256, 1 << 20);
@@ -62,7 +66,8 @@ pub enum IncompleteStop {
     /// The slots of the node have other owners.
     #[error("the other nodes have removed this node")]
     Removed,
-    /// The node still has entities, and could not change the view. The other nodes can be stopping, too.
+    /// The node still has entities, and could not change the view. The other nodes
+    /// can be stopping, too.
     #[error("no other node has confirmed that it takes over")]
     NoSuccessor,
 }
@@ -125,7 +130,8 @@ fn epoch_as_member(context: &NodeContext, me: Incarnation) -> Option<Epoch> {
 
 /// Writes to one record of stops or snapshots, as the incarnation `me`.
 ///
-/// All nodes share these records, so a node with a newer view can have raised the fence. The write then waits for that view.
+/// All nodes share these records, so a node with a newer view can have raised the fence. The write
+/// then waits for that view.
 ///
 /// # Errors
 /// [`StoreError::Stale`] means that the incarnation was removed.
@@ -138,7 +144,8 @@ pub(super) async fn write_as_member(
         return Ok(());
     };
     let newest = || epoch_as_member(context, me).ok_or(StoreError::Stale);
-    // Entities in the record's slot write with the applied epoch. A higher fence would refuse their last writes.
+    // Entities in the record's slot write with the applied epoch. A higher fence would refuse
+    // their last writes.
     let mut epoch = newest()?.min(context.membership.epoch());
 
     loop {
@@ -194,8 +201,9 @@ fn batches(mut snapshots: Vec<(SnapshotName, Vec<u8>)>) -> Vec<Vec<Write>> {
 }
 
 impl System {
-    /// Leaves the cluster and ends the threads. If no other node can take its slots, the node first stores its entities.
-    /// Each wait has a time limit. When `hurry` completes, the node stores its entities without waiting for their work.
+    /// Leaves the cluster and ends the threads. If no other node can take its slots, the node first
+    /// stores its entities. Each wait has a time limit. When `hurry` completes, the node stores its
+    /// entities without waiting for their work.
     ///
     /// # Errors
     /// Sessions or rooms can be lost, as in a crash. The node has ended nevertheless.
@@ -238,7 +246,8 @@ impl System {
         saved
     }
 
-    /// Whether the end of this node can lose an entity that runs here, or is on its way to another node.
+    /// Whether the end of this node can lose an entity that runs here, or is on its
+    /// way to another node.
     pub(super) fn may_have_last_copies(&self) -> bool {
         let handovers = &self.context.handovers;
         handovers.with(|moves| moves.redundancy == Redundancy::ReducedHere)
@@ -249,7 +258,8 @@ impl System {
     async fn store_entities(&self, hurry: impl Future<Output = ()>) -> Result<(), IncompleteStop> {
         let context = &self.context;
         let stops = &context.lifecycle.stops;
-        // A removed node discards its entities and joins as a new incarnation, which must not complete this stop.
+        // A removed node discards its entities and joins as a new incarnation, which must not
+        // complete this stop.
         let me = context.membership.me();
 
         context.lifecycle.draining.store(true, Ordering::Release);
@@ -286,7 +296,8 @@ impl System {
         self.write_stop(me, has_all_entities).await?;
         stops.stage.store(Stage::Stored as u8, Ordering::Release);
 
-        // Otherwise this node could start again, and take slots whose snapshots are not written yet.
+        // Otherwise this node could start again, and take slots whose snapshots
+        // are not written yet.
         let storing = async || {
             self.work_of_peers(Stage::Closed as u8..Stage::Stored as u8)
                 .await
@@ -320,7 +331,8 @@ impl System {
             .await
     }
 
-    /// Completes after [`SETTLE_TIME_MAX`]. An unfinished handover that has made progress gets that time again.
+    /// Completes after [`SETTLE_TIME_MAX`]. An unfinished handover that has made progress
+    /// gets that time again.
     async fn settle_deadline(&self) {
         let mut before = moving_slots(&self.context);
         loop {
@@ -333,7 +345,8 @@ impl System {
         }
     }
 
-    /// Enters a stage. With `has_peers`, waits until the other draining nodes have entered it. Returns whether they have.
+    /// Enters a stage. With `has_peers`, waits until the other draining nodes have entered it.
+    /// Returns whether they have.
     async fn reach(&self, stage: Stage, has_peers: bool) -> bool {
         self.context
             .lifecycle
@@ -351,7 +364,8 @@ impl System {
                 .await
     }
 
-    /// The remaining work of the other draining nodes in these stages. `None`: a node has not answered in time.
+    /// The remaining work of the other draining nodes in these stages. `None`: a node has
+    /// not answered in time.
     async fn work_of_peers(&self, stages: Range<u8>) -> Option<usize> {
         let work = |peer: PeerProgress| match stages.contains(&peer.stage) && !self.blocks(&peer) {
             true => 1 + peer.work,
@@ -378,7 +392,8 @@ impl System {
         timeout(STALL_TIME_MAX, sum).await.ok()
     }
 
-    /// Whether the handover of that node waits for the end of this one. A wait for that node would then be circular.
+    /// Whether the handover of that node waits for the end of this one. A wait for that node
+    /// would then be circular.
     ///
     /// A frozen node acknowledges no newer view, such as that of a node that has just joined.
     fn blocks(&self, peer: &PeerProgress) -> bool {
@@ -388,7 +403,8 @@ impl System {
                 .is_some_and(|epoch| epoch > self.context.membership.epoch())
     }
 
-    /// The other nodes that own slots without a successor by the applied view, and have not left since.
+    /// The other nodes that own slots without a successor by the applied view, and
+    /// have not left since.
     fn draining_peers(&self) -> Vec<Incarnation> {
         let table = self.cluster.table();
         let mut peers = self.last_owners();
@@ -421,7 +437,8 @@ impl System {
                 .for_each(|it| it.call_actors(|| Call::ReportWork(sender.clone())));
             drop(sender);
             let mut count = 0;
-            // The channel closes when the last entity has handled the call. One that loads can take long.
+            // The channel closes when the last entity has handled the call. One that
+            // loads can take long.
             while let Ok(Some(())) = timeout(WORK_TIME_MAX, reports.recv()).await {
                 count += 1;
             }
@@ -474,7 +491,8 @@ impl System {
             .ok_or(IncompleteStop::Entity)
     }
 
-    /// Stores the entities that have arrived after the first snapshots. Their senders have dropped their replicas.
+    /// Stores the entities that have arrived after the first snapshots. Their senders have
+    /// dropped their replicas.
     async fn write_late_snapshots(&self, me: Incarnation) -> Result<(), IncompleteStop> {
         self.context
             .lifecycle
@@ -486,9 +504,11 @@ impl System {
         self.write_snapshots(me).await.map(drop)
     }
 
-    /// Stores the undelivered messages of all replicas. A node keeps a replica of each entity that it has sent to its next owner.
+    /// Stores the undelivered messages of all replicas. A node keeps a replica of each entity that
+    /// it has sent to its next owner.
     ///
-    /// The rest of a replica's state must not continue, because its owner can still commit after this node has left.
+    /// The rest of a replica's state must not continue, because its owner can still commit after
+    /// this node has left.
     async fn write_messages_of_replicas(&self, me: Incarnation) -> Result<(), IncompleteStop> {
         let clocks = self.context.clocks();
         let mut headers = Vec::new();

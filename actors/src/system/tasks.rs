@@ -22,7 +22,8 @@ impl System {
         self.tasks().on_owner(move |name| system.owns_name(name))
     }
 
-    /// As [`System::on_owner`], for names of the form `name.number`. The nodes share the partitions of one name evenly.
+    /// As [`System::on_owner`], for names of the form `name.number`. The nodes share the partitions
+    /// of one name evenly.
     pub fn on_owner_of_partition(&self) -> OnOwner {
         let system = self.clone();
         self.tasks().on_owner(move |partition| {
@@ -56,7 +57,8 @@ impl System {
         membership.owner_of_name(name) == Some(membership.me()) && self.can_run_singletons()
     }
 
-    /// As [`System::owns_name`], for work that only some nodes can do. Nodes without slots follow the others, by their ids.
+    /// As [`System::owns_name`], for work that only some nodes can do. Nodes without slots follow
+    /// the others, by their ids.
     pub fn owns_name_among(&self, name: &str, is_eligible: impl Fn(&Member) -> bool) -> bool {
         let (table, (role, slot)) = (self.context.membership.table(), slot_of_name(name));
         let preference = table.preference(role, slot);

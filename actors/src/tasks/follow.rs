@@ -1,4 +1,5 @@
-//! Tasks that keep a copy of stored data. They read a change when they are told, and compare all data at an interval.
+//! Tasks that keep a copy of stored data. They read a change when they are told, and compare all
+//! data at an interval.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,8 @@ pub(super) const KEYS_MAX: usize = 1_024;
 pub struct Changes<K> {
     /// The keys that were reported as changed, each once.
     pub keys: Vec<K>,
-    /// Whether all data must be compared: at the start, after the interval, after a failure, or on request.
+    /// Whether all data must be compared: at the start, after the interval, after a
+    /// failure, or on request.
     pub is_all: bool,
 }
 
@@ -77,7 +79,8 @@ impl<K: PartialEq> Refresher<K> {
 }
 
 impl Tasks {
-    /// As [`Tasks::every`], and `refresher` requests further steps. Steps for single keys do not delay the next comparison.
+    /// As [`Tasks::every`], and `refresher` requests further steps. Steps for single keys do not
+    /// delay the next comparison.
     pub fn follow<K: 'static>(
         &self,
         name: &'static str,
@@ -91,7 +94,8 @@ impl Tasks {
 }
 
 impl OnOwner {
-    /// As [`Tasks::follow`], on the owner of `name`. On other nodes, [`Refresher::refresh`] returns false.
+    /// As [`Tasks::follow`], on the owner of `name`. On other nodes,
+    /// [`Refresher::refresh`] returns false.
     pub fn follow<K: 'static>(
         self,
         name: &'static str,

@@ -1,6 +1,8 @@
-//! The supervisor of background tasks. A task supplies a name and one step. The supervisor owns the loop, the backoff and the status.
+//! The supervisor of background tasks. A task supplies a name and one step. The supervisor owns the
+//! loop, the backoff and the status.
 //!
-//! A task runs on the thread that starts it. Actix's supervisor does not fit, because it restarts no actor that has panicked.
+//! A task runs on the thread that starts it. Actix's supervisor does not fit, because it restarts
+//! no actor that has panicked.
 
 mod follow;
 mod overdue;
@@ -39,16 +41,19 @@ pub enum Next {
     Interval,
     /// After this pause.
     After(Duration),
-    /// After this pause, which replaces the backoff. The step has failed with this error, and logs its own failures.
+    /// After this pause, which replaces the backoff. The step has failed with this error, and
+    /// logs its own failures.
     Retry(Duration, String),
     /// The task is complete.
     End,
 }
 
-/// The result of one step. The supervisor logs and counts an error, and repeats the step with backoff.
+/// The result of one step. The supervisor logs and counts an error, and repeats the
+/// step with backoff.
 pub type Outcome = Result<Next, Box<dyn std::error::Error>>;
 
-/// An asynchronous closure without its type. So the program has one copy of the supervisor's code, and not one for each task.
+/// An asynchronous closure without its type. So the program has one copy of the supervisor's code,
+/// and not one for each task.
 trait Work<T> {
     fn run(&mut self) -> LocalBoxFuture<'_, T>;
 }
@@ -72,9 +77,11 @@ struct Shared {
 }
 
 impl Tasks {
-    /// Runs a step now, and again after each pause. The closure keeps its state after an error or a panic.
+    /// Runs a step now, and again after each pause. The closure keeps its state after
+    /// an error or a panic.
     ///
-    /// A step that can take more than some minutes calls [`report_progress`]. Otherwise it is reported as overdue.
+    /// A step that can take more than some minutes calls [`report_progress`]. Otherwise it is
+    /// reported as overdue.
     pub fn every(
         &self,
         name: &'static str,
@@ -84,7 +91,8 @@ impl Tasks {
         self.repeat(name, interval, Arc::default(), Box::new(step));
     }
 
-    /// Runs work that waits for its own input, such as a listener. The work starts again after a panic, and ends by returning.
+    /// Runs work that waits for its own input, such as a listener. The work starts again after a
+    /// panic, and ends by returning.
     pub fn serve(&self, name: &'static str, work: impl AsyncFnMut() + 'static) {
         self.serve_boxed(name, Box::new(work));
     }
@@ -102,7 +110,8 @@ impl Tasks {
         });
     }
 
-    /// Runs work without which the node must not continue. Its end or its panic completes [`Tasks::failure`].
+    /// Runs work without which the node must not continue. Its end or its panic completes
+    /// [`Tasks::failure`].
     pub fn critical(&self, name: &'static str, work: impl Future + 'static) {
         self.critical_boxed(name, Box::pin(async { drop(work.await) }));
     }
@@ -117,7 +126,8 @@ impl Tasks {
         });
     }
 
-    /// Completes with the name of a critical task that has ended before [`Tasks::stop`]. The caller must end the node.
+    /// Completes with the name of a critical task that has ended before [`Tasks::stop`]. The caller
+    /// must end the node.
     pub async fn failure(&self) -> &'static str {
         self.0.failure.wait().await
     }

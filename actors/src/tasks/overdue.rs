@@ -1,6 +1,8 @@
-//! Notices a step that hangs. The supervisor only reports it, because a cancelled step could keep a lock in the store.
+//! Notices a step that hangs. The supervisor only reports it, because a cancelled step could keep a
+//! lock in the store.
 //!
-//! The check runs beside the step, on its thread. So it does not notice a step that blocks the thread.
+//! The check runs beside the step, on its thread. So it does not notice a step that
+//! blocks the thread.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -9,7 +11,8 @@ use tokio::time::{Instant, sleep};
 
 use super::status::Record;
 
-/// A step is overdue after this time without progress, or after the interval of its task if that is longer.
+/// A step is overdue after this time without progress, or after the interval of its task
+/// if that is longer.
 const OVERDUE_TIME_MIN: Duration = Duration::from_secs(15 * 60);
 /// The interval at which a running step is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -19,9 +22,11 @@ tokio::task_local! {
     static LAST_PROGRESS: Cell<Option<Instant>>;
 }
 
-/// Tells the supervisor that the running step has finished a part of its work. Outside a step, the call has no effect.
+/// Tells the supervisor that the running step has finished a part of its work. Outside a step, the
+/// call has no effect.
 ///
-/// A step whose work grows with the users calls this in its loop. `AccountService` calls it after each write and each paced step.
+/// A step whose work grows with the users calls this in its loop. `AccountService` calls it after
+/// each write and each paced step.
 pub fn report_progress() {
     _ = LAST_PROGRESS.try_with(|last| last.set(Some(Instant::now())));
 }

@@ -30,7 +30,8 @@ pub struct Singleton {
 pub struct Assignment<W> {
     /// The item of the listing that has caused the assignment.
     pub work: W,
-    /// Set when the listing no longer has an equal item for this node. A long step may then end early.
+    /// Set when the listing no longer has an equal item for this node. A long step
+    /// may then end early.
     pub is_revoked: Arc<AtomicBool>,
     /// Ends the pause of the instance.
     pub wake: Arc<Notify>,
@@ -39,7 +40,8 @@ pub struct Assignment<W> {
 /// The current assignments of a task, by name. Only the supervisor changes the map.
 pub type Assignments<W> = Arc<Mutex<BTreeMap<String, Arc<Assignment<W>>>>>;
 
-/// Starts a task whose steps begin only on the owner of a name. During a change of the view, steps of two nodes can overlap.
+/// Starts a task whose steps begin only on the owner of a name. During a change of the view, steps
+/// of two nodes can overlap.
 ///
 /// No step is cancelled, because a cancelled operation would keep its lock in the store.
 pub struct OnOwner {
@@ -48,7 +50,8 @@ pub struct OnOwner {
 }
 
 impl Tasks {
-    /// Restricts a task to the names that this node `owns`. `System::on_owner` supplies the usual rule.
+    /// Restricts a task to the names that this node `owns`. `System::on_owner`
+    /// supplies the usual rule.
     pub fn on_owner(&self, owns: impl Fn(&str) -> bool + 'static) -> OnOwner {
         OnOwner {
             tasks: self.clone(),
@@ -74,7 +77,8 @@ impl OnOwner {
         });
     }
 
-    /// Runs one instance for each item of `list` whose name this node owns. `start` makes the step of an instance.
+    /// Runs one instance for each item of `list` whose name this node owns. `start` makes the
+    /// step of an instance.
     ///
     /// An instance ends when the node loses the name, or `list` has no equal item.
     /// After that, or after [`Next::End`], the next listing can start a new instance for the name.
@@ -129,7 +133,8 @@ impl OnOwner {
                         if assignment.is_revoked.load(Ordering::Relaxed) || !owns(&name) {
                             return Ok(Next::End);
                         }
-                        // The box keeps thousands of instances small while they wait for their turn.
+                        // The box keeps thousands of instances small while they
+                        // wait for their turn.
                         Box::pin(step())
                             .await
                             .map_err(|error| format!("{name}: {error}").into())

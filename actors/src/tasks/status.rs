@@ -30,15 +30,18 @@ pub struct TaskStatus {
     pub name: String,
     /// Whether the end of the task stops the node.
     pub critical: bool,
-    /// The number of running instances, for example one for each listener. Zero: the task is complete.
+    /// The number of running instances, for example one for each listener. Zero:
+    /// the task is complete.
     pub running: u32,
     /// The number of instances whose last step has failed.
     pub failing: u32,
     /// The time since which `failing` is above zero.
     pub failing_since: Option<u64>,
-    /// Whether an instance has returned five errors in a row that no outage of the store explains. It ends when `failing` is zero.
+    /// Whether an instance has returned five errors in a row that no outage of the store explains.
+    /// It ends when `failing` is zero.
     pub keeps_failing: bool,
-    /// The number of instances whose running step has made no progress for 15 minutes, or for the task's interval if that is longer.
+    /// The number of instances whose running step has made no progress for 15 minutes, or for the
+    /// task's interval if that is longer.
     pub overdue: u32,
     /// The number of panics since the start of the node.
     pub panics: u64,
@@ -147,7 +150,8 @@ impl Instance {
         None
     }
 
-    /// Warns in the log and in the status if an error persists, and no outage of the store explains it.
+    /// Warns in the log and in the status if an error persists, and no outage of the
+    /// store explains it.
     pub(super) fn report_error(&self, error: &str) {
         let task = self.record.name;
         let keeps_failing =

@@ -1,4 +1,5 @@
-//! Measures the cost of requests to SQLite and Redis, and prints the figures of `docs/storage.md`. `make test-long T=bench-store` runs it.
+//! Measures the cost of requests to SQLite and Redis, and prints the figures of `docs/storage.md`.
+//! `make test-long T=bench-store` runs it.
 
 #![allow(clippy::unwrap_used)] // nobody depends on it
 
@@ -35,7 +36,8 @@ fn document(number: u64) -> Key {
     Key::new("vcard", format!("user-{number}@capulet.lit"))
 }
 
-/// Runs so many tasks, each with one request at a time. Prints requests per second and CPU time for each.
+/// Runs so many tasks, each with one request at a time. Prints requests per second and
+/// CPU time for each.
 async fn measure(
     name: &str,
     stores: &[Arc<dyn Storage>],
@@ -81,7 +83,8 @@ async fn measure(
     );
 }
 
-/// Measures writes and queries with few and with many tasks. `server` is the process of the store, if it has one.
+/// Measures writes and queries with few and with many tasks. `server` is the process of the
+/// store, if it has one.
 async fn measure_store(name: &str, stores: &[Arc<dyn Storage>], server: Option<u32>) {
     let writes = (0..1_000)
         .map(|number| Write::Put(document(number), vec![7; 400]))

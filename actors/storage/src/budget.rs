@@ -1,4 +1,5 @@
-//! Limits the requests that wait for a store, by number and by bytes. So a slow store costs bounded memory.
+//! Limits the requests that wait for a store, by number and by bytes. So a slow store
+//! costs bounded memory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -33,7 +33,8 @@ impl ClockOffset {
     }
 }
 
-/// Reads the clock of the store over a new connection. `None`: the store has no server. The caller limits the time.
+/// Reads the clock of the store over a new connection. `None`: the store has no server. The
+/// caller limits the time.
 ///
 /// # Errors
 /// The server cannot be reached, or refuses the query.

@@ -1,7 +1,8 @@
 //! Compresses archived messages before they are stored, and decompresses them when they are read.
 //!
-//! A compressed entry is [`PACKED`] and the message in that format, or [`ZSTANDARD`], its tag in four bytes, and a frame.
-//! Other entries are XML, which begins with `<`. All kinds can be in one archive, and every node reads them, whatever its own setting is.
+//! A compressed entry is [`PACKED`] and the message in that format, or [`ZSTANDARD`], its tag in
+//! four bytes, and a frame. Other entries are XML, which begins with `<`. All kinds can be in one
+//! archive, and every node reads them, whatever its own setting is.
 
 use std::cell::RefCell;
 use std::io;
@@ -20,7 +21,8 @@ use super::{Batch, Pending, Storage, packing};
 pub(super) const ARCHIVES: [Collection; 2] = [collection::ARCHIVE, collection::HISTORY];
 /// The first byte of an entry with a frame of Zstandard.
 const ZSTANDARD: u8 = 1;
-/// The first byte of an entry in the format of [`packing`]. Unpacking it for its tag takes little time.
+/// The first byte of an entry in the format of [`packing`]. Unpacking it for its tag
+/// takes little time.
 const PACKED: u8 = 4;
 /// Zstandard is not tried for a message that is packed into so few bytes.
 const SHORT_BYTES_MAX: usize = 128;
@@ -30,7 +32,8 @@ const HEADER_BYTES: usize = 5;
 const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 /// Higher levels save only about 1 %.
 const LEVEL: i32 = 1;
-/// The Zstandard dictionary. It must never change, because stored entries cannot be decompressed without it.
+/// The Zstandard dictionary. It must never change, because stored entries cannot be
+/// decompressed without it.
 const DICTIONARY: &[u8] = include_bytes!("dictionary.txt");
 
 static ENCODER: LazyLock<EncoderDictionary<'static>> =
@@ -191,7 +194,8 @@ impl Storage for CompressedArchives {
     fn write(&self, mut batch: Batch) -> Pending<()> {
         for write in &mut batch.writes {
             if let Write::Append(log, id, entry) = write
-                // An entry of another site can look compressed. A read must return its bytes, and not expand them.
+                // An entry of another site can look compressed. A read must return its bytes,
+                // and not expand them.
                 && (self.compresses || is_compressed(entry))
                 && ARCHIVES.contains(&log.collection)
                 && let Ok(compressed) = compress(log, *id, entry)

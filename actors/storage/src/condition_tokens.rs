@@ -1,11 +1,13 @@
 //! Extends the [conditions](Write::Require) of a batch to its parts on other servers.
 //!
-//! A writer can pause between the check of its lock and the other parts, until another writer has that lock.
-//! So it stores a random *token* in each other slot before the check, and each part requires its token.
-//! The next holder of the lock replaces the token before it writes to that slot. The late part then fails.
-//! A late token of the old holder can make a part of the new one fail too. That is an error, with the effect of a crash.
+//! A writer can pause between the check of its lock and the other parts, until another writer has
+//! that lock. So it stores a random *token* in each other slot before the check, and each part
+//! requires its token. The next holder of the lock replaces the token before it writes to that
+//! slot. The late part then fails. A late token of the old holder can make a part of the new one
+//! fail too. That is an error, with the effect of a crash.
 //!
-//! Each part removes its tokens, and the writer removes those of a refused batch. After a crash or an outage, a token stays until it is replaced.
+//! Each part removes its tokens, and the writer removes those of a refused batch. After a crash or
+//! an outage, a token stays until it is replaced.
 
 use std::collections::BTreeSet;
 
@@ -17,13 +19,14 @@ use super::{Batch, Pending, slots};
 /// The beginning of a token's name, after its slot.
 const TOKEN_PREFIX: &str = "token/";
 
-/// The record owner of a lock that the store keeps in this slot. A batch is atomic only within a slot.
+/// The record owner of a lock that the store keeps in this slot. A batch is atomic
+/// only within a slot.
 pub fn lock_in_slot(slot: Slot, name: &str) -> String {
     format!("/{slot}/lock/{name}")
 }
 
-/// The slot that the key of a token or a lock names, and the rest of its name. `None`: the key names no slot.
-/// The table does not matter, because the replay of a batch replaces it.
+/// The slot that the key of a token or a lock names, and the rest of its name. `None`: the key
+/// names no slot. The table does not matter, because the replay of a batch replaces it.
 pub(super) fn named_slot(key: &Key) -> Option<(Slot, &str)> {
     let (slot, name) = key.owner.strip_prefix('/')?.split_once('/')?;
     let slot = slot
@@ -48,8 +51,9 @@ pub(super) fn locks_of(batch: &Batch) -> Vec<Key> {
         .collect()
 }
 
-/// Lets the batch require and remove a token of each lock, in each slot that does not check the lock itself.
-/// Returns the batch that stores these tokens. The store must have it before it checks the locks.
+/// Lets the batch require and remove a token of each lock, in each slot that does not check
+/// the lock itself. Returns the batch that stores these tokens. The store must have it before
+/// it checks the locks.
 pub(super) fn require_tokens(locks: &[Key], batch: &mut Batch) -> Batch {
     let checked = locks_of(batch);
     let count = batch.conditions().count();
@@ -90,7 +94,8 @@ pub(super) fn require_tokens(locks: &[Key], batch: &mut Batch) -> Batch {
     }
 }
 
-/// Removes the `tokens` of [`require_tokens`] if the store refuses their batch. A token of the next holder stays.
+/// Removes the `tokens` of [`require_tokens`] if the store refuses their batch. A token of the
+/// next holder stays.
 pub(super) fn remove_if_refused(
     written: Pending<()>,
     tokens: Vec<Write>,

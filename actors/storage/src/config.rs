@@ -1,4 +1,5 @@
-//! The `[storage]` section: the store, and how nodes reach it. `muster.toml` in the root directory explains each key.
+//! The `[storage]` section: the store, and how nodes reach it. `muster.toml` in the root directory
+//! explains each key.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,18 +16,23 @@ pub struct Config {
     pub kind: Kind,
     /// Bytes of requests that may wait. Beyond it senders are told to wait. Default 64 MiB.
     pub queue_bytes_max: usize,
-    /// SQLite: the database file. Its directory must exist, be writable and be on a local disk (WAL needs shared memory).
+    /// SQLite: the database file. Its directory must exist, be writable and be on a local disk (WAL
+    /// needs shared memory).
     pub path: PathBuf,
     /// SQLite: the failures that an acknowledged write survives. Default `full`.
     pub synchronous: Synchronous,
-    /// PostgreSQL: the servers, user and database. The node uses the server that accepts writes. The password belongs into
-    /// `password_file`. Default `postgres://muster@127.0.0.1:5432/muster`.
+    /// PostgreSQL: the servers, user and database. The node uses the server that accepts writes.
+    /// The password belongs into `password_file`. Default
+    /// `postgres://muster@127.0.0.1:5432/muster`.
     pub url: String,
-    /// PostgreSQL: the connections for queries and writes, from 1 to 64. Fewer connections make larger groups of writes. Default 4.
+    /// PostgreSQL: the connections for queries and writes, from 1 to 64. Fewer connections make
+    /// larger groups of writes. Default 4.
     pub connections: usize,
-    /// Redis: `host:port` of the server, of the sentinels, or of some nodes of the cluster. Default `127.0.0.1:6379`.
+    /// Redis: `host:port` of the server, of the sentinels, or of some nodes of the cluster.
+    /// Default `127.0.0.1:6379`.
     pub addresses: Vec<String>,
-    /// Redis: the kind of servers at these addresses. Default `standalone`, which detects a Redis Cluster.
+    /// Redis: the kind of servers at these addresses. Default `standalone`, which
+    /// detects a Redis Cluster.
     pub topology: Topology,
     /// Redis: the name of the master, with `topology = "sentinel"`. Default `mymaster`.
     pub sentinel_master: String,
@@ -40,28 +46,31 @@ pub struct Config {
     pub sentinel_password_file: Option<PathBuf>,
     /// Redis and PostgreSQL: whether connections are encrypted. Default false.
     pub tls: bool,
-    /// Redis and PostgreSQL: PEM file of the authorities that may issue the server's certificate. Default: those of the
-    /// system.
+    /// Redis and PostgreSQL: PEM file of the authorities that may issue the server's certificate.
+    /// Default: those of the system.
     pub ca: Option<PathBuf>,
     /// Redis: the prefix of every key, so that several clusters can share a server. Default `m`.
     pub prefix: String,
-    /// Redis: the number of replicas that must confirm a write before it is acknowledged (`WAIT`). Each group of writes
-    /// then takes another round trip between servers. 0 with a Redis Cluster. Default 0.
+    /// Redis: the number of replicas that must confirm a write before it is acknowledged
+    /// (`WAIT`). Each group of writes then takes another round trip between servers. 0 with a
+    /// Redis Cluster. Default 0.
     pub replicas_min: u32,
-    /// Redis and PostgreSQL: milliseconds after which a waiting request expires, and an attempt is late. Default 5000.
+    /// Redis and PostgreSQL: milliseconds after which a waiting request expires, and an attempt is
+    /// late. Default 5000.
     pub timeout_ms: u64,
     /// Redis and PostgreSQL: seconds for which acknowledged writes are kept. They are repeated if
     /// another server takes over without them. Default 10.
     pub recent_writes_seconds_max: u64,
-    /// The limit of these writes in bytes, for each connection (a Redis Cluster has 16). Changes of access have
-    /// this limit again. Default 16 MiB.
+    /// The limit of these writes in bytes, for each connection (a Redis Cluster has 16). Changes of
+    /// access have this limit again. Default 16 MiB.
     pub recent_writes_bytes_max: usize,
     /// A store for message archives only, with the same keys. Default: archives lie in this store.
     pub archive: Option<Box<Config>>,
     /// Whether archived messages are written compressed: `compressed` of `[archive]`.
     #[serde(skip)]
     pub compresses_archives: bool,
-    /// Whether the store creates its full-text index: `search` of `[archive]`. [`muster_store::Query::Search`] needs it.
+    /// Whether the store creates its full-text index: `search` of `[archive]`.
+    /// [`muster_store::Query::Search`] needs it.
     #[serde(skip)]
     pub indexes_archives: bool,
 }
@@ -130,7 +139,8 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Synchronous {
-    /// The end of every process. A power failure may lose the last writes, but does not damage the file.
+    /// The end of every process. A power failure may lose the last writes, but does
+    /// not damage the file.
     Normal,
     /// A power failure, too. Each group of writes takes one `fsync`.
     #[default]

@@ -141,7 +141,8 @@ pub enum StartError {
          let it finish, or run it again with the same file"
     )]
     IncompleteRestore,
-    /// `muster restore` has replaced the secret of another node, and this node still has the old one.
+    /// `muster restore` has replaced the secret of another node, and this node
+    /// still has the old one.
     #[error(
         "this node still has the secret that `muster restore` has replaced; copy the file of auth.secret_file, or else \
          of cluster.key_file, from the node that ran the restore"

@@ -1,6 +1,7 @@
 //! Adapts the size of a group of requests to the speed of the store.
 //!
-//! A large group is cheap for each request, but all other requests wait for its end. So a group should take about a target time.
+//! A large group is cheap for each request, but all other requests wait for its end. So a group
+//! should take about a target time.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ const BYTES_MAX: usize = 16 * 1024 * 1024;
 pub(super) struct GroupLimit {
     target: Duration,
     bytes: usize,
-    /// The size and the time of the last group, if it has lowered the limit by exceeding the target.
+    /// The size and the time of the last group, if it has lowered the limit by
+    /// exceeding the target.
     too_slow: Option<(usize, Duration)>,
 }
 
@@ -37,7 +39,8 @@ impl GroupLimit {
             // The time of a small group is mostly that of its round trip.
             _ if time < self.target / 4 => self.bytes.max(possible),
             _ if time <= self.target => possible,
-            // A smaller group was hardly faster. With slow commits, only large groups make progress.
+            // A smaller group was hardly faster. With slow commits, only large
+            // groups make progress.
             Some((bytes_before, time_before)) if time > time_before * 3 / 4 => 2 * bytes_before,
             _ => {
                 self.too_slow = Some((bytes, time));

@@ -1,7 +1,7 @@
 //! The storage of accounts, rosters, messages and rooms: one trait, and its backends.
 //!
-//! Requests take effect in the order in which [`Storage::query`] and [`Storage::write`] are *called*. When their
-//! answers are awaited does not matter.
+//! Requests take effect in the order in which [`Storage::query`] and [`Storage::write`]
+//! are *called*. When their answers are awaited does not matter.
 
 mod budget;
 mod clock;
@@ -61,25 +61,29 @@ pub use split::SplitStorage;
 pub use sqlite::Sqlite;
 pub use watched::ListChanges;
 
-/// A store. No call blocks, and every answer comes within a limited time, except with [`Retry::UntilWritten`].
+/// A store. No call blocks, and every answer comes within a limited time, except with
+/// [`Retry::UntilWritten`].
 #[async_trait]
 pub trait Storage: Send + Sync + 'static {
     /// Runs a query. Requests of one slot are served and answered in the order of the calls.
     fn query(&self, query: Query) -> Pending<Reply>;
 
-    /// Runs several queries, and answers with their replies in the same order, or with the first error.
+    /// Runs several queries, and answers with their replies in the same order, or
+    /// with the first error.
     ///
-    /// Queries of one slot are one request: they take one place in the queue, and one round trip to a server.
+    /// Queries of one slot are one request: they take one place in the queue, and one
+    /// round trip to a server.
     fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
         query_each(self, queries)
     }
 
     /// Writes a batch atomically. The answer means that it is durable.
     ///
-    /// A batch is atomic within each slot. If slots lie on several servers (Redis Cluster, Citus), the slot of the fence is
-    /// written first, and the others only if the fence holds. The same applies to the slot of each [`Write::Require`].
-    /// A late part never follows a part in its slot whose fence has the same slot and a higher epoch.
-    /// A late part of a batch with a condition never follows a later batch with a condition on the same document.
+    /// A batch is atomic within each slot. If slots lie on several servers (Redis Cluster, Citus),
+    /// the slot of the fence is written first, and the others only if the fence holds. The same
+    /// applies to the slot of each [`Write::Require`]. A late part never follows a part in its slot
+    /// whose fence has the same slot and a higher epoch. A late part of a batch with a condition
+    /// never follows a later batch with a condition on the same document.
     fn write(&self, batch: Batch) -> Pending<()>;
 
     /// The register that holds the view of the cluster.
@@ -101,12 +105,14 @@ pub trait Storage: Send + Sync + 'static {
         Duration::ZERO
     }
 
-    /// If this process has repeated missing writes since the last call: the earliest time to which the store may have gone back.
+    /// If this process has repeated missing writes since the last call: the earliest time to which
+    /// the store may have gone back.
     fn take_rollback(&self) -> Option<std::time::Instant> {
         None
     }
 
-    /// A number that rises whenever the store lacks acknowledged writes of this process that cannot be repeated.
+    /// A number that rises whenever the store lacks acknowledged writes of this process that
+    /// cannot be repeated.
     fn losses(&self) -> u64 {
         0
     }
@@ -116,12 +122,14 @@ pub trait Storage: Send + Sync + 'static {
         None
     }
 
-    /// The fields of lists that this process has written since the last call. Only a store from [`open`] notes them.
+    /// The fields of lists that this process has written since the last call. Only a store from
+    /// [`open`] notes them.
     fn take_list_changes(&self) -> ListChanges {
         ListChanges::new()
     }
 
-    /// Serves earlier requests, then closes. Later calls are answered with [`muster_store::StoreError::Unavailable`].
+    /// Serves earlier requests, then closes. Later calls are answered with
+    /// [`muster_store::StoreError::Unavailable`].
     async fn close(&self);
 }
 
@@ -148,13 +156,16 @@ fn query_each(store: &(impl Storage + ?Sized), queries: Vec<Query>) -> Pending<V
 
 /// A store that recognises repeated batches. [`RetryingStorage`] needs this to repeat them.
 pub trait Backend: Storage {
-    /// Writes a batch like [`Storage::write`], but idempotently. The store remembers the highest number of each writer in each
-    /// slot for an hour. A batch whose number is not higher has no effect and succeeds.
+    /// Writes a batch like [`Storage::write`], but idempotently. The store remembers the highest
+    /// number of each writer in each slot for an hour. A batch whose number is not higher has no
+    /// effect and succeeds.
     ///
-    /// Later requests can pass a batch with [`Retry::UntilWritten`], so the caller holds them until its answer.
+    /// Later requests can pass a batch with [`Retry::UntilWritten`], so the caller holds
+    /// them until its answer.
     fn write_once(&self, batch_id: BatchId, batch: Arc<Batch>) -> Pending<()>;
 
-    /// The time in which the caller should collect messages for archives. `None`: each write is sent at once.
+    /// The time in which the caller should collect messages for archives. `None`: each
+    /// write is sent at once.
     fn commit_delay(&self) -> Option<&CommitDelay> {
         None
     }
@@ -172,7 +183,8 @@ pub struct CommitDelay {
     pub time: Duration,
     /// The same while many accounts or rooms have messages.
     pub time_under_load: Duration,
-    /// The runtime of the store's thread. Writes that one of its tasks sends without a pause form one group.
+    /// The runtime of the store's thread. Writes that one of its tasks sends without a
+    /// pause form one group.
     pub runtime: tokio::runtime::Handle,
 }
 
@@ -215,7 +227,8 @@ pub enum Retry {
     /// For [`Config::QUEUE_TIME_MAX`]. A full queue refuses the batch.
     #[default]
     UntilTimeout,
-    /// Without a time limit, also if the queue is full. The writer has checked [`Storage::queue_state`] before.
+    /// Without a time limit, also if the queue is full. The writer has checked
+    /// [`Storage::queue_state`] before.
     UntilWritten {
         /// Other memory that the writer holds until then. It counts for `storage.queue_bytes_max`.
         held_bytes: usize,
@@ -280,26 +293,28 @@ impl Batch {
     }
 }
 
-/// A fencing token. A batch is refused with [`muster_store::StoreError::Stale`] if the store has seen a higher
-/// epoch for this slot.
+/// A fencing token. A batch is refused with [`muster_store::StoreError::Stale`] if the store has
+/// seen a higher epoch for this slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FencingToken {
     /// The slot that the writer owns.
     pub slot: Slot,
     /// The epoch of the writer's view. Below 2^53.
     pub epoch: Epoch,
-    /// Only in a further part of a batch: the slot that the writer owns. `slot` is then the slot of the part,
-    /// which keeps a separate epoch for each source.
+    /// Only in a further part of a batch: the slot that the writer owns. `slot` is then the slot of
+    /// the part, which keeps a separate epoch for each source.
     source: Option<Slot>,
 }
 
-/// Opens the configured store, and the store for archives if there is one. Adds retries, metrics and compression.
+/// Opens the configured store, and the store for archives if there is one. Adds retries,
+/// metrics and compression.
 ///
 /// # Errors
-/// A store cannot be used; the error names the setting to fix. [`StartError::is_temporary`] tells whether trying again later
-/// may help.
+/// A store cannot be used; the error names the setting to fix. [`StartError::is_temporary`] tells
+/// whether trying again later may help.
 pub fn open(config: &Config) -> BoxFuture<'_, Result<Arc<dyn Storage>, StartError>> {
-    // The box makes this crate compile the workers: see the profile `release` in the workspace's manifest.
+    // The box makes this crate compile the workers: see the profile `release` in the
+    // workspace's manifest.
     Box::pin(open_all(config))
 }
 

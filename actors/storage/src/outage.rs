@@ -8,7 +8,8 @@ use crate::Config;
 
 const KIND: &str = "store";
 
-/// Whether a store of this process has an outage. Its warning also stands for the failures that follow from it.
+/// Whether a store of this process has an outage. Its warning also stands for the failures
+/// that follow from it.
 pub fn has_outage() -> bool {
     Outage::affects(KIND)
 }

@@ -1,4 +1,5 @@
-//! An answer that arrives later. It can be awaited, or passed to a function on the thread that produces it.
+//! An answer that arrives later. It can be awaited, or passed to a function on the
+//! thread that produces it.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -35,7 +36,8 @@ impl<T, U: Send, F: FnOnce(Result<T, StoreError>, AnswerSender<U>) + Send> Callb
     }
 }
 
-/// An answer that arrives later. Dropping it cancels a query that is not sent yet, but never a write.
+/// An answer that arrives later. Dropping it cancels a query that is not sent yet,
+/// but never a write.
 #[must_use = "the result of the request is lost unless it is awaited"]
 pub struct Pending<T> {
     state: State<T>,
@@ -161,7 +163,8 @@ impl<T> Pending<T> {
         self
     }
 
-    /// Passes the answer to a callback: at once if it has arrived, or later on the thread that sends it.
+    /// Passes the answer to a callback: at once if it has arrived, or later on the
+    /// thread that sends it.
     pub(super) fn then(self, callback: impl FnOnce(Result<T, StoreError>) + Send + 'static)
     where
         T: 'static,
@@ -169,7 +172,8 @@ impl<T> Pending<T> {
         self.forward(AnswerSender::<()>(None), |answer, _| callback(answer));
     }
 
-    /// As [`Pending::then`], for a callback that completes `next`. This answer is abandoned when that one is.
+    /// As [`Pending::then`], for a callback that completes `next`. This answer is
+    /// abandoned when that one is.
     pub(super) fn forward<U: Send + 'static>(
         self,
         next: AnswerSender<U>,

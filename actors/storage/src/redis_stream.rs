@@ -17,7 +17,8 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::time;
 use tokio_native_tls::{TlsConnector, native_tls};
 
-/// The bytes that are read from one connection. The parser of `redis` limits the depth of an answer, but not its size.
+/// The bytes that are read from one connection. The parser of `redis` limits the depth of an
+/// answer, but not its size.
 const READ_BYTES_MAX: u64 = 256 * 1024;
 /// A connection is replaced after this number of entries. Their answers have at most 70 bytes each.
 const ENTRIES_PER_CONNECTION_MAX: usize = 3_000;
@@ -44,8 +45,8 @@ pub struct RedisStream {
 pub type Entry<'a> = Vec<(&'static str, &'a [u8])>;
 
 impl RedisStream {
-    /// A stream at a server, without connecting. `url` begins with `redis://` or `rediss://`; a password replaces the one in it.
-    /// Redis keeps about `length_max` entries.
+    /// A stream at a server, without connecting. `url` begins with `redis://` or `rediss://`; a
+    /// password replaces the one in it. Redis keeps about `length_max` entries.
     ///
     /// # Errors
     /// The URL cannot be read. The text does not contain the password.
@@ -73,7 +74,8 @@ impl RedisStream {
     /// Adds all entries, in this order, or none.
     ///
     /// # Errors
-    /// A consumer group is far behind, or Redis refuses the entries or does not answer in time. After a timeout the entries may have been added.
+    /// A consumer group is far behind, or Redis refuses the entries or does not answer in time.
+    /// After a timeout the entries may have been added.
     pub async fn add(&self, entries: &[Entry<'_>], time_max: Duration) -> Result<(), String> {
         // `redis` can panic on an unexpected answer, such as an error for MULTI.
         match time::timeout(
@@ -120,7 +122,8 @@ impl RedisStream {
                 .await
                 .unwrap_or_default();
             connection.entries += (groups.len() + 1) * ENTRIES_PER_GROUP;
-            // A flood must not displace unread entries. The second half of the stream remains for concurrent requests.
+            // A flood must not displace unread entries. The second half of the stream remains for
+            // concurrent requests.
             let is_behind =
                 |lag: &Value| matches!(lag, Value::Int(lag) if *lag > (self.length_max / 2) as i64);
             if groups

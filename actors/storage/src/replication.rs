@@ -11,7 +11,8 @@ pub struct AsynchronousStandby {
     pub is_avoidable: bool,
 }
 
-/// Asks the primary server over a new connection, and with Citus each worker. The caller limits the time.
+/// Asks the primary server over a new connection, and with Citus each worker. The
+/// caller limits the time.
 ///
 /// # Errors
 /// The server cannot be reached, or refuses the query.

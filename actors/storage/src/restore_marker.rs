@@ -1,4 +1,5 @@
-//! The record that `muster restore` leaves in a store. It keeps nodes from using incomplete data or an obsolete secret.
+//! The record that `muster restore` leaves in a store. It keeps nodes from using incomplete data or
+//! an obsolete secret.
 
 use muster_store::{Key, Query, Reply, StoreError, Write, collection};
 

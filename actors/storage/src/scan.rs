@@ -1,4 +1,5 @@
-//! Reads all records of a store, for backups. A scan has its own connection, writes nothing, and does not delay the nodes.
+//! Reads all records of a store, for backups. A scan has its own connection, writes nothing, and
+//! does not delay the nodes.
 
 use std::ops::ControlFlow;
 
@@ -45,10 +46,11 @@ pub enum ScanError {
     Interrupted(String),
 }
 
-/// Visits every record that queries can find, in no particular order. The view, epochs and batch ids are no records.
+/// Visits every record that queries can find, in no particular order. The view, epochs and batch
+/// ids are no records.
 ///
-/// SQLite and PostgreSQL show one snapshot. Redis shows each key as it is when the scan reads it, and can show a record
-/// twice. A store for archives is read after the main store.
+/// SQLite and PostgreSQL show one snapshot. Redis shows each key as it is when the scan reads it,
+/// and can show a record twice. A store for archives is read after the main store.
 ///
 /// # Errors
 /// The store cannot be opened, or has failed. Some records may have been visited.
@@ -58,7 +60,8 @@ pub async fn scan(config: &Config, visit: Visitor<'_>) -> Result<(), ScanError> 
         .chain(config.archive.as_deref().map(|store| (store, true)));
     for (store, has_archives) in stores {
         let mut visit = |record: Record<'_>| {
-            // Archives that were written before the second store was configured are still in the first, and unused.
+            // Archives that were written before the second store was configured are still in the
+            // first, and unused.
             if config.archive.is_some()
                 && has_flag(record.collection, Flag::WithArchives) != has_archives
             {

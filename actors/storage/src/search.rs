@@ -1,16 +1,20 @@
 //! The full-text index of archives: the parts that SQLite and PostgreSQL share.
 //!
-//! Searches build the index, so an archive that nobody searches has none. Each query adds the oldest entries that the index lacks.
-//! The index has a row for each entry up to some id, and a query returns all newer entries unfiltered.
+//! Searches build the index, so an archive that nobody searches has none. Each query adds the
+//! oldest entries that the index lacks. The index has a row for each entry up to some id, and a
+//! query returns all newer entries unfiltered.
 //!
 //! Triggers keep the index true. The removal of an entry removes its row. A write of an entry
-//! within the indexed range leaves a *stale* row without tokens. Queries return the entries of stale rows, and index them again.
+//! within the indexed range leaves a *stale* row without tokens. Queries return the entries of
+//! stale rows, and index them again.
 //!
-//! A text is split into *n-grams*: from each character of a word, the fewest characters that have three bytes. These are three Latin
-//! letters, two Cyrillic ones, or one Chinese character. A text that contains a term has all its n-grams, in every language.
+//! A text is split into *n-grams*: from each character of a word, the fewest characters that have
+//! three bytes. These are three Latin letters, two Cyrillic ones, or one Chinese character. A text
+//! that contains a term has all its n-grams, in every language.
 //!
-//! A *token* is a hash of an n-gram, the archive, and the period of the entry's id. So a lookup reads only one period of one archive.
-//! The database sees only tokens, so no search term can contain its syntax.
+//! A *token* is a hash of an n-gram, the archive, and the period of the entry's id. So a lookup
+//! reads only one period of one archive. The database sees only tokens, so no search term can
+//! contain its syntax.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -22,7 +26,8 @@ use super::compression;
 /// Entries with their ids.
 pub(super) type Entries = Vec<(u64, Vec<u8>)>;
 
-/// The index is extended when it lacks this number of entries. Reading fewer is cheaper than a write.
+/// The index is extended when it lacks this number of entries. Reading fewer is
+/// cheaper than a write.
 pub(super) const STEP_MIN: usize = 32;
 /// The maximum number of entries that one query adds to the index.
 const STEP_MAX: usize = 256;
@@ -97,12 +102,14 @@ pub(super) fn uses_index(search: &Search) -> bool {
     search.terms.iter().any(|term| term.len() >= GRAM_BYTES_MIN)
 }
 
-/// The maximum number of entries that a query adds to the index. A reader of large entries asks for small pages.
+/// The maximum number of entries that a query adds to the index. A reader of large entries
+/// asks for small pages.
 pub(super) fn step(page: &Page) -> usize {
     page.limit.clamp(STEP_MIN, STEP_MAX)
 }
 
-/// The tokens of the first of these stored entries, as far as one query adds them. Spaces separate the tokens of an entry.
+/// The tokens of the first of these stored entries, as far as one query adds them. Spaces separate
+/// the tokens of an entry.
 pub(super) fn tokens(archive: &Key, search: &Search, entries: &[(u64, Vec<u8>)]) -> Vec<String> {
     let mut count = 0;
     let of_entry = |(id, stored): &(u64, Vec<u8>)| {
@@ -131,8 +138,9 @@ pub(super) fn unindexed(page: &Page, indexed: &RangeInclusive<u64>) -> Page {
     }
 }
 
-/// The expressions that find the entries of a page among the `indexed` ids, in the direction of the page. Each covers twice as many
-/// periods as the one before, so the search for a frequent term ends early.
+/// The expressions that find the entries of a page among the `indexed` ids, in the direction
+/// of the page. Each covers twice as many periods as the one before, so the search for a
+/// frequent term ends early.
 pub(super) fn lookups<'a>(
     archive: &'a Key,
     page: &Page,

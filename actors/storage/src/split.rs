@@ -1,5 +1,5 @@
-//! Two stores: one for message archives, and one for everything else. Archives are large and are read rarely, so they can lie
-//! on cheaper servers than rosters and credentials.
+//! Two stores: one for message archives, and one for everything else. Archives are large and are
+//! read rarely, so they can lie on cheaper servers than rosters and credentials.
 
 use std::sync::Arc;
 
@@ -86,8 +86,8 @@ impl Storage for SplitStorage {
         })
     }
 
-    /// A batch is atomic within each store. It is written when both stores have confirmed their parts. If one part fails, the
-    /// writer repeats the batch, and all writes are idempotent.
+    /// A batch is atomic within each store. It is written when both stores have confirmed their
+    /// parts. If one part fails, the writer repeats the batch, and all writes are idempotent.
     fn write(&self, batch: Batch) -> Pending<()> {
         if !batch.writes.iter().any(is_archive) {
             return self.main.write(batch);

@@ -1,4 +1,5 @@
-//! Notes the writes to the lists of domains ([`Flag::Indexed`]), so that a node can update their indexes.
+//! Notes the writes to the lists of domains ([`Flag::Indexed`]), so that a node can
+//! update their indexes.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

@@ -191,7 +191,8 @@ impl TrafficDriver {
         }
     }
 
-    /// In a run with overload: counts the clients once a second, and drops all connections when a fault commands it.
+    /// In a run with overload: counts the clients once a second, and drops all connections when a
+    /// fault commands it.
     pub(super) fn follow_overload(&mut self, clients: &mut Clients) {
         let mut history = self.shared_history.write();
         let Some(overload) = &mut history.overload else {

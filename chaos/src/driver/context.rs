@@ -126,7 +126,8 @@ impl TrafficContext<'_> {
         }
     }
 
-    /// Records a received message or error. Returns the id if it is a delivered message of this run.
+    /// Records a received message or error. Returns the id if it is a delivered
+    /// message of this run.
     pub(crate) fn receive(&mut self, id: ClientId, stanza: &[u8]) -> Option<MessageId> {
         let session = self.sessions[id].id?;
         let refused = muster_testbed::client::attribute(stanza, "type").as_deref() == Some("error");
@@ -185,7 +186,8 @@ impl TrafficContext<'_> {
             .is_some_and(|it| it.take_command(command))
     }
 
-    /// Tells the faults whether the clients of a kind of traffic have a wrong picture of each other now.
+    /// Tells the faults whether the clients of a kind of traffic have a wrong picture
+    /// of each other now.
     pub(crate) fn report_discrepancy(&self, traffic: &'static str, discrepancy: Option<String>) {
         if let Some(sites) = &mut self.history().sites {
             sites.discrepancies.insert(traffic, discrepancy);

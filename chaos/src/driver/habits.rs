@@ -9,12 +9,14 @@ use rand::Rng;
 pub(super) enum Habits {
     /// Clients notice a short fault, and return at once.
     Prompt,
-    /// Clients give up after 15 s of silence, and return within 5 s. Idle clients cost the server almost nothing.
+    /// Clients give up after 15 s of silence, and return within 5 s. Idle clients cost the
+    /// server almost nothing.
     WebChat,
 }
 
 impl Habits {
-    /// Whether a client leaves its node. It has waited for a login or an acknowledgement since `asked_at`.
+    /// Whether a client leaves its node. It has waited for a login or an
+    /// acknowledgement since `asked_at`.
     pub(super) fn gives_up(self, asked_at: Duration, heard_at: Duration, now: Duration) -> bool {
         match self {
             Self::Prompt => now > asked_at + Duration::from_secs(5),

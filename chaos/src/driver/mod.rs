@@ -1,4 +1,5 @@
-//! Traffic on a cluster with faults. Sessions are resumed at any node, and all messages are recorded.
+//! Traffic on a cluster with faults. Sessions are resumed at any node, and all
+//! messages are recorded.
 
 mod connect;
 mod context;

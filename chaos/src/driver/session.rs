@@ -1,4 +1,5 @@
-//! The client's side of a managed session (XEP-0198): its unacknowledged stanzas, over any number of connections.
+//! The client's side of a managed session (XEP-0198): its unacknowledged stanzas, over any
+//! number of connections.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -102,8 +103,8 @@ impl Session {
             .map(|entry| (entry.stanza.as_slice(), entry.message))
     }
 
-    /// A new session begins. Stanzas that the old one had written are dropped, because the server may have handled
-    /// them. The rest is sent in the new session.
+    /// A new session begins. Stanzas that the old one had written are dropped, because the server
+    /// may have handled them. The rest is sent in the new session.
     pub(super) fn begin(&mut self, session_id: SessionId, previd: Option<String>) {
         self.queue.drain(..self.written);
         (self.id, self.previd, self.written, self.acked) = (Some(session_id), previd, 0, 0);

@@ -62,7 +62,8 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Creates an account whose session has a message that its client never acknowledges. Returns that account.
+/// Creates an account whose session has a message that its client never acknowledges.
+/// Returns that account.
 fn leave_waiting_message(injection: &mut Injection<'_>, node: usize) -> anyhow::Result<String> {
     let prefix = format!("backup-{:08x}", injection.rng.random::<u32>());
     let [phone, sender] = ["phone", "sender"]

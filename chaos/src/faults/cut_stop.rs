@@ -1,4 +1,5 @@
-//! A node is asked to end (SIGTERM) while its link to another node is cut. Both still reach all other nodes.
+//! A node is asked to end (SIGTERM) while its link to another node is cut. Both still
+//! reach all other nodes.
 
 use std::time::Duration;
 
@@ -7,7 +8,8 @@ use rand::Rng;
 
 use super::{Fault, Injection};
 
-/// The time from the cut to the signal. The signal precedes the removal of either node in most runs.
+/// The time from the cut to the signal. The signal precedes the removal of either
+/// node in most runs.
 const DELAY_SECONDS: std::ops::Range<f64> = 0.0..2.5;
 const END_TIME_MAX: Duration = Duration::from_secs(90);
 

@@ -9,7 +9,8 @@ use rand::Rng;
 use super::{Fault, Injection};
 use crate::invariants::DIRECTORY_LOGINS;
 
-/// The names of these faults begin with this text. A run with one of them keeps its accounts in a directory.
+/// The names of these faults begin with this text. A run with one of them keeps its
+/// accounts in a directory.
 pub(crate) const PREFIX: &str = "directory-";
 /// The time for which logins are tried during a fault.
 const DURATION: Duration = Duration::from_secs(6);
@@ -68,7 +69,8 @@ fn directory<'a>(injection: &'a mut Injection<'_>) -> anyhow::Result<&'a mut Dir
         .context("the run has no directory")
 }
 
-/// Breaks one server after the other. So the preferred server fails, and later the one that replaced it.
+/// Breaks one server after the other. So the preferred server fails, and later the
+/// one that replaced it.
 fn in_turn(
     injection: &mut Injection<'_>,
     what: &str,

@@ -1,5 +1,5 @@
-//! A full disk: a limit on the size of files that the nodes may write (setrlimit(2), RLIMIT_FSIZE). Logs are limited as
-//! well, as on a shared disk.
+//! A full disk: a limit on the size of files that the nodes may write (setrlimit(2), RLIMIT_FSIZE).
+//! Logs are limited as well, as on a shared disk.
 
 use muster_testbed::Store;
 

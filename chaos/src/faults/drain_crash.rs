@@ -1,6 +1,8 @@
-//! All nodes but one are drained and keep running. The last node confirms changes, and is killed (SIGKILL).
+//! All nodes but one are drained and keep running. The last node confirms changes, and
+//! is killed (SIGKILL).
 //!
-//! The replicas on the drained nodes lack these changes. Sessions may end, but no confirmed change may be undone.
+//! The replicas on the drained nodes lack these changes. Sessions may end, but no confirmed
+//! change may be undone.
 
 use std::time::Duration;
 
@@ -10,7 +12,8 @@ use rand::Rng;
 
 use super::{Fault, Injection};
 
-/// The number of accounts that change their rosters once. The load cannot show an undone change, because it soon overwrites each entry.
+/// The number of accounts that change their rosters once. The load cannot show an undone change,
+/// because it soon overwrites each entry.
 const ACCOUNTS: usize = 8;
 const CONTACT: &str = "added-after-the-drain@example.org";
 const END_TIME_MAX: Duration = Duration::from_secs(40);

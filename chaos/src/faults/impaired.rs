@@ -1,4 +1,5 @@
-//! Long faults of one node whose process and links stay alive. The node must withdraw, and stay out until the fault ends.
+//! Long faults of one node whose process and links stay alive. The node must withdraw, and stay out
+//! until the fault ends.
 
 use std::time::Duration;
 
@@ -86,7 +87,8 @@ fn begin(injection: &mut Injection<'_>, what: &str) -> usize {
     node
 }
 
-/// Repeats `step` for the time of an outage, and checks the view of a peer. Then repairs the node and waits for its return.
+/// Repeats `step` for the time of an outage, and checks the view of a peer. Then repairs the node
+/// and waits for its return.
 fn observe(
     injection: &mut Injection<'_>,
     node: usize,

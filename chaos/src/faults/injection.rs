@@ -186,8 +186,8 @@ impl<'a> Injection<'a> {
         });
     }
 
-    /// Waits until every node is ready, agrees with all others, and moves no slots. Only then is the next fault a
-    /// single one. A cluster that does not recover breaks a promise.
+    /// Waits until every node is ready, agrees with all others, and moves no slots. Only then is
+    /// the next fault a single one. A cluster that does not recover breaks a promise.
     ///
     /// # Errors
     /// The run was interrupted.
@@ -226,7 +226,8 @@ impl<'a> Injection<'a> {
         )
     }
 
-    /// Creates an account with a resumable session. Such a session keeps its entity in memory after a failover.
+    /// Creates an account with a resumable session. Such a session keeps its entity in
+    /// memory after a failover.
     pub(super) fn create_session(
         &self,
         node: usize,

@@ -1,4 +1,5 @@
-//! The faults, one in each file. A fault begins, lasts for a while, and is removed. Only the faults of overload need root.
+//! The faults, one in each file. A fault begins, lasts for a while, and is removed. Only the faults
+//! of overload need root.
 
 mod backup_restore;
 mod cluster_partition;
@@ -71,7 +72,8 @@ impl Fault {
         let has_directory = !self.name.starts_with(DIRECTORY_PREFIX) || config.has_directory;
         let has_sites = !self.name.starts_with(sites::PREFIX) || config.site.is_some();
         let has_spare = !matches!(self.name, "join" | "overload-pause") || config.spare > 0;
-        // The nodes of a run with overload connect to each other directly, so the other faults cannot reach their links.
+        // The nodes of a run with overload connect to each other directly, so the other faults
+        // cannot reach their links.
         let has_quotas = self.name.starts_with(OVERLOAD_PREFIX) == config.is_measured;
         has_directory
             && has_quotas

@@ -1,6 +1,8 @@
-//! Faults that overload a cluster whose nodes have small CPU quotas and many connections. They need root.
+//! Faults that overload a cluster whose nodes have small CPU quotas and many
+//! connections. They need root.
 //!
-//! Each fault begins with normal service under the quotas. The quotas and the load stay until the service is normal again.
+//! Each fault begins with normal service under the quotas. The quotas and the load stay until the
+//! service is normal again.
 
 use std::time::Duration;
 
@@ -14,12 +16,15 @@ use crate::invariants::{OVERLOAD_ENDS, SERVICE_CONTINUES};
 /// The beginning of the names of these faults.
 pub(crate) const PREFIX: &str = "overload-";
 
-/// The service is normal if, for this time, no client has waited and the p95 latency was within [`LATENCY_MAX`].
+/// The service is normal if, for this time, no client has waited and the p95 latency was
+/// within [`LATENCY_MAX`].
 const NORMAL_FOR: Duration = Duration::from_secs(10);
 const LATENCY_MAX: Duration = Duration::from_secs(2);
-/// The time limit for normal service to return. It is extended while 1 % of the clients return in such a period.
+/// The time limit for normal service to return. It is extended while 1 % of the clients
+/// return in such a period.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
-/// The limit of these extensions, and of a drain. The server ends a session that has been away for this time.
+/// The limit of these extensions, and of a drain. The server ends a session that has been
+/// away for this time.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(600);
 /// The longest time for which a drain may keep a client away.
 const DRAIN_ABSENCE_MAX: Duration = Duration::from_secs(15);
@@ -135,7 +140,8 @@ fn slow_node(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     end_after(injection, wait_for_full_shares)
 }
 
-/// The other nodes remove the slow node while its mailboxes are full. None of that work may reach them when it joins again.
+/// The other nodes remove the slow node while its mailboxes are full. None of that work may reach
+/// them when it joins again.
 fn pause(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let share = begin(injection)?;
     let node = affect_fullest_node(injection);
@@ -221,7 +227,8 @@ fn resume(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     end(injection)
 }
 
-/// Waits until all clients are online, sets the quotas, and waits for normal service. Returns the share of each node.
+/// Waits until all clients are online, sets the quotas, and waits for normal service. Returns the
+/// share of each node.
 fn begin(injection: &mut Injection<'_>) -> anyhow::Result<f64> {
     let share = injection.share.context("the run has no quotas")?;
     settle(injection, "without quotas")?;
@@ -242,7 +249,8 @@ fn end_after(injection: &mut Injection<'_>, wait: Play) -> anyhow::Result<()> {
     injection.testbed.heal()?;
     wait(injection)?;
     injection.healed();
-    // Clients that have not returned yet do so now. So the other invariants can check their sessions and messages.
+    // Clients that have not returned yet do so now. So the other invariants can check their
+    // sessions and messages.
     wait_until_normal(injection).map(drop)
 }
 
@@ -319,7 +327,8 @@ fn affect_fullest_node(injection: &Injection<'_>) -> usize {
     node
 }
 
-/// Lets the fault last. After [`ADAPTATION`], the goodput must be this percentage of that before the fault.
+/// Lets the fault last. After [`ADAPTATION`], the goodput must be this percentage of
+/// that before the fault.
 fn expect_goodput(injection: &mut Injection<'_>, percent_min: usize) -> anyhow::Result<()> {
     let began = injection.now();
     injection.wait(
@@ -344,7 +353,8 @@ fn expect_goodput(injection: &mut Injection<'_>, percent_min: usize) -> anyhow::
     Ok(())
 }
 
-/// Waits for normal service before a fault. A cluster that is already overloaded makes the run impossible.
+/// Waits for normal service before a fault. A cluster that is already overloaded makes
+/// the run impossible.
 fn settle(injection: &mut Injection<'_>, when: &str) -> anyhow::Result<()> {
     match wait_until_normal(injection)? {
         Ok(_) => Ok(()),
@@ -372,7 +382,8 @@ fn wait_until_normal(injection: &mut Injection<'_>) -> anyhow::Result<Result<Dur
     }
 }
 
-/// The time from `began` until the service became normal, or why it has not. `None`: it may still become normal.
+/// The time from `began` until the service became normal, or why it has not. `None`: it may
+/// still become normal.
 fn judge(history: &History, began: Duration, now: Duration) -> Option<Result<Duration, String>> {
     // The newest messages are not late yet.
     let from = now
@@ -417,7 +428,8 @@ mod tests {
     use crate::history::{ClientCounts, Kind, Message, OverloadHistory};
     use crate::invariants::testing::{at, message};
 
-    /// Judges 1,000 clients that send one message a second. Returns the second of the verdict, and the time of the recovery.
+    /// Judges 1,000 clients that send one message a second. Returns the second of the verdict, and
+    /// the time of the recovery.
     fn verdict(waiting: fn(u64) -> u64, latency: u64) -> (u64, Option<u64>) {
         let mut history = History {
             overload: Some(OverloadHistory::default()),

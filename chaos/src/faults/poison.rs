@@ -1,4 +1,5 @@
-//! A client repeats a stanza that ends a sabotaged server. The harness only restarts dead processes, as systemd does.
+//! A client repeats a stanza that ends a sabotaged server. The harness only restarts dead
+//! processes, as systemd does.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -53,9 +54,11 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Restarts dead nodes until the stanza is refused and the cluster has recovered. Returns the violation, if there is one.
+/// Restarts dead nodes until the stanza is refused and the cluster has recovered. Returns the
+/// violation, if there is one.
 fn supervise(injection: &mut Injection<'_>, logged: usize) -> anyhow::Result<Option<String>> {
-    // The first crash is not recorded. A node that does not get the crash records of the others in time crashes twice more.
+    // The first crash is not recorded. A node that does not get the crash records of the others in
+    // time crashes twice more.
     let deaths_max = 1 + 2 * injection.testbed.config.nodes;
     let (began, mut deaths, mut restarts) = (Instant::now(), 0, BTreeMap::new());
     while deaths <= deaths_max && began.elapsed() < CONTAIN_TIME_MAX {
@@ -89,7 +92,8 @@ fn supervise(injection: &mut Injection<'_>, logged: usize) -> anyhow::Result<Opt
     }))
 }
 
-/// Whether the refusal was answered, logged and counted. The error for an occupant's copy goes to the room.
+/// Whether the refusal was answered, logged and counted. The error for an occupant's
+/// copy goes to the room.
 fn is_refused(injection: &Injection<'_>, logged: usize) -> bool {
     let is_answered = injection
         .history()

@@ -1,4 +1,5 @@
-//! All nodes are stopped in order (SIGTERM) and started again. They store their sessions and rooms, so all promises hold.
+//! All nodes are stopped in order (SIGTERM) and started again. They store their sessions and rooms,
+//! so all promises hold.
 
 use std::time::Duration;
 

@@ -1,10 +1,12 @@
-//! A rolling restart. Each node is stopped (SIGTERM), started again, and ready before the next one's turn.
+//! A rolling restart. Each node is stopped (SIGTERM), started again, and ready before
+//! the next one's turn.
 
 use std::time::Duration;
 
 use super::{Fault, Injection};
 
-/// A stalled drain ends after `node.drain_seconds_max`, and the node leaves within some seconds more.
+/// A stalled drain ends after `node.drain_seconds_max`, and the node leaves within
+/// some seconds more.
 const END_TIME_MAX: Duration = Duration::from_secs(40);
 
 pub(super) const ROLLING: Fault = Fault {

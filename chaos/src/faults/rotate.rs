@@ -1,4 +1,5 @@
-//! The cluster key and all certificates are rotated. Then a node restarts, so that new links must use the new ones.
+//! The cluster key and all certificates are rotated. Then a node restarts, so that new links
+//! must use the new ones.
 
 use super::{Fault, Injection};
 

@@ -1,6 +1,7 @@
 //! The messages from one node to another stall while the receiving node stops in order (SIGTERM).
 //!
-//! Pings still pass, so both nodes stay members. Newer messages for the moved slots must not overtake the stalled ones.
+//! Pings still pass, so both nodes stay members. Newer messages for the moved slots must not
+//! overtake the stalled ones.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! A Redis master dies with acknowledged writes that its replica never received, and the replica is promoted.
+//! A Redis master dies with acknowledged writes that its replica never received, and the
+//! replica is promoted.
 
 use muster_testbed::Store;
 use muster_testbed::StoreServer;

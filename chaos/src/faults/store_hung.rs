@@ -1,5 +1,5 @@
-//! A Redis master is suspended until its replica is promoted. When it continues, it still answers as
-//! a master for a while.
+//! A Redis master is suspended until its replica is promoted. When it continues, it still answers
+//! as a master for a while.
 
 use muster_testbed::Store;
 use muster_testbed::StoreServer;

@@ -1,4 +1,5 @@
-//! Hash slots of a Redis Cluster move to another master with their keys, as when an operator adds a shard.
+//! Hash slots of a Redis Cluster move to another master with their keys, as when an
+//! operator adds a shard.
 
 use std::process::{Command, Stdio};
 

@@ -1,4 +1,5 @@
-//! A rolling upgrade to another build and back, so that entities move and fail over between two versions.
+//! A rolling upgrade to another build and back, so that entities move and fail over
+//! between two versions.
 
 use std::time::Duration;
 
@@ -7,7 +8,8 @@ use rand::Rng;
 use super::{Fault, Injection};
 
 const END_TIME_MAX: Duration = Duration::from_secs(40);
-/// One of this number of nodes is killed instead of stopped, so that replicas fail over between versions.
+/// One of this number of nodes is killed instead of stopped, so that replicas fail
+/// over between versions.
 const CRASHES_ONE_IN: u32 = 3;
 
 pub(super) const UPGRADE: Fault = Fault {
@@ -25,7 +27,8 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
             replace(injection, node, what)?;
             injection.wait_until_recovered()?;
         }
-        // The whole site now has one version, which differs from that of its peers after the first round.
+        // The whole site now has one version, which differs from that of its peers
+        // after the first round.
         injection.wait_until_sites_converge()?;
     }
     injection.healed();

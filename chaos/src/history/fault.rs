@@ -60,7 +60,8 @@ pub struct Step {
 pub struct Poison {
     /// The entity whose owner dies.
     pub target: Target,
-    /// The id of the stanza. Each injection has a new one, because the servers refuse a known stanza without crashing.
+    /// The id of the stanza. Each injection has a new one, because the servers refuse a known
+    /// stanza without crashing.
     pub id: u32,
     /// Whether the client has received the final error.
     pub is_refused: bool,

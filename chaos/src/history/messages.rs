@@ -36,7 +36,8 @@ pub struct Message {
     pub composed_at: Duration,
     /// The session that first wrote it, and when.
     pub written: Option<(SessionId, Duration)>,
-    /// When the server acknowledged it (XEP-0198 §4). Without an acknowledgement the server may have it or not.
+    /// When the server acknowledged it (XEP-0198 §4). Without an acknowledgement the server
+    /// may have it or not.
     pub acked_at: Option<Duration>,
     /// When it first arrived anywhere.
     pub arrived_at: Option<Duration>,
@@ -101,7 +102,8 @@ impl History {
             .any(|(archive, found)| *archive == wanted && found.contains(&message))
     }
 
-    /// Whether the message was in flight when poison ended a node. Such deaths can lose an owner, its backup and their idempotency keys.
+    /// Whether the message was in flight when poison ended a node. Such deaths can lose an owner,
+    /// its backup and their idempotency keys.
     #[must_use]
     pub fn may_be_handled_twice(&self, message: &Message) -> bool {
         /// Sockets and replicas keep a message for this time after its acknowledgement.
@@ -115,7 +117,8 @@ impl History {
             .any(|death| in_flight.contains(death))
     }
 
-    /// Whether multiple faults have ended a session of the receiver that may have held the message. Its client then queries the archive.
+    /// Whether multiple faults have ended a session of the receiver that may have held the message.
+    /// Its client then queries the archive.
     #[must_use]
     pub fn needs_catch_up(&self, message: &Message) -> bool {
         let mut lost = self

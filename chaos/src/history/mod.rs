@@ -79,8 +79,8 @@ pub struct History {
     pub final_state: FinalState,
 }
 
-/// A change of stored data: an item of a roster was given a name (RFC 6121 §2.3), or an item was published (XEP-0060
-/// §7.1).
+/// A change of stored data: an item of a roster was given a name (RFC 6121 §2.3), or an item was
+/// published (XEP-0060 §7.1).
 #[derive(Clone, Debug, Serialize)]
 pub struct Change {
     /// The owner of the data.
@@ -174,7 +174,8 @@ pub struct PlatformState {
     pub unread_violations: Vec<String>,
     /// The output of each failed `muster journal verify`.
     pub chain_violations: Vec<String>,
-    /// For each required record of the journal: the message, the event, and the number of such records.
+    /// For each required record of the journal: the message, the event, and the
+    /// number of such records.
     pub records: Vec<(MessageId, String, usize)>,
 }
 

@@ -1,4 +1,5 @@
-//! The record of a run with overload: the state of all clients in each second, and the service that they got.
+//! The record of a run with overload: the state of all clients in each second, and the
+//! service that they got.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -52,7 +53,8 @@ pub struct ServiceSecond {
     pub offered: usize,
     /// Chat messages that became both acknowledged and delivered.
     pub goodput: usize,
-    /// The 95th percentile of the latency of those messages whose sender and receiver stayed connected.
+    /// The 95th percentile of the latency of those messages whose sender and
+    /// receiver stayed connected.
     pub p95: Option<Duration>,
 }
 
@@ -71,7 +73,8 @@ impl Message {
 }
 
 impl History {
-    /// The service in each second since the start of the run. It is empty in a run without overload.
+    /// The service in each second since the start of the run. It is empty in a
+    /// run without overload.
     #[must_use]
     pub fn service(&self) -> Vec<ServiceSecond> {
         let of = |counts: &ClientCounts| ServiceSecond {
@@ -119,8 +122,8 @@ impl History {
         seconds
     }
 
-    /// The 95th percentile of the latency of the chat messages that were composed in a period, if there were any.
-    /// An incomplete message has the latency [`Duration::MAX`].
+    /// The 95th percentile of the latency of the chat messages that were composed in a period, if
+    /// there were any. An incomplete message has the latency [`Duration::MAX`].
     #[must_use]
     pub fn latency_p95(&self, period: Range<Duration>) -> Option<Duration> {
         let latency = |message: &Message| {

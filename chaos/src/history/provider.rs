@@ -1,4 +1,5 @@
-//! The record of the fault `import-restore`: the data and the logins of a tenant's accounts, and the usage of the load.
+//! The record of the fault `import-restore`: the data and the logins of a tenant's accounts, and
+//! the usage of the load.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

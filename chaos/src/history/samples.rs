@@ -19,7 +19,8 @@ pub struct Sample {
 pub struct NodeSample {
     /// The process id.
     pub pid: u32,
-    /// The number of restores before the start of that process. The epochs begin again after each restore.
+    /// The number of restores before the start of that process. The epochs begin again
+    /// after each restore.
     pub restores: usize,
     /// Whether the node reports that it is ready.
     pub ready: bool,

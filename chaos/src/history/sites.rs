@@ -10,7 +10,8 @@ use serde::Serialize;
 
 use super::{FailedResumption, History, Incident, Kind, Message, SessionId};
 
-/// A message can be in a queue in memory for this time before a fault. It includes the absence of a receiver that is mostly offline.
+/// A message can be in a queue in memory for this time before a fault. It includes the absence of a
+/// receiver that is mostly offline.
 const IN_FLIGHT: Duration = Duration::from_secs(15);
 /// After a cut of this length, the queue of a traveller's detached session may have overflowed.
 const TRAVELLER_CUT_MAX: Duration = Duration::from_secs(300);
@@ -80,7 +81,8 @@ pub struct Rollback {
     pub lag: Range<Duration>,
 }
 
-/// The traffic that some large messages have caused in one direction of a link, while all other clients were silent.
+/// The traffic that some large messages have caused in one direction of a link, while all other
+/// clients were silent.
 #[derive(Clone, Debug, Serialize)]
 pub struct Crossing {
     /// The messages and the link.
@@ -110,15 +112,18 @@ pub struct SiteHistory {
     pub local_rooms: BTreeMap<usize, usize>,
     /// When sessions have entered their room again.
     pub reentries: Vec<(SessionId, Duration)>,
-    /// By kind of traffic: a difference between the knowledge of its clients and the truth, if there is one now.
+    /// By kind of traffic: a difference between the knowledge of its clients and the truth,
+    /// if there is one now.
     pub discrepancies: BTreeMap<&'static str, Option<String>>,
     /// Whether a fault needs all clients to be silent now.
     pub is_paused: bool,
     /// The measured traffic on links.
     pub crossings: Vec<Crossing>,
-    /// For the full address of each client that talks only within its site: its home, and the sites whose stores contain it.
+    /// For the full address of each client that talks only within its site: its home, and the sites
+    /// whose stores contain it.
     pub stored_at: Vec<(String, usize, Vec<usize>)>,
-    /// For each long cut: the bytes that its second half has added to a backlog, and to the memory of the sending site.
+    /// For each long cut: the bytes that its second half has added to a backlog, and to the memory
+    /// of the sending site.
     pub growth: Vec<(u64, u64)>,
     /// The loss of a site, if there was one.
     pub rollback: Option<Rollback>,
@@ -152,7 +157,8 @@ impl History {
         )
     }
 
-    /// The home of a client's account at a time, or of a room. A move counts from the end of its incident.
+    /// The home of a client's account at a time, or of a room. A move counts from the
+    /// end of its incident.
     #[must_use]
     pub fn home_at(&self, subject: Movable, at: Duration) -> Option<usize> {
         let sites = self.sites.as_ref()?;
@@ -179,7 +185,8 @@ impl History {
     /// When an incident has killed all nodes of the site that runs an account or a room, if it has.
     fn death_of_home(&self, incident: &Incident, subject: Movable) -> Option<Duration> {
         let (site, at) = incident.site_death?;
-        // A temporary room is created again after its loss, and then has the home of any of its creators.
+        // A temporary room is created again after its loss, and then has the home of
+        // any of its creators.
         let has_created = |it: &(usize, Duration, usize)| {
             Movable::Room(it.0) == subject && it.1 < at && it.2 == site
         };
@@ -216,7 +223,8 @@ impl History {
         })
     }
 
-    /// Whether a message may have been in the queue of a session when the session's site died. Only the archive has it then.
+    /// Whether a message may have been in the queue of a session when the session's site died. Only
+    /// the archive has it then.
     #[must_use]
     pub fn may_be_in_dead_session(&self, message: &Message) -> bool {
         self.sites.is_some()
@@ -270,7 +278,8 @@ impl History {
             .is_some_and(|it| it.whole.is_none() && self.loss_of_room(it, room).is_some())
     }
 
-    /// The periods whose messages a session in a room may miss, because the room or the session was lost.
+    /// The periods whose messages a session in a room may miss, because the room or
+    /// the session was lost.
     #[must_use]
     pub fn gaps_of_occupant(&self, session: SessionId, room: usize) -> Vec<Range<Duration>> {
         let Some(sites) = &self.sites else {
@@ -312,7 +321,8 @@ impl History {
         };
         let is_there = |subject| self.home_at(subject, lag.start) == Some(*site);
         let acked = message.acked_at.unwrap_or(Duration::MAX);
-        // Another site repeats its messages to a room, but the recovered room sends them to no other site.
+        // Another site repeats its messages to a room, but the recovered room sends
+        // them to no other site.
         let is_for_room = message.kind == Kind::Room && is_there(Movable::Room(message.to));
         message.composed_at <= lag.end
             && (is_there(Movable::Account(message.from)) && acked >= lag.start
@@ -331,7 +341,8 @@ impl History {
         home(Movable::Account(message.from)).zip(home(to))
     }
 
-    /// The sites of a message's sender and of its receiver or local room, if both always connect to their homes.
+    /// The sites of a message's sender and of its receiver or local room, if both always
+    /// connect to their homes.
     #[must_use]
     pub fn fixed_sites_of(&self, message: &Message) -> Option<(usize, usize)> {
         let sites = self.sites.as_ref()?;

@@ -30,7 +30,8 @@ pub(super) const NONE_OF_ANY_KIND: Invariant = Invariant {
 fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let mut seen = HashMap::new();
     let mut found = Vec::new();
-    // Between domains, a server resends unacknowledged stanzas after a lost connection, so duplicates are allowed.
+    // Between domains, a server resends unacknowledged stanzas after a lost connection, so
+    // duplicates are allowed.
     let is_within = |message: usize| history.messages[message].kind != Kind::Federated;
     for receipt in history
         .receipts

@@ -17,7 +17,8 @@ pub(super) const ACCEPTED: Invariant = Invariant {
     check: |history, _| recorded_violations(history, NO_LOCKOUT),
 };
 
-/// Records a violation if a node has refused a login that began at `since`, and no fault explains the refusal.
+/// Records a violation if a node has refused a login that began at `since`, and no fault
+/// explains the refusal.
 pub(crate) fn record_failed_login(
     history: &mut History,
     id: ClientId,

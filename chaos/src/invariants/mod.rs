@@ -50,8 +50,8 @@ use crate::history::History;
 pub struct RunConditions {
     /// No two faults overlapped. The promises hold for single faults.
     pub has_only_single_faults: bool,
-    /// The limit for the p99 latency of ordinary users while there are hostile clients but no faults. Invariants with a shorter
-    /// time limit use this one instead.
+    /// The limit for the p99 latency of ordinary users while there are hostile clients but no
+    /// faults. Invariants with a shorter time limit use this one instead.
     pub latency_max: Duration,
 }
 

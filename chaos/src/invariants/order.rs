@@ -23,7 +23,8 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
         if message.kind == Kind::Room || !seen.insert((receipt.session, receipt.message)) {
             continue;
         }
-        // A new session gets messages to its full address at once, and stored messages after its presence.
+        // A new session gets messages to its full address at once, and stored messages
+        // after its presence.
         let is_stored = message.composed_at < history.sessions[receipt.session].from
             && (history.needs_catch_up(message)
                 || history.sites.is_some() && history.replaces_lost_session(receipt.session));

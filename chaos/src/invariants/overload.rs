@@ -1,4 +1,5 @@
-//! An overloaded cluster makes progress, keeps its healthy nodes, and returns to normal service by itself.
+//! An overloaded cluster makes progress, keeps its healthy nodes, and returns to normal
+//! service by itself.
 
 use std::collections::BTreeMap;
 
@@ -123,7 +124,8 @@ mod tests {
     };
     use crate::invariants::testing::{at, message, terms};
 
-    /// A history of periods, each with its seconds, its waiting clients, and its logins in each second.
+    /// A history of periods, each with its seconds, its waiting clients, and its
+    /// logins in each second.
     fn history(periods: &[(usize, usize, usize)]) -> History {
         let period = |&(seconds, waiting, logins): &(usize, usize, usize)| {
             vec![

@@ -319,7 +319,8 @@ mod tests {
 
     #[test]
     fn only_the_last_minute_of_a_killed_node_may_be_missing_from_the_usage() {
-        // The node owns client 0, and dies after 100 seconds. Returns the counts that one message permits.
+        // The node owns client 0, and dies after 100 seconds. Returns the counts that
+        // one message permits.
         let permitted = |from, written, acked: Option<u64>| {
             let kill = Kill {
                 time: at(100)..at(101),

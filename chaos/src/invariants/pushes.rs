@@ -12,7 +12,8 @@ pub(super) const ONE: Invariant = Invariant {
     check,
 };
 
-/// The app's server is a service of the cluster. It cannot store notifications during a long outage, and loses them when all nodes die.
+/// The app's server is a service of the cluster. It cannot store notifications during a long
+/// outage, and loses them when all nodes die.
 fn is_countable(history: &History, message: &Message) -> bool {
     const IN_FLIGHT: Duration = Duration::from_secs(2);
     let is_severe = |incident: &&Incident| {

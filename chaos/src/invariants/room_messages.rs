@@ -31,7 +31,8 @@ fn check(history: &History, conditions: &RunConditions) -> Vec<String> {
         .enumerate()
         .filter_map(|(number, life)| {
             let (room, since) = life.room?;
-            // A session that has died with its site must have all messages that were composed well before.
+            // A session that has died with its site must have all messages that were
+            // composed well before.
             let gaps = history.gaps_of_occupant(number, room);
             (life.to.is_none() || gaps.iter().any(|gap| gap.end == Duration::MAX)).then_some((
                 number,

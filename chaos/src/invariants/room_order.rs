@@ -30,7 +30,8 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let mut found = Vec::new();
     for (room, sights) in &rooms {
         let mut sights: Vec<_> = sights.iter().collect();
-        // Each session is compared with all that saw more. A single one is not enough, because sessions end with their site.
+        // Each session is compared with all that saw more. A single one is not enough, because
+        // sessions end with their site.
         sights.sort_by_key(|(life, seen)| (std::cmp::Reverse(seen.len()), **life));
         for (at, (_, longer)) in sights.iter().enumerate() {
             let places: HashMap<_, _> = longer

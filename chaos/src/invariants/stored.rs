@@ -57,7 +57,8 @@ fn items(history: &History, _: &RunConditions) -> Vec<String> {
     }
 }
 
-/// Each entry must have its last acknowledged change, or a later one. `now` are the entries of the clients that were `read`.
+/// Each entry must have its last acknowledged change, or a later one. `now` are the entries of the
+/// clients that were `read`.
 fn last_wins(changes: &[Change], now: &[(ClientId, usize, u64)], read: &[ClientId]) -> Vec<String> {
     // For each entry: the last change that was done.
     let mut done = HashMap::new();

@@ -1,4 +1,5 @@
-//! Each slot has one writer. The epochs of its commits rise, and a node that handed the slot over writes nothing more.
+//! Each slot has one writer. The epochs of its commits rise, and a node that handed the slot over
+//! writes nothing more.
 
 use std::collections::{HashMap, HashSet};
 

@@ -1,4 +1,5 @@
-//! Abusive clients that send requests as fast as they can. The history lists them, so invariants can tell them from ordinary users.
+//! Abusive clients that send requests as fast as they can. The history lists them, so invariants
+//! can tell them from ordinary users.
 
 use muster_testbed::client::ClientId;
 

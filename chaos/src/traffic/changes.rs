@@ -1,5 +1,5 @@
-//! Clients that change what the server stores for them, one change after the other: items of their rosters (RFC 6121
-//! §2.3), or published items (XEP-0060 §7.1).
+//! Clients that change what the server stores for them, one change after the other: items of their
+//! rosters (RFC 6121 §2.3), or published items (XEP-0060 §7.1).
 
 use std::time::Duration;
 

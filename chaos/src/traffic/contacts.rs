@@ -1,4 +1,5 @@
-//! Contacts at all sites, which change their presence during faults and do nothing afterwards (RFC 6121 §3, §4).
+//! Contacts at all sites, which change their presence during faults and do nothing afterwards
+//! (RFC 6121 §3, §4).
 
 use std::time::Duration;
 
@@ -79,7 +80,8 @@ impl Contacts {
         }
     }
 
-    /// Handles a whole roster or a push. It requests the missing subscriptions, and reports those that have ended.
+    /// Handles a whole roster or a push. It requests the missing subscriptions, and reports
+    /// those that have ended.
     fn roster(&mut self, index: usize, stanza: &str, context: &mut TrafficContext<'_>) {
         let is_whole = attribute(stanza.as_bytes(), "id").as_deref() == Some("roster");
         if is_whole && !stanza.contains("type='result'") {

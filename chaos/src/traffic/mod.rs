@@ -74,7 +74,8 @@ pub struct Kind {
     pub description: &'static str,
     /// Creates the traffic, with client ids from the given one on.
     pub(crate) make: fn(ClientId, &Size) -> Box<dyn Traffic>,
-    /// Whether the traffic runs only if it is named. A run with sites names [`OF_SITES`] with `all`.
+    /// Whether the traffic runs only if it is named. A run with sites names
+    /// [`OF_SITES`] with `all`.
     pub(crate) by_name: bool,
 }
 
@@ -101,7 +102,8 @@ impl Size {
         ((number as f64 * self.factor).round() as usize).max(1)
     }
 
-    /// Scales a number of senders with this interval. If each site needs more of them, their interval grows instead.
+    /// Scales a number of senders with this interval. If each site needs more of them, their
+    /// interval grows instead.
     fn scale_senders(&self, number: usize, per_site: usize, every: Duration) -> (usize, Duration) {
         let scaled = self.scale(number);
         let count = if self.sites > 1 {
@@ -119,7 +121,8 @@ pub const OF_SITES: [&str; 2] = ["travellers", "contacts"];
 /// The kinds that `all` stands for in a run with overload.
 pub const OF_OVERLOAD: [&str; 3] = ["talkers", "idle", "rooms"];
 
-/// The kinds that send messages which the history lacks. A run that checks the usage cannot have them.
+/// The kinds that send messages which the history lacks. A run that checks the
+/// usage cannot have them.
 pub const UNRECORDED: [&str; 6] = ["probes", "scripts", "sleepers", PLATFORM, "abuse", "poison"];
 
 /// The kind that also changes the settings of the cluster.

@@ -25,7 +25,8 @@ pub struct Pairs {
     count: usize,
     every: Duration,
     are_travellers: bool,
-    /// Whether a client writes only while it and its partner are online. The latency then excludes their absence.
+    /// Whether a client writes only while it and its partner are online. The latency then
+    /// excludes their absence.
     needs_both_online: bool,
     templates: Vec<MessageTemplate>,
     next: Vec<Duration>,
@@ -138,7 +139,8 @@ impl Traffic for Pairs {
             }
         }
         if context.composing && self.next.is_empty() {
-            // The first message waits until presence has been handled. Start times are staggered over the interval.
+            // The first message waits until presence has been handled. Start times are staggered
+            // over the interval.
             let at = |index: usize| {
                 context.now + EVERY + self.every.mul_f64(index as f64 / self.count as f64)
             };

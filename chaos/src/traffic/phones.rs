@@ -1,5 +1,6 @@
-//! Offline phones that get push notifications (XEP-0357). The publish-subscribe service of the domain acts as the app server. It keeps
-//! each notification as an item of a node, so the items can be counted.
+//! Offline phones that get push notifications (XEP-0357). The publish-subscribe service of the
+//! domain acts as the app server. It keeps each notification as an item of a node, so the
+//! items can be counted.
 
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ enum Phone {
     Registering(usize),
     /// The phone is offline. The next message for it is due at `next`.
     Away { next: Duration, messages: usize },
-    /// The phone waits until all messages are acknowledged. A message that finds it online causes no notification.
+    /// The phone waits until all messages are acknowledged. A message that finds it online
+    /// causes no notification.
     Returning,
     /// It reads its messages.
     Reading,
@@ -126,7 +128,8 @@ impl Traffic for Phones {
         2 * self.phones.len()
     }
 
-    /// The app server runs at the primary site, so phones of other sites could not reach it during a cut.
+    /// The app server runs at the primary site, so phones of other sites could not
+    /// reach it during a cut.
     fn placement(&self, index: usize, sites: usize) -> Placement {
         Placement::at(if index % 2 == 1 {
             0

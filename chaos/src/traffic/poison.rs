@@ -1,4 +1,5 @@
-//! The client of the fault `poison`. It repeats its stanza after each resumption and in each new session, between honest messages.
+//! The client of the fault `poison`. It repeats its stanza after each resumption and in each new
+//! session, between honest messages.
 
 use std::time::Duration;
 

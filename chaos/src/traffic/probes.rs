@@ -1,4 +1,5 @@
-//! Accounts that cause stanzas of all kinds, and look for duplicates. Each has a client with stream management and one without.
+//! Accounts that cause stanzas of all kinds, and look for duplicates. Each has a client with stream
+//! management and one without.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,6 +1,7 @@
 //! Rooms whose occupants talk in turn (XEP-0045); all sessions are managed.
 //!
-//! With sites, these rooms have occupants of all sites and a silent visitor, who enters and leaves during faults. Each site also has a local room.
+//! With sites, these rooms have occupants of all sites and a silent visitor, who enters and leaves
+//! during faults. Each site also has a local room.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -176,8 +177,9 @@ impl Rooms {
             (Some("error"), true) if !occupant.is_inside => {
                 occupant.retry_at = Some(context.now + RETRY_AFTER)
             }
-            // After a recovery, a visitor can get the answers to earlier requests. The answer to its last request must follow.
-            // The visitor does not enter again, so a missing answer remains as a discrepancy.
+            // After a recovery, a visitor can get the answers to earlier requests. The answer to
+            // its last request must follow. The visitor does not enter again, so a missing answer
+            // remains as a discrepancy.
             (Some("unavailable"), true)
                 if occupant.is_inside && attribute(stanza, "id").as_deref() == Some(LEAVE_ID) =>
             {
@@ -232,7 +234,8 @@ impl Rooms {
                 .local_rooms
                 .extend(room.site.map(|site| (number, site)));
         }
-        // Only a persistent room has an archive that survives a restart. Every second room is temporary.
+        // Only a persistent room has an archive that survives a restart. Every second
+        // room is temporary.
         let mut fields = "";
         if number.is_multiple_of(2) {
             fields = "<field var='muc#roomconfig_persistentroom'><value>1</value></field>";

@@ -1,4 +1,5 @@
-//! Scripts that log in, send one message and close their stream. Each writes to a managed client of its own account.
+//! Scripts that log in, send one message and close their stream. Each writes to a managed client
+//! of its own account.
 
 use std::collections::BTreeSet;
 use std::thread::JoinHandle;
@@ -18,7 +19,8 @@ const ID_PREFIX: &str = "script-";
 
 struct Scripts {
     first: ClientId,
-    /// The script of each account. It returns the id of its message if the server has closed the stream cleanly.
+    /// The script of each account. It returns the id of its message if the server has closed
+    /// the stream cleanly.
     running: Vec<Option<JoinHandle<Option<String>>>>,
     started: usize,
     confirmed: BTreeSet<String>,

@@ -1,4 +1,5 @@
-//! Phones that sleep in a private group through all faults. Afterwards one message to the group must notify each of them once.
+//! Phones that sleep in a private group through all faults. Afterwards one message to the group
+//! must notify each of them once.
 
 use muster_testbed::client::{ClientId, attribute};
 

@@ -1,5 +1,5 @@
-//! Clients that log in with tokens (XEP-0484) at all nodes in turn, and revoke them. They run on their own thread, with one short
-//! connection for each login.
+//! Clients that log in with tokens (XEP-0484) at all nodes in turn, and revoke them. They run on
+//! their own thread, with one short connection for each login.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,7 +1,9 @@
-//! Devices that repeat a wrong password, from an address that honest clients share. Each attempt runs on its own thread.
+//! Devices that repeat a wrong password, from an address that honest clients share. Each attempt
+//! runs on its own thread.
 //!
-//! Each node counts failed logins for itself. So all devices use the first node that accepts connections, and exceed its limit.
-//! Their accounts do not exist, so they leave no data that other invariants read.
+//! Each node counts failed logins for itself. So all devices use the first node that accepts
+//! connections, and exceed its limit. Their accounts do not exist, so they leave no data that
+//! other invariants read.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -101,7 +103,8 @@ fn fail_login(mut stream: TcpStream, domain: &str, user: &str) -> anyhow::Result
     read_content(&mut stream, "</failure>").map(drop)
 }
 
-/// Reads up to a closing tag, and returns the text directly before it. An earlier SASL failure is an error.
+/// Reads up to a closing tag, and returns the text directly before it. An earlier SASL
+/// failure is an error.
 fn read_content(stream: &mut TcpStream, closing_tag: &str) -> anyhow::Result<String> {
     let mut received = String::new();
     let mut buffer = [0; 4096];

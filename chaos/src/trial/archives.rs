@@ -1,4 +1,5 @@
-//! Reads the archives of accounts and rooms (XEP-0313 §4), and tries the archive ids that clients have received.
+//! Reads the archives of accounts and rooms (XEP-0313 §4), and tries the archive ids that
+//! clients have received.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -30,8 +31,9 @@ pub(super) struct ArchiveReader {
 }
 
 impl ArchiveReader {
-    /// A reader for each archive, by the client that runs it. An occupant reads the archive of its room.
-    /// An occupant with the home of the room is preferred, because each query of another one takes a round trip between sites.
+    /// A reader for each archive, by the client that runs it. An occupant reads the archive of its
+    /// room. An occupant with the home of the room is preferred, because each query of another one
+    /// takes a round trip between sites.
     pub(super) fn all(history: &History) -> BTreeMap<ClientId, Self> {
         let home = |subject: Movable| history.home_at(subject, Duration::MAX);
         let mut clients = BTreeMap::new();

@@ -1,6 +1,8 @@
-//! A run against a cluster that another program starts and breaks, such as the test of the reference deployment.
+//! A run against a cluster that another program starts and breaks, such as the test of the
+//! reference deployment.
 //!
-//! That program reads one word for each step from standard output, and answers with a line when the step may end.
+//! That program reads one word for each step from standard output, and answers with a line
+//! when the step may end.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -17,8 +19,9 @@ use super::{Plan, accounts_of, settings, traffic_of};
 use crate::driver::{Signals, TrafficDriver};
 use crate::history::{History, SharedHistory};
 
-/// Runs the traffic of a plan through the STARTTLS port of a load balancer, and returns what happened. The steps are `import`
-/// (create the accounts in `out/accounts`), `faults` and `restart`. `out/messages.json` gets the times of all messages.
+/// Runs the traffic of a plan through the STARTTLS port of a load balancer, and returns what
+/// happened. The steps are `import` (create the accounts in `out/accounts`), `faults` and
+/// `restart`. `out/messages.json` gets the times of all messages.
 ///
 /// # Errors
 /// The harness failed, or the other program has ended.

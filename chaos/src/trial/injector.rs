@@ -1,5 +1,5 @@
-//! The thread that injects faults. After each fault it waits until the cluster has recovered. In the end it removes all
-//! faults.
+//! The thread that injects faults. After each fault it waits until the cluster has recovered. In
+//! the end it removes all faults.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -140,7 +140,8 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     driver.set_targets(population.targets(&testbeds));
     shared_history.write().overload = plan.overload.map(|_| OverloadHistory::default());
     let mut engine = engine_of(plan, &testbeds, &accounts, &population)?;
-    // The views of different clusters have nothing to do with each other, so each has a history of its nodes.
+    // The views of different clusters have nothing to do with each other, so each has a
+    // history of its nodes.
     let others: Vec<_> = testbeds
         .iter()
         .skip(1)

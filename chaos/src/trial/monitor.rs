@@ -1,5 +1,5 @@
-//! Observes every node several times a second. Each node has its own thread, so a suspended node delays no other
-//! observation.
+//! Observes every node several times a second. Each node has its own thread, so a suspended node
+//! delays no other observation.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -83,7 +83,8 @@ fn sample(
     let pid = observer.pid()?;
     let restores = history.write().restores.len();
     let status = observer.status().ok()?;
-    // No process runs during a restore. So the status and the count belong together if the same process still runs.
+    // No process runs during a restore. So the status and the count belong together if the same
+    // process still runs.
     if observer.pid() != Some(pid) {
         return None;
     }

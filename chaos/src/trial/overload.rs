@@ -28,7 +28,8 @@ impl Overload {
         (self.share * nodes as f64 * f64::from(self.connections_per_core)).round() as usize
     }
 
-    /// Checks that quotas work, and lets this process open all connections. Returns the environment of the nodes.
+    /// Checks that quotas work, and lets this process open all connections. Returns the
+    /// environment of the nodes.
     pub(super) fn prepare(self, out: &Path) -> anyhow::Result<Vec<(String, String)>> {
         Quota::new()?.set(Some(self.share))?;
         let maximum = getrlimit(Resource::Nofile).maximum;

@@ -40,7 +40,8 @@ struct Records {
     numbers: BTreeMap<(String, u64), BTreeSet<u64>>,
 }
 
-/// If the plan has the load, switches on the lists of conversations, the wall, and a journal of all addresses.
+/// If the plan has the load, switches on the lists of conversations, the wall, and a
+/// journal of all addresses.
 pub(super) fn start(
     plan: &Plan,
     testbeds: &[Testbed],
@@ -207,7 +208,8 @@ impl JournalReceiver {
         Ok(())
     }
 
-    /// Waits for the records up to the present heads of all clusters. Returns the output of a failed verification.
+    /// Waits for the records up to the present heads of all clusters. Returns the output of a
+    /// failed verification.
     fn verify(&self, testbeds: &[Testbed]) -> anyhow::Result<Option<String>> {
         let mut verify = testbeds[0].nodes[0].command(&["journal", "verify", JOURNAL]);
         verify.arg(&self.path);

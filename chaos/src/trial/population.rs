@@ -10,7 +10,8 @@ use super::{Plan, sites};
 use crate::driver::TrafficDriver;
 use crate::history::{History, Movable, Placement, SiteHistory};
 
-/// The accounts of the traffic, then one new user for each node, one absent user, and the spare accounts of faults.
+/// The accounts of the traffic, then one new user for each node, one absent user, and the spare
+/// accounts of faults.
 pub(super) struct Population {
     /// The sites of each account. A client of the second cluster visits the position 1.
     pub(super) placements: Vec<Placement>,
@@ -57,7 +58,8 @@ impl Population {
             .collect()
     }
 
-    /// As [`Self::targets`], but each client of a run with sites connects to the last home of its account.
+    /// As [`Self::targets`], but each client of a run with sites connects to the last
+    /// home of its account.
     pub(super) fn targets_at_home(
         &self,
         testbeds: &[Testbed],

@@ -1,5 +1,5 @@
-//! After all faults were removed, a new client logs in at each node, sends itself a message, and writes to an absent
-//! user.
+//! After all faults were removed, a new client logs in at each node, sends itself a message, and
+//! writes to an absent user.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use crate::history::History;
 
 const TICK: Duration = Duration::from_millis(20);
 const TIME_MAX: Duration = Duration::from_secs(20);
-/// The number of sent stanzas: a presence, a message to itself, and a message to the offline account.
+/// The number of sent stanzas: a presence, a message to itself, and a message to
+/// the offline account.
 const STANZAS_SENT: u32 = 3;
 
 #[derive(Clone, Debug, Default)]

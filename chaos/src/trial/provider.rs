@@ -31,7 +31,8 @@ pub(super) fn check_plan(plan: &Plan) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Records the usage of the load's domain, if the run has the fault. The nodes have stored their counts when they stopped.
+/// Records the usage of the load's domain, if the run has the fault. The nodes have stored their
+/// counts when they stopped.
 pub(super) fn read_usage(node: &Node, history: &mut History) -> anyhow::Result<()> {
     let permitted = permitted_usage(history);
     let Some(provider) = &mut history.provider else {

@@ -1,4 +1,5 @@
-//! After the restart of all nodes, clients read their rosters, published items and archives, and the absent user logs in.
+//! After the restart of all nodes, clients read their rosters, published items and archives, and
+//! the absent user logs in.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -83,7 +84,8 @@ impl Readers {
         }
     }
 
-    /// A page of an archive has ended. Progress extends the time limit, because archives grow with the run.
+    /// A page of an archive has ended. Progress extends the time limit, because archives
+    /// grow with the run.
     fn archive_page(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
         if self
             .archives

@@ -11,7 +11,8 @@ use muster_testbed::{
 
 use crate::history::{History, Kind, Placement};
 
-/// Spare accounts for the faults: at each site, and at the last site, whose accounts fill its outbox.
+/// Spare accounts for the faults: at each site, and at the last site, whose
+/// accounts fill its outbox.
 const SPARE_ACCOUNTS: usize = 2;
 const SPARE_ACCOUNTS_OF_LAST_SITE: usize = 16;
 /// The iterations of the SCRAM keys, the minimum of RFC 7677.
@@ -31,7 +32,8 @@ pub(super) fn spare_accounts(sites: usize) -> impl Iterator<Item = Placement> {
     (0..sites).flat_map(move |site| std::iter::repeat_n(Placement::at(site), count(site)))
 }
 
-/// Starts and joins the sites, and creates each account at its home. The last site is a single node on SQLite.
+/// Starts and joins the sites, and creates each account at its home. The last site is a
+/// single node on SQLite.
 pub(super) fn start(
     config: &TestbedConfig,
     sites: usize,
@@ -61,7 +63,8 @@ pub(super) fn start(
         } else {
             config
         };
-        // The primary site has its accounts before it becomes a site. A joining cluster must be empty.
+        // The primary site has its accounts before it becomes a site. A joining
+        // cluster must be empty.
         let numbers = if site == 0 {
             numbers_at(site)
         } else {
@@ -82,7 +85,8 @@ pub(super) fn start(
     Ok(testbeds)
 }
 
-/// Searches all stores for the full addresses of the pairs within one site. Home registries have only bare addresses.
+/// Searches all stores for the full addresses of the pairs within one site. Home registries have
+/// only bare addresses.
 pub(super) fn search_stores(testbeds: &[Testbed], accounts: &Accounts, history: &mut History) {
     let local_sender = |message: &crate::history::Message| {
         let (from, to) = history.fixed_sites_of(message)?;

@@ -1,4 +1,5 @@
-//! The pictures of a run: availability by the second with its faults, and times to resume, by fault.
+//! The pictures of a run: availability by the second with its faults, and times
+//! to resume, by fault.
 
 use std::collections::BTreeMap;
 
@@ -122,7 +123,8 @@ fn by_site(
     plot(history, end, title, label, most, &series, 180.0)
 }
 
-/// Keeps the lowest and the highest point of each column of pixels, so that the picture of a long run stays small.
+/// Keeps the lowest and the highest point of each column of pixels, so that the picture of a
+/// long run stays small.
 fn thinned(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     let mut kept = Vec::new();
     for column in points.chunks(points.len().div_ceil(WIDTH as usize).max(1)) {
@@ -140,7 +142,8 @@ fn thinned(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     kept
 }
 
-/// The longest delay of a message by the second of its composition. Messages to offline accounts are excluded.
+/// The longest delay of a message by the second of its composition. Messages to offline
+/// accounts are excluded.
 fn delays(history: &History) -> Vec<(f64, f64)> {
     let mut longest = std::collections::BTreeMap::new();
     for message in history

@@ -1,4 +1,5 @@
-//! The effects of a run on its users: availability by the second, time to resume, and delays, by fault.
+//! The effects of a run on its users: availability by the second, time to resume,
+//! and delays, by fault.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +12,8 @@ use crate::history::{Disconnection, History, Kind, Message};
 const AVAILABLE_LATENCY_MAX: Duration = Duration::from_secs(1);
 /// The number of longest disconnections that are shown.
 const LONGEST_MAX: usize = 10;
-/// A message counts for a fault if it was sent within this time after it, and arrived before the next fault.
+/// A message counts for a fault if it was sent within this time after it, and arrived
+/// before the next fault.
 const INFLUENCE: Duration = Duration::from_secs(10);
 
 /// Count and effects of the faults of one kind.
@@ -19,10 +21,11 @@ const INFLUENCE: Duration = Duration::from_secs(10);
 pub struct FaultImpact {
     /// How often the fault was injected.
     pub times: usize,
-    /// How long clients were without their session, in seconds, sorted: from the moment they noticed.
+    /// How long clients were without their session, in seconds, sorted: from the
+    /// moment they noticed.
     pub resumed_after: Vec<f64>,
-    /// The highest latency of each connected pair after each fault, in seconds, sorted. It shows how long their slots were
-    /// unavailable.
+    /// The highest latency of each connected pair after each fault, in seconds, sorted. It shows
+    /// how long their slots were unavailable.
     pub waited: Vec<f64>,
     /// The time until the cluster had recovered, in seconds, sorted.
     pub whole_after: Vec<f64>,
@@ -37,7 +40,8 @@ fn is_local_chat(history: &History, message: &Message) -> bool {
                 .is_some_and(|(from, to)| from == to))
 }
 
-/// Messages between local pairs by the second in which they were composed: how many, and how many arrived within one.
+/// Messages between local pairs by the second in which they were composed: how many, and how many
+/// arrived within one.
 #[must_use]
 pub fn availability(history: &History) -> Vec<(f64, usize, usize)> {
     let mut seconds: Vec<(usize, usize)> = Vec::new();

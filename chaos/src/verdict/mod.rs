@@ -46,8 +46,8 @@ struct Report<'a> {
     incidents: &'a [Incident],
 }
 
-/// Checks all invariants, and writes report.md, report.json and charts into a directory. Returns the names of the violated
-/// invariants.
+/// Checks all invariants, and writes report.md, report.json and charts into a directory. Returns
+/// the names of the violated invariants.
 ///
 /// # Errors
 /// A file cannot be written.

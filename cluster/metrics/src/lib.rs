@@ -1,4 +1,5 @@
-//! Each metric has one declaration: see [`declare!`]. `/metrics` and `docs/metrics.md` follow the declarations.
+//! Each metric has one declaration: see [`declare!`]. `/metrics` and `docs/metrics.md`
+//! follow the declarations.
 
 mod outage;
 
@@ -9,7 +10,8 @@ pub use {inventory, metrics as facade};
 
 use metrics::{Key, Label, Level, Metadata, Recorder, Unit};
 
-/// Declares metrics. Each becomes a function that takes the values of its labels and returns the series.
+/// Declares metrics. Each becomes a function that takes the values of its labels and
+/// returns the series.
 ///
 /// ```text
 /// declare! {
@@ -20,10 +22,12 @@ use metrics::{Key, Label, Level, Metadata, Recorder, Unit};
 /// muster_sent_bytes_total("in").increment(512);
 /// ```
 ///
-/// The end of the name states the unit. A counter starts at zero for each combination of the listed values of its labels.
-/// So an alert sees the first increase. A gauge does the same if it says `= 0`. Other series appear with their first use.
+/// The end of the name states the unit. A counter starts at zero for each combination of the listed
+/// values of its labels. So an alert sees the first increase. A gauge does the same if it says
+/// `= 0`. Other series appear with their first use.
 ///
-/// Each call searches the recorder, and allocates if the metric has labels. Code that runs for each message keeps the series.
+/// Each call searches the recorder, and allocates if the metric has labels. Code that runs for each
+/// message keeps the series.
 #[macro_export]
 macro_rules! declare {
     (@find Counter) => { |recorder, key, source| recorder.register_counter(key, source) };
@@ -78,7 +82,8 @@ pub enum Kind {
 }
 
 impl Metric {
-    /// The unit. By the convention of Prometheus, it is the last word of the name before any `_total`.
+    /// The unit. By the convention of Prometheus, it is the last word of the name
+    /// before any `_total`.
     pub fn unit(&self) -> Unit {
         let last_word = self.name.trim_end_matches("_total").rsplit('_').next();
         last_word.and_then(Unit::from_string).unwrap_or(Unit::Count)
@@ -90,7 +95,8 @@ pub fn all() -> impl Iterator<Item = &'static Metric> {
     inventory::iter::<Metric>()
 }
 
-/// Describes all metrics to the current recorder, and creates the series that start at zero. Existing series keep their values.
+/// Describes all metrics to the current recorder, and creates the series that start at zero.
+/// Existing series keep their values.
 pub fn register() {
     for metric in all() {
         match metric.kind {

@@ -1,4 +1,5 @@
-//! Decides when a repeated failure is logged: one warning when an outage begins, and one line when it ends.
+//! Decides when a repeated failure is logged: one warning when an outage begins, and one
+//! line when it ends.
 //!
 //! The caller writes both lines, so they have its target and its fields.
 
@@ -15,7 +16,8 @@ const PERIOD: Duration = Duration::from_secs(60);
 /// The kind of a service, and its name among those of that kind.
 type Service = (&'static str, String);
 
-/// The services that fail, or have failed within the last period. A process has one log, and so one table.
+/// The services that fail, or have failed within the last period. A process has one
+/// log, and so one table.
 fn services() -> MutexGuard<'static, BTreeMap<Service, State>> {
     static SERVICES: Mutex<BTreeMap<Service, State>> = Mutex::new(BTreeMap::new());
     SERVICES.lock()
@@ -33,7 +35,8 @@ struct State {
 
 /// One observer of a service, such as one of the connections to a database.
 ///
-/// An outage begins with the first failure of any observer, and ends when no observer fails any more.
+/// An outage begins with the first failure of any observer, and ends when no
+/// observer fails any more.
 #[derive(Debug, Default)]
 pub struct Outage {
     service: Service,
@@ -96,7 +99,8 @@ impl Outage {
         is_due
     }
 
-    /// Records a success. Returns the seconds of the outage, if the caller must log its end. It locks only after a failure.
+    /// Records a success. Returns the seconds of the outage, if the caller must log its end. It
+    /// locks only after a failure.
     pub fn ends(&self) -> Option<u64> {
         let (mut services, now) = self.is_failing().then(|| (services(), Instant::now()))?;
         let was_failing = self.is_failing.swap(false, Ordering::Relaxed);

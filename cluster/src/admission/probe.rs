@@ -1,8 +1,8 @@
 //! Finds out which members of the view are alive, without a link to them.
 //!
-//! The asking process raises a request number beside the stored view, and keeps the epoch. Every node polls the register,
-//! and stores the number as its answer. Both sides repeat a write that was overwritten. An idle node writes nothing. The
-//! next view has no probe.
+//! The asking process raises a request number beside the stored view, and keeps the epoch. Every
+//! node polls the register, and stores the number as its answer. Both sides repeat a write that was
+//! overwritten. An idle node writes nothing. The next view has no probe.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,15 +17,16 @@ use crate::{Identity, Incarnation, Member, RegisterError, State, View, ViewRegis
 
 /// The pause between two reads of the answers.
 const READ_EVERY: Duration = Duration::from_millis(100);
-/// A member counts as dead after so many reads of one view without its answer: at least 5 s. A store that hangs delays
-/// the reads, and therefore does not shorten the time for answers.
+/// A member counts as dead after so many reads of one view without its answer: at least 5 s. A
+/// store that hangs delays the reads, and therefore does not shorten the time for answers.
 const READS_PER_VIEW: usize = 50;
 /// The limit of reads while the view keeps changing.
 const READS_MAX: usize = 600;
 /// The timeout for a connection to a link listener.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// Requests and answers in one view. A request removes no answer, so several processes can ask at once.
+/// Requests and answers in one view. A request removes no answer, so several
+/// processes can ask at once.
 #[derive(Default, Serialize, Deserialize)]
 struct Probe {
     /// The number of the last request. Zero: none.
@@ -73,7 +74,8 @@ impl Record {
         }))
     }
 
-    /// Adds the answer of this member if the answer is missing. Returns whether the record must be written.
+    /// Adds the answer of this member if the answer is missing. Returns whether the
+    /// record must be written.
     pub(crate) fn answer(&mut self, me: Incarnation) -> bool {
         let is_missing =
             !self.probe.has_answered(me, self.probe.request) && self.view.member_of(me).is_some();
@@ -83,7 +85,8 @@ impl Record {
         is_missing
     }
 
-    /// Writes the probe and a new identity, and keeps all other fields, also those of newer versions. False if the view has changed.
+    /// Writes the probe and a new identity, and keeps all other fields, also those of newer
+    /// versions. False if the view has changed.
     pub(crate) async fn write(&self, register: &dyn ViewRegister) -> Result<bool, RegisterError> {
         let mut fields: Map<String, Value> =
             serde_json::from_slice(&self.bytes).map_err(malformed)?;
@@ -111,7 +114,8 @@ pub(super) struct ProbeResult {
     pub(super) alive: Vec<Member>,
 }
 
-/// Asks all members that are not down. Returns early when all have answered, or one for which `is_enough` holds.
+/// Asks all members that are not down. Returns early when all have answered, or one for which
+/// `is_enough` holds.
 pub(super) async fn ask(
     register: &dyn ViewRegister,
     is_enough: impl Fn(&Member) -> bool,
@@ -146,7 +150,8 @@ pub(super) async fn ask(
     Err(RegisterError("running nodes keep changing the view".into()))
 }
 
-/// The members whose link address accepts connections. This finds members that are paused or cannot reach the store.
+/// The members whose link address accepts connections. This finds members that are paused or
+/// cannot reach the store.
 pub(super) async fn listening(members: Vec<Member>) -> Vec<Member> {
     let connect = |member: Member| async move {
         timeout(CONNECT_TIME_MAX, TcpStream::connect(member.link?))

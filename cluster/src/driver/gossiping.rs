@@ -20,7 +20,8 @@ use crate::{Epoch, GossipReport, Member, State, metrics};
 const GOSSIP_EVERY: Duration = Duration::from_millis(250);
 /// Silent nodes are contacted at this interval.
 const CONTACT_EVERY: Duration = Duration::from_secs(1);
-/// At most so many are chosen each time. An overloaded node hears few members, and must not get more work for that.
+/// At most so many are chosen each time. An overloaded node hears few members, and must not get
+/// more work for that.
 const CONTACTS_MAX: usize = 12;
 
 /// Gossips until the incarnation ends.
@@ -119,8 +120,8 @@ async fn contact_members(shared: &Shared, me: &Member, greet: impl Fn(SocketAddr
     }
 }
 
-/// Contacts all addresses of the seeds until another node is heard. DNS may not know the first nodes of a cluster when they start,
-/// so their names are resolved each time.
+/// Contacts all addresses of the seeds until another node is heard. DNS may not know the first
+/// nodes of a cluster when they start, so their names are resolved each time.
 async fn contact_seeds(
     shared: &Shared,
     me: &Member,

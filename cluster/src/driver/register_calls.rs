@@ -13,7 +13,8 @@ use crate::{Config, Epoch, Identity, Incarnation, RegisterError, View, ViewRegis
 /// Time limit of a call to the register.
 const REGISTER_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// Reads the view, answers a process that asks which members are alive, and stores the fingerprint of a new primary key.
+/// Reads the view, answers a process that asks which members are alive, and stores the fingerprint
+/// of a new primary key.
 pub(super) async fn load(
     register: Arc<dyn ViewRegister>,
     me: Incarnation,

@@ -32,7 +32,8 @@ impl MembershipDriver<'_> {
     fn report_lease(&mut self) {
         let shared = &self.resources.shared;
         let holds = shared.holds_lease();
-        // A slow or withdrawn node lacks its links by its own fault, so it must not advise a recovery.
+        // A slow or withdrawn node lacks its links by its own fault, so it must not
+        // advise a recovery.
         let is_slow = shared.meter.lock().fitness >= Fitness::Slow;
         let is_explained = holds || is_slow || shared.health.lock().withdrawn_for.is_some();
         self.ticks_without_lease = if is_explained {

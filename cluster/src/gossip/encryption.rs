@@ -1,7 +1,7 @@
-//! Encrypted gossip datagrams: version (1 byte), salt (16), nonce (12), ciphertext, tag (16). The cipher is AES-256-GCM
-//! with the cluster's name as associated data. The key is HMAC-SHA-256(cluster key, label ‖ salt). Each process has its
-//! own random salt, so random nonces stay far below their birthday bound. Datagrams that cannot be decrypted are
-//! dropped.
+//! Encrypted gossip datagrams: version (1 byte), salt (16), nonce (12), ciphertext, tag (16). The
+//! cipher is AES-256-GCM with the cluster's name as associated data. The key is
+//! HMAC-SHA-256(cluster key, label ‖ salt). Each process has its own random salt, so random nonces
+//! stay far below their birthday bound. Datagrams that cannot be decrypted are dropped.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,7 +29,8 @@ const SALT: usize = 16;
 const NONCE: usize = 12;
 const TAG: usize = 16;
 const HEAD: usize = 1 + SALT + NONCE;
-/// Number of derived keys of other processes that are kept. Deriving a key costs more than decrypting a datagram.
+/// Number of derived keys of other processes that are kept. Deriving a key costs more than
+/// decrypting a datagram.
 const KEYS_MAX: usize = 1024;
 const LABEL: &[u8] = b"muster gossip 1";
 /// Largest UDP payload.
@@ -145,7 +146,8 @@ impl DatagramCipher {
             .chain(derived)
             .find_map(decrypt)
             .ok_or("decryption")?;
-        // The key is kept only after it has decrypted a datagram. So an attacker's salts cost no memory.
+        // The key is kept only after it has decrypted a datagram. So an attacker's
+        // salts cost no memory.
         if self.keys.len() == KEYS_MAX {
             self.keys.clear();
         }

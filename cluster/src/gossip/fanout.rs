@@ -1,17 +1,20 @@
 //! Reduces the number of exchanges in large clusters.
 //!
-//! Each exchange lists all nodes, so its cost grows with the cluster. chitchat's interval and fan-out are fixed when it starts.
-//! Therefore the transport skips exchanges. The failure detector adapts to the longer intervals, and leases do not use gossip.
+//! Each exchange lists all nodes, so its cost grows with the cluster. chitchat's interval and
+//! fan-out are fixed when it starts. Therefore the transport skips exchanges. The failure detector
+//! adapts to the longer intervals, and leases do not use gossip.
 
 /// With n times so many members, a node begins only each n-th exchange.
 const NODES_PER_STEP: usize = 9;
-/// The limit of n. Two exchanges in a second remain, so news reaches all nodes within a few seconds.
+/// The limit of n. Two exchanges in a second remain, so news reaches all nodes
+/// within a few seconds.
 const STEPS_MAX: usize = 6;
 
 /// Chooses the exchanges that this node begins.
 #[derive(Default)]
 pub(super) struct Fanout {
-    /// The members of the view that are not down. Gossip's own count falls under overload, which would add exchanges.
+    /// The members of the view that are not down. Gossip's own count falls under overload, which
+    /// would add exchanges.
     pub(super) members: usize,
     skipped: usize,
     skipped_loads: usize,
@@ -23,7 +26,8 @@ impl Fanout {
         is_due(&mut self.skipped, self.members)
     }
 
-    /// Whether to publish the present load. It changes all the time, so each exchange would carry the loads of all nodes.
+    /// Whether to publish the present load. It changes all the time, so each exchange would carry
+    /// the loads of all nodes.
     pub(super) fn admits_load(&mut self) -> bool {
         is_due(&mut self.skipped_loads, self.members)
     }

@@ -16,7 +16,8 @@ struct Node {
     shares: Vec<u8>,
 }
 
-/// A load with this utilization in percent, this delay in milliseconds, and this processor time of a busy thread in millicores.
+/// A load with this utilization in percent, this delay in milliseconds, and this processor time of
+/// a busy thread in millicores.
 fn load((utilization_percent, delay_millis, thread_millicores): (u8, u64, u16)) -> Load {
     Load {
         utilization_percent,

@@ -1,4 +1,5 @@
-//! The accepting side of links. Peers that fail to authenticate are refused, counted, and logged once a minute.
+//! The accepting side of links. Peers that fail to authenticate are refused, counted, and
+//! logged once a minute.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use crate::JOIN_PREAMBLE;
 use crate::simulation::Environment;
 use crate::wire::{Control, Hello, Refusal, Welcome};
 
-/// How long a non-member keeps its permit after a failed handshake. This limits the attempts of its address.
+/// How long a non-member keeps its permit after a failed handshake. This limits the
+/// attempts of its address.
 const NON_MEMBER_PAUSE: Duration = Duration::from_secs(1);
 
 /// See [`Network::join_requests`](crate::Network::join_requests).
@@ -44,8 +46,8 @@ pub(crate) async fn listen(
         let (tcp, from) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                // Most likely the process has no file descriptor left. Meanwhile the connection waits in the kernel's
-                // queue.
+                // Most likely the process has no file descriptor left. Meanwhile the connection
+                // waits in the kernel's queue.
                 if let Some(times) = context.log_throttle.due("accept") {
                     tracing::warn!(times, %error, "a connection of another node cannot be accepted");
                 }
@@ -161,8 +163,9 @@ async fn serve(
         return;
     }
 
-    // An older link of the same pair is dead, even if this side has not noticed. It must have ended before this side
-    // reports the number of received messages. Otherwise messages would arrive twice.
+    // An older link of the same pair is dead, even if this side has not noticed. It must have
+    // ended before this side reports the number of received messages. Otherwise messages
+    // would arrive twice.
     remote.reset();
     let turn = timeout(
         context.limits.handshake_time_max,
@@ -214,7 +217,8 @@ struct AuthenticatedPeer {
     version: u16,
 }
 
-/// Authenticates the peer. None: the connection is the lane of an existing link and was passed to that.
+/// Authenticates the peer. None: the connection is the lane of an existing link and
+/// was passed to that.
 async fn authenticate(
     context: &LinkContext,
     stream: Stream,

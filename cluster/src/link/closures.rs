@@ -1,7 +1,8 @@
 //! Keeps a link closed after its connections have carried only pings.
 //!
-//! One of the two nodes then leaves the view, and takes no slots until the link opens again. Each return can delay users again.
-//! So a closure belongs to the peer's name and outlasts both incarnations, and each relapse doubles its time.
+//! One of the two nodes then leaves the view, and takes no slots until the link opens again. Each
+//! return can delay users again. So a closure belongs to the peer's name and outlasts both
+//! incarnations, and each relapse doubles its time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,8 @@ pub(crate) struct Closure {
 }
 
 impl Closures {
-    /// The closure of the link to that node. Forgets the former members whose closures no longer count.
+    /// The closure of the link to that node. Forgets the former members whose
+    /// closures no longer count.
     pub(crate) fn of(&self, node: &NodeId, now: Duration) -> Arc<Mutex<Closure>> {
         let mut closures = self.0.lock();
         closures

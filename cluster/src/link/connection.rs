@@ -1,4 +1,5 @@
-//! An established link, until it breaks or is reset: the connection for control frames, and its lane.
+//! An established link, until it breaks or is reset: the connection for control
+//! frames, and its lane.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -48,7 +49,8 @@ pub(super) async fn read_control(
     }
 }
 
-/// The tests of a peer's lanes since the last passed one. A timeout cancels a test, so each counts from its beginning.
+/// The tests of a peer's lanes since the last passed one. A timeout cancels a test, so each counts
+/// from its beginning.
 #[derive(Debug, Default)]
 pub(super) struct FailedTests {
     count: u32,
@@ -70,7 +72,8 @@ impl FailedTests {
 
 /// Ends the handshake with a test of the lane.
 ///
-/// A network that drops large packets still passes pings. This test keeps such a link closed, so that one of its nodes stays without slots.
+/// A network that drops large packets still passes pings. This test keeps such a link closed, so
+/// that one of its nodes stays without slots.
 pub(super) async fn test_lane(
     context: &LinkContext,
     remote: &Remote,
@@ -134,8 +137,8 @@ pub(super) async fn fill(
     }
 }
 
-/// Runs the link until it ends. `peer_received` is the number of messages that the peer has reported as received;
-/// `turn` is the lock that allows one link to a peer.
+/// Runs the link until it ends. `peer_received` is the number of messages that the peer has
+/// reported as received; `turn` is the lock that allows one link to a peer.
 pub(super) async fn run(
     context: &LinkContext,
     remote: &Arc<Remote>,

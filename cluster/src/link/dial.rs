@@ -1,5 +1,6 @@
-//! Keeps the link with one incarnation. The node with the lower name dials. If the link is missing, the other node
-//! probes: it connects briefly. A probe makes the first node dial, and shows whether a process listens there.
+//! Keeps the link with one incarnation. The node with the lower name dials. If the link is missing,
+//! the other node probes: it connects briefly. A probe makes the first node dial, and shows whether
+//! a process listens there.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -26,10 +27,11 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 const REDIAL: Backoff = Backoff::millis(40, 1_000);
 /// A refusal by a peer that does not know this node yet counts as this number of failures at least.
 const NON_MEMBER_FAILURES: u32 = 2;
-/// How long the other node waits before its first probe. Each attempt costs a TLS handshake; if fifty nodes start
-/// together, useless attempts would dominate.
+/// How long the other node waits before its first probe. Each attempt costs a TLS handshake; if
+/// fifty nodes start together, useless attempts would dominate.
 const FIRST_PROBE_AFTER: Duration = Duration::from_secs(1);
-/// A node begins the handshakes of so many links at once. More would delay the pings of the same thread, and break further links.
+/// A node begins the handshakes of so many links at once. More would delay the pings of the same
+/// thread, and break further links.
 pub(crate) const HANDSHAKES_AT_ONCE: usize = 4;
 /// The time for which a link waits for one of these permits. The peer's time limit runs meanwhile.
 const PERMIT_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -128,7 +130,8 @@ async fn attempt(
     Ok(())
 }
 
-/// Runs the handshakes of a link when a permit is free. A peer that does not answer loses its permit, and its handshakes continue.
+/// Runs the handshakes of a link when a permit is free. A peer that does not answer loses its
+/// permit, and its handshakes continue.
 async fn with_permit<T>(
     permits: &Semaphore,
     handshakes: impl Future<Output = Result<T, LinkError>>,

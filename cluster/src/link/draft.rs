@@ -1,5 +1,6 @@
-//! The draft of a link: a message that the application can extend until the lane writes. So related messages share their
-//! bytes without a further delay. A message that is sent directly follows the draft, which keeps the order.
+//! The draft of a link: a message that the application can extend until the lane writes. So related
+//! messages share their bytes without a further delay. A message that is sent directly follows the
+//! draft, which keeps the order.
 
 use std::any::Any;
 use std::fmt;
@@ -51,7 +52,8 @@ pub struct DraftLink<'a> {
 }
 
 impl DraftLink<'_> {
-    /// Whether the link accepts a draft of so many bytes. Otherwise the caller sends directly, and gets any error at once.
+    /// Whether the link accepts a draft of so many bytes. Otherwise the caller sends directly, and
+    /// gets any error at once.
     pub fn has_room(&self, bytes: usize) -> bool {
         !self.outbox.is_half_full(bytes)
     }
@@ -66,8 +68,8 @@ impl DraftLink<'_> {
         self.delayed.notify_one();
     }
 
-    /// Queues a message, even if the outbox is full, because its senders can no longer get an error.
-    /// False: the message cannot be encoded.
+    /// Queues a message, even if the outbox is full, because its senders can no longer get an
+    /// error. False: the message cannot be encoded.
     pub fn send<M: Message>(&mut self, message: &M) -> bool {
         let encoded =
             codec::encode_with_body(self.buffer, self.version, (message, &()), usize::MAX);
@@ -108,7 +110,8 @@ impl Remote {
         draft.flush(&mut link, is_forced);
     }
 
-    /// Sends content that has waited for [`DELAY_MAX`], or since the previous connection. The future never completes.
+    /// Sends content that has waited for [`DELAY_MAX`], or since the previous connection. The
+    /// future never completes.
     pub(super) async fn flush_delayed(&self) -> Result<(), LinkError> {
         loop {
             self.flush_draft(true);

@@ -23,8 +23,8 @@ pub(crate) fn version(hello: &Hello) -> Option<u16> {
     (newest >= hello.version_min.max(VERSION_MIN)).then_some(newest)
 }
 
-/// Checks a hello. `named` says whether the certificate contains the claimed name, `member` whether the view
-/// contains the incarnation.
+/// Checks a hello. `named` says whether the certificate contains the claimed name, `member` whether
+/// the view contains the incarnation.
 ///
 /// # Errors
 /// The refusal to send.

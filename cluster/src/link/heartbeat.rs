@@ -1,6 +1,6 @@
-//! Heartbeats of one incarnation: a ping to each peer, and the answers to pings of peers. In large clusters pings are
-//! rarer and answers travel with the next ping, because the number of pings grows with the square of the number of
-//! nodes.
+//! Heartbeats of one incarnation: a ping to each peer, and the answers to pings of peers. In large
+//! clusters pings are rarer and answers travel with the next ping, because the number of pings
+//! grows with the square of the number of nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,20 +15,21 @@ const PING_INTERVAL_MICROS: u64 = 250_000;
 /// The interval with many peers.
 const LARGE_CLUSTER_PING_INTERVAL_MICROS: u64 = 500_000;
 pub(crate) const LARGE_CLUSTER_PEERS: usize = 16;
-/// A peer that leaves so many pings in a row unanswered counts as silent. This does not apply with many peers, whose
-/// answers may be late.
+/// A peer that leaves so many pings in a row unanswered counts as silent. This does not apply with
+/// many peers, whose answers may be late.
 const UNANSWERED_MAX: u32 = 4;
 /// A pong carries this value in place of the time of the ping if it makes no promise.
 const NO_PROMISE: u64 = 0;
-/// A lane that confirms nothing for so long, although the peer answers pings, is replaced with its link.
+/// A lane that confirms nothing for so long, although the peer answers pings, is
+/// replaced with its link.
 const STUCK_TIME_MAX: Duration = Duration::from_secs(10);
 /// The same limit with many peers, whose threads may be busy that long.
 const LARGE_CLUSTER_STUCK_TIME_MAX: Duration = Duration::from_secs(60);
 /// If so many lanes in a row were stuck, the link counts as broken.
 const STUCK_LANES_MAX: u32 = 3;
 
-/// Sends pings until the task ends, at multiples of the interval. Nodes that share a machine ping at the same moments,
-/// so each process is woken once for all of them.
+/// Sends pings until the task ends, at multiples of the interval. Nodes that share a machine ping
+/// at the same moments, so each process is woken once for all of them.
 pub(crate) async fn send_pings(context: Arc<LinkContext>) {
     loop {
         let (every, stuck_time_max) = match is_large_cluster(&context) {
@@ -54,7 +55,8 @@ pub(crate) async fn send_pings(context: Arc<LinkContext>) {
     }
 }
 
-/// Commits and handovers wait for a member without a time limit. So two nodes that exchange only pings must not both stay members.
+/// Commits and handovers wait for a member without a time limit. So two nodes that exchange only
+/// pings must not both stay members.
 fn replace_stuck_link(context: &LinkContext, remote: &Remote) {
     let peer = &remote.peer.node;
     if remote.outbox.count_stuck() < STUCK_LANES_MAX {
@@ -79,7 +81,8 @@ pub(super) fn begin(context: &LinkContext, remote: &Remote) {
     ping(context, remote);
 }
 
-/// The peer has sent something. This is a sign of life only if the peer also receives what this node sends.
+/// The peer has sent something. This is a sign of life only if the peer also receives
+/// what this node sends.
 pub(super) fn record_activity(context: &LinkContext, remote: &Remote) {
     if !ignores_pings(context, remote) {
         remote.heard.store(now(context), Ordering::Relaxed);
@@ -122,8 +125,8 @@ fn ping(context: &LinkContext, remote: &Remote) {
     }
 }
 
-/// The time for which an answer was held back is added to the time of the ping. The sender cannot have sent the ping
-/// later than that, so neither the round trip nor the lease loses accuracy.
+/// The time for which an answer was held back is added to the time of the ping. The sender cannot
+/// have sent the ping later than that, so neither the round trip nor the lease loses accuracy.
 fn send_pong(context: &LinkContext, remote: &Remote) {
     let behind = remote.pending_pong.swap(0, Ordering::Relaxed);
     if behind == 0 {
@@ -142,8 +145,8 @@ fn send_pong(context: &LinkContext, remote: &Remote) {
     });
 }
 
-/// Whether the peer leaves pings unanswered. Such a peer does not receive what others send, and must be removed as fast
-/// as a silent one.
+/// Whether the peer leaves pings unanswered. Such a peer does not receive what others send, and
+/// must be removed as fast as a silent one.
 fn ignores_pings(context: &LinkContext, remote: &Remote) -> bool {
     remote.unanswered.load(Ordering::Relaxed) >= UNANSWERED_MAX && !is_large_cluster(context)
 }

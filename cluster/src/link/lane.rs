@@ -1,5 +1,6 @@
-//! The lane of a link: the connection that carries application messages. It runs on the application's threads,
-//! so a message passes no additional thread, and control frames do not wait behind messages.
+//! The lane of a link: the connection that carries application messages. It runs on the
+//! application's threads, so a message passes no additional thread, and control frames do not
+//! wait behind messages.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -155,8 +156,8 @@ async fn read(
                 }
                 continue;
             }
-            // The message is counted before it is delivered. If the connection breaks here, the peer must not send it
-            // again.
+            // The message is counted before it is delivered. If the connection breaks here, the
+            // peer must not send it again.
             remote.received.fetch_add(1, Ordering::Relaxed);
             match kind {
                 Kind::Message(version) => deliver_message(context, remote, version, &payload),
@@ -192,7 +193,8 @@ fn deliver_message(context: &LinkContext, remote: &Remote, version: u8, payload:
     }
 }
 
-/// The received part of a message that takes several frames. If the connection breaks, the next one brings the rest.
+/// The received part of a message that takes several frames. If the connection breaks, the next
+/// one brings the rest.
 struct PartialMessage<'a> {
     remote: &'a Remote,
     bytes: Arc<Vec<u8>>,
@@ -220,10 +222,12 @@ impl<'a> PartialMessage<'a> {
         }
     }
 
-    /// Decodes the message that ends with this part. Large messages are snapshots, which can take some time, so that happens
-    /// on a thread for slow work. Returns the bytes if they cannot be decoded.
+    /// Decodes the message that ends with this part. Large messages are snapshots, which can
+    /// take some time, so that happens on a thread for slow work. Returns the bytes if they
+    /// cannot be decoded.
     ///
-    /// The last part does not count as received yet. If the connection breaks meanwhile, the peer sends it again.
+    /// The last part does not count as received yet. If the connection breaks meanwhile, the
+    /// peer sends it again.
     async fn decode(
         &mut self,
         context: &LinkContext,

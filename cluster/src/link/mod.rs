@@ -1,5 +1,5 @@
-//! Links. Two nodes share two TLS connections: one for control frames, and one, the lane, for application messages.
-//! Messages arrive in order and exactly once while both incarnations live.
+//! Links. Two nodes share two TLS connections: one for control frames, and one, the lane, for
+//! application messages. Messages arrive in order and exactly once while both incarnations live.
 
 mod accept;
 mod closures;
@@ -48,7 +48,8 @@ pub(crate) trait Sink: Send + Sync {
     /// Takes a message that was encoded in that version.
     ///
     /// # Errors
-    /// The kind of a message that cannot be decoded, and the reason. The application has been informed.
+    /// The kind of a message that cannot be decoded, and the reason. The application
+    /// has been informed.
     fn deliver(
         &self,
         from: &Peer,
@@ -56,8 +57,8 @@ pub(crate) trait Sink: Send + Sync {
         payload: &[u8],
     ) -> Result<(), (&'static str, String)>;
 
-    /// Decodes a message that was encoded in that version, on any thread. `None`: it cannot be decoded, and the
-    /// application has not been informed.
+    /// Decodes a message that was encoded in that version, on any thread. `None`: it cannot be
+    /// decoded, and the application has not been informed.
     fn decode(&self, version: u8, payload: &[u8]) -> Option<Delivery>;
 }
 
@@ -170,11 +171,13 @@ pub(crate) struct Remote {
     parts: parking_lot::Mutex<Arc<Vec<u8>>>,
     heard: AtomicU64,
     rtt: AtomicU64,
-    /// The difference between this node's clock and the peer's last unanswered ping. Zero: every ping is answered.
+    /// The difference between this node's clock and the peer's last unanswered ping. Zero:
+    /// every ping is answered.
     pending_pong: AtomicU64,
     /// Number of pings since the last answered one.
     unanswered: AtomicU32,
-    /// When the last ping was sent that the peer answered while it knew no newer view than this node.
+    /// When the last ping was sent that the peer answered while it knew no newer
+    /// view than this node.
     answered: AtomicU64,
     /// The highest epoch that the peer has reported.
     known_epoch: AtomicU64,
@@ -249,7 +252,8 @@ impl Remote {
         }
     }
 
-    /// When the last ping was sent whose answer counts for the lease, on this node's clock. Zero: none.
+    /// When the last ping was sent whose answer counts for the lease, on this node's
+    /// clock. Zero: none.
     pub(crate) fn answered(&self) -> Duration {
         Duration::from_micros(self.answered.load(Ordering::Relaxed))
     }

@@ -1,5 +1,5 @@
-//! The queue of messages to one peer. Frames stay in it until the peer has confirmed them, so a link can break and be
-//! replaced without a lost or repeated message.
+//! The queue of messages to one peer. Frames stay in it until the peer has confirmed them, so a
+//! link can break and be replaced without a lost or repeated message.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -131,7 +131,8 @@ impl Outbox {
     /// Queues a control frame for the current connection.
     pub(crate) fn push_control(&self, frame: &[u8]) {
         let mut inner = self.inner.lock();
-        // Control frames are small and rare. A peer that does not read them is soon disconnected for its silence.
+        // Control frames are small and rare. A peer that does not read them is soon
+        // disconnected for its silence.
         if inner.control.len() < self.bytes_max {
             inner.control.extend_from_slice(frame);
             self.wake(inner);
@@ -140,7 +141,8 @@ impl Outbox {
 
     /// Returns the next frames to write, and waits for them if there are none.
     ///
-    /// After such a wait, the other ready tasks of the thread run first. Their frames then leave in the same write.
+    /// After such a wait, the other ready tasks of the thread run first. Their frames then leave
+    /// in the same write.
     pub(crate) async fn take(&self, flush_draft: impl Fn()) -> NextFrames {
         loop {
             let has_draft = std::mem::take(&mut self.inner.lock().has_draft);
@@ -153,7 +155,8 @@ impl Outbox {
             self.wake.notified().await;
             // Control frames alone do not wait, and a simulation has no system calls to save.
             if self.has_messages() && !simulation::is_active() {
-                // A yield in this task would end too early, because the reader of the same task may have woken it already.
+                // A yield in this task would end too early, because the reader of the same task may
+                // have woken it already.
                 drop(tokio::spawn(tokio::task::yield_now()).await);
             }
         }
@@ -184,8 +187,8 @@ impl Outbox {
         self.inner.lock().confirm(number);
     }
 
-    /// A new connection begins. The peer has reported the number of messages that it received; later ones are written
-    /// again.
+    /// A new connection begins. The peer has reported the number of messages that it received;
+    /// later ones are written again.
     pub(crate) fn rewind(&self, number: u64) {
         let mut inner = self.inner.lock();
         let number = number.min(inner.batched);
@@ -210,7 +213,8 @@ impl Outbox {
         self.inner.lock().bytes
     }
 
-    /// Whether messages wait on an established link and none was confirmed for `time_max`. The caller asks repeatedly.
+    /// Whether messages wait on an established link and none was confirmed for `time_max`. The
+    /// caller asks repeatedly.
     pub(crate) fn is_stuck(&self, is_up: bool, now: Duration, time_max: Duration) -> bool {
         let mut inner = self.inner.lock();
         let (named, waits) = (inner.highest, is_up && inner.bytes > 0);
@@ -225,7 +229,8 @@ impl Outbox {
         }
     }
 
-    /// Counts that the queue [is stuck](Self::is_stuck), and restarts that time. Returns the count since the last confirmation.
+    /// Counts that the queue [is stuck](Self::is_stuck), and restarts that time. Returns the count
+    /// since the last confirmation.
     pub(crate) fn count_stuck(&self) -> u32 {
         let mut inner = self.inner.lock();
         inner.last_progress = None;

@@ -1,7 +1,7 @@
 //! Limits the connections to the link listener whose peers have not authenticated yet.
 //!
-//! At the limit, a new connection displaces one that has sent nothing or makes no progress. So attackers cannot lock a member out.
-//! An address that belongs to no member has a lower limit.
+//! At the limit, a new connection displaces one that has sent nothing or makes no progress. So
+//! attackers cannot lock a member out. An address that belongs to no member has a lower limit.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use tokio::sync::Notify;
 
 /// The limit for each address that belongs to no member.
 const NON_MEMBER_HANDSHAKES_MAX: usize = 4;
-/// A handshake can be displaced after this time. Between members a handshake takes some milliseconds.
+/// A handshake can be displaced after this time. Between members a handshake takes
+/// some milliseconds.
 const PROGRESS_TIME: Duration = Duration::from_secs(1);
 
 /// All handshakes in progress.
@@ -49,7 +50,8 @@ impl PendingHandshakes {
         })
     }
 
-    /// A permit for a connection from that address. At the limit another connection is displaced, if possible.
+    /// A permit for a connection from that address. At the limit another connection is
+    /// displaced, if possible.
     pub(super) fn acquire(
         self: &Arc<Self>,
         source: IpAddr,
@@ -85,7 +87,8 @@ impl PendingHandshakes {
     }
 }
 
-/// Displaces the oldest connection that has sent nothing, or else the oldest one that makes no progress.
+/// Displaces the oldest connection that has sent nothing, or else the oldest one that
+/// makes no progress.
 fn displace_one(
     pending: &mut Vec<PendingHandshake>,
     now: Duration,

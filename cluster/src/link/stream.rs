@@ -52,7 +52,8 @@ impl Stream {
         SslStream::new(context.session()?, tcp).map_err(|e| LinkError::Tls(e.to_string()))
     }
 
-    /// Moves the stream to the current thread, whose runtime wakes its reader and writer from now on.
+    /// Moves the stream to the current thread, whose runtime wakes its reader and
+    /// writer from now on.
     pub(super) fn move_to_this_thread(&mut self) -> io::Result<()> {
         if let Stream::Tls(stream, _) = self {
             let same = stream.get_ref().as_fd().try_clone_to_owned()?;

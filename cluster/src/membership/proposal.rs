@@ -1,5 +1,5 @@
-//! Chooses the next view that this node wants, and the node that writes it: this node, or a peer if this node cannot
-//! reach the register.
+//! Chooses the next view that this node wants, and the node that writes it: this node, or a peer if
+//! this node cannot reach the register.
 
 use std::time::Duration;
 
@@ -52,9 +52,9 @@ impl Membership {
         self.register_called_at = now;
     }
 
-    /// Asks a peer that reaches the register to write the next view. This is as safe as a slow call: the register
-    /// accepts the view only if no other one came first. A node that cannot reach the register neither enters the view
-    /// nor goes up.
+    /// Asks a peer that reaches the register to write the next view. This is as safe as a slow
+    /// call: the register accepts the view only if no other one came first. A node that cannot
+    /// reach the register neither enters the view nor goes up.
     fn forward_proposal(&mut self, now: Duration, out: &mut Vec<Effect>) {
         let is_member = self.view.member_of(self.me.incarnation).is_some();
         if !is_member || now < self.forward_at {
@@ -70,8 +70,9 @@ impl Membership {
         }
     }
 
-    /// Ends the promises to members that the proposed view removes. If the view takes this node's own vote, its
-    /// promises to all members soon end, because it may not learn that the view was accepted.
+    /// Ends the promises to members that the proposed view removes. If the view takes this
+    /// node's own vote, its promises to all members soon end, because it may not learn that the
+    /// view was accepted.
     fn revoke_promises(&mut self, next: &View, now: Duration) {
         let had_vote = |m: &Member| {
             self.view
@@ -169,8 +170,8 @@ impl Membership {
         }
         let is_back = |peer: &Incarnation| *peer == me || self.suspicion.is_heard(*peer, now);
         if self.voted_against.iter().any(is_back) {
-            // The member is reachable after all. A new epoch invalidates the vote against it, which another node may
-            // still count.
+            // The member is reachable after all. A new epoch invalidates the vote against it, which
+            // another node may still count.
             return Some(self.view.next(self.view.members.clone()));
         }
         let key = self.lease.has_key(now);
@@ -179,9 +180,9 @@ impl Membership {
         verdict.next
     }
 
-    /// Whether this node may go up. It must reach the register and every member that is up, and a majority must know
-    /// the last change of the voters. Without voters there is no owner yet, and the first owner waits for no other
-    /// node.
+    /// Whether this node may go up. It must reach the register and every member that is up, and a
+    /// majority must know the last change of the voters. Without voters there is no owner yet, and
+    /// the first owner waits for no other node.
     fn may_go_up(&self) -> bool {
         let is_first = self.me.can_own() && self.view.voters().next().is_none();
         let reached = |m: &Member| {
@@ -192,12 +193,13 @@ impl Membership {
         self.is_register_up && (self.is_stand_alone || is_first || is_heard)
     }
 
-    /// Whether this node leaves because it has no link to a live peer. The node that leaves is, in this order:
-    /// one that drains, the one that lacks more links, the one that cannot reach the register, the one with the
-    /// higher name. While the view changes, no node leaves: many nodes that start at once on a busy machine are
-    /// silent at times, and leaving would add load.
+    /// Whether this node leaves because it has no link to a live peer. The node that leaves is, in
+    /// this order: one that drains, the one that lacks more links, the one that cannot reach the
+    /// register, the one with the higher name. While the view changes, no node leaves: many nodes
+    /// that start at once on a busy machine are silent at times, and leaving would add load.
     fn should_leave(&self, state: State, now: Duration) -> bool {
-        // All nodes may miss the same dead peer, whose last gossip has reported a missing link. The vote must come first.
+        // All nodes may miss the same dead peer, whose last gossip has reported a missing link. The
+        // vote must come first.
         let vote_time = if self.suspicion.do_all_lack_links(now) {
             PROMISE
         } else {
@@ -227,7 +229,8 @@ impl Membership {
                 .any(loses_to)
     }
 
-    /// The view with this incarnation in it. It replaces an older incarnation of this node, and takes over its vote.
+    /// The view with this incarnation in it. It replaces an older incarnation of this node, and
+    /// takes over its vote.
     fn view_with_self(&self) -> View {
         let before = self.view.member(&self.me.node);
         let voter = before.is_some_and(|m| m.voter);

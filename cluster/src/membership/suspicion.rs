@@ -1,7 +1,9 @@
-//! Tracks which members this node has lost, which other nodes agree, and which members it may therefore remove.
+//! Tracks which members this node has lost, which other nodes agree, and which members it
+//! may therefore remove.
 //!
-//! A node that lacks processor time distrusts the silence of others, as in Lifeguard (Dadgar et al., 2018). Its late ticks add a *grace*
-//! to each time limit. Otherwise the nodes of an overloaded machine would remove each other, faster than they repair their replicas.
+//! A node that lacks processor time distrusts the silence of others, as in Lifeguard (Dadgar et
+//! al., 2018). Its late ticks add a *grace* to each time limit. Otherwise the nodes of an
+//! overloaded machine would remove each other, faster than they repair their replicas.
 
 use std::time::Duration;
 
@@ -14,26 +16,30 @@ use crate::{Incarnation, Member, State, View};
 /// Interval between two requests for votes on a suspect. A vote is valid a few times as long.
 const VOTE_REQUEST_EVERY: Duration = Duration::from_millis(200);
 const VOTE_VALID_FOR: Duration = Duration::from_secs(1);
-/// Only so many voters ask at once. Each further group of this size waits longer by [`VOTE_VALID_FOR`], before and between its requests.
-/// Otherwise the votes would grow with the square of the number of nodes, and all nodes would write the same view.
+/// Only so many voters ask at once. Each further group of this size waits longer by
+/// [`VOTE_VALID_FOR`], before and between its requests. Otherwise the votes would grow with the
+/// square of the number of nodes, and all nodes would write the same view.
 const VOTERS_PER_GROUP: usize = 5;
 /// If gossip considers a peer alive, its silent link may take this time to be replaced.
 const REDIAL_TIME_MAX: Duration = Duration::from_secs(1);
-/// A peer that other nodes hear and that has been silent to this node for so long counts as a missing link in gossip.
+/// A peer that other nodes hear and that has been silent to this node for so long counts as a
+/// missing link in gossip.
 pub(super) const MISSING_AFTER: Duration = Duration::from_secs(1);
-/// After this silence the link counts as broken, and one of its two nodes leaves. Six pings fit into this time, and gossip has reached all
-/// nodes.
+/// After this silence the link counts as broken, and one of its two nodes leaves. Six pings fit
+/// into this time, and gossip has reached all nodes.
 const BROKEN_AFTER: Duration = Duration::from_millis(1500);
-/// The same time with many peers: seven pings, and time to replace a silent link. Where many nodes share few cores,
-/// silence is often a lack of processor time, and each node that leaves and returns costs the others more of it.
+/// The same time with many peers: seven pings, and time to replace a silent link. Where many nodes
+/// share few cores, silence is often a lack of processor time, and each node that leaves and
+/// returns costs the others more of it.
 const LARGE_CLUSTER_BROKEN_AFTER: Duration = Duration::from_millis(3500);
-/// Members that fail together are removed by one view, because a new view invalidates all votes. After the first
-/// majority this node waits at most so long for votes against others. Two nodes can differ by this time in noticing a
-/// failure.
+/// Members that fail together are removed by one view, because a new view invalidates all votes.
+/// After the first majority this node waits at most so long for votes against others. Two nodes can
+/// differ by this time in noticing a failure.
 const GATHER_TIME_MAX: Duration = Duration::from_secs(1);
 /// If the link to another peer broke within this time, that peer may have failed as well.
 const BROKEN_JUST_NOW: Duration = Duration::from_millis(200);
-/// If the clock jumps by more than this between two ticks, this node itself was suspended. The longer time is no silence of others.
+/// If the clock jumps by more than this between two ticks, this node itself was suspended. The
+/// longer time is no silence of others.
 const STALL: Duration = Duration::from_millis(700);
 /// A tick is late after this time, which is three intervals.
 const TICK_LATE: Duration = Duration::from_millis(300);
@@ -51,9 +57,11 @@ pub(super) struct Suspicion {
     peers: Unordered<HashMap<Incarnation, PeerState>>,
     ticked: Duration,
     voters: Vec<Incarnation>,
-    /// When the voters last changed. Promises that other nodes made under the previous view hold for a while.
+    /// When the voters last changed. Promises that other nodes made under the previous
+    /// view hold for a while.
     changed: Option<Duration>,
-    /// When the first majority against a member was complete, while this node waits for votes against others.
+    /// When the first majority against a member was complete, while this node waits for
+    /// votes against others.
     first_majority_at: Option<Duration>,
 }
 
@@ -68,8 +76,8 @@ pub(super) struct Verdict {
 #[derive(Clone, Debug, Hash)]
 struct PeerState {
     link: Link,
-    /// The member has never been up, so it owns nothing. It is removed only if its process is dead. Otherwise it would
-    /// come and go as long as its network is broken.
+    /// The member has never been up, so it owns nothing. It is removed only if its process is dead.
+    /// Otherwise it would come and go as long as its network is broken.
     is_new: bool,
     /// The peer's entry in gossip, if it has one.
     gossiped: Option<GossipEntry>,
@@ -223,7 +231,8 @@ impl Suspicion {
         }
     }
 
-    /// Time has passed. If the step is much longer than a tick, this node was suspended, and not the others.
+    /// Time has passed. If the step is much longer than a tick, this node was suspended,
+    /// and not the others.
     pub(super) fn tick(&mut self, now: Duration) {
         let gap = now.saturating_sub(self.ticked);
         self.ticked = now;
@@ -294,8 +303,9 @@ impl Suspicion {
             .min()
     }
 
-    /// Members that other nodes hear and that have been silent to this node for so long and its grace, with their entries in gossip.
-    /// So a slow node reports no missing link, and no healthy peer leaves in its place.
+    /// Members that other nodes hear and that have been silent to this node for so long and its
+    /// grace, with their entries in gossip. So a slow node reports no missing link, and no healthy
+    /// peer leaves in its place.
     pub(super) fn missing<'a>(
         &'a self,
         view: &'a View,
@@ -331,15 +341,16 @@ impl Suspicion {
         reported.min().is_some_and(|missing| missing > 0)
     }
 
-    /// Whether this node has lost the peer and has no promise to it. A node outside of the view is lost.
+    /// Whether this node has lost the peer and has no promise to it. A node outside
+    /// of the view is lost.
     pub(super) fn agrees(&self, suspect: Incarnation, now: Duration) -> bool {
         self.peers
             .get(&suspect)
             .is_none_or(|state| self.has_no_promise(state, now))
     }
 
-    /// Whether no promise of this node protects the peer: its process is dead, or it has been silent longer than a
-    /// promise lasts.
+    /// Whether no promise of this node protects the peer: its process is dead, or it has been
+    /// silent longer than a promise lasts.
     fn has_no_promise(&self, state: &PeerState, now: Duration) -> bool {
         let long_ago = |at: Duration| now.saturating_sub(at) >= self.usual_silence_max.max(PROMISE);
         match state.link {
@@ -350,8 +361,9 @@ impl Suspicion {
         }
     }
 
-    /// Computes the view without the members that a majority of voters, including this node, has lost. With an even
-    /// number of voters the store is one more. Asks the other voters about every suspect.
+    /// Computes the view without the members that a majority of voters, including this node,
+    /// has lost. With an even number of voters the store is one more. Asks the other voters
+    /// about every suspect.
     pub(super) fn verdict(
         &mut self,
         view: &View,
@@ -389,8 +401,8 @@ impl Suspicion {
                 view.voters().count(),
                 others().filter(|v| agrees(*v)).count(),
             );
-            // The store decides between two halves that cannot reach each other. It does not vote against a member that
-            // a voter still hears.
+            // The store decides between two halves that cannot reach each other. It does not vote
+            // against a member that a voter still hears.
             let is_tie = 2 * agreed == voters && others().all(|v| agrees(v) || !self.is_linked(v));
             if 2 * agreed > voters || (is_tie && has_key) {
                 lost.insert(suspect);
@@ -435,8 +447,8 @@ impl Suspicion {
         }
     }
 
-    /// Whether to wait for votes against members that may have failed together with the lost ones. This node waits only
-    /// while the remaining voters can still decide without the suspects.
+    /// Whether to wait for votes against members that may have failed together with the lost ones.
+    /// This node waits only while the remaining voters can still decide without the suspects.
     fn waits_for_more_votes(
         &mut self,
         view: &View,
@@ -467,7 +479,8 @@ impl PeerState {
             .is_some_and(|at| now.saturating_sub(*at) < VOTE_VALID_FOR)
     }
 
-    /// Whether the peer may soon be lost, too: its link broke recently, or it is silent and its time has nearly passed.
+    /// Whether the peer may soon be lost, too: its link broke recently, or it is silent and its
+    /// time has nearly passed.
     fn may_be_lost(&self, silence_max: Duration, changed: Option<Duration>, now: Duration) -> bool {
         let (Link::Up { heard } | Link::Lost { heard, .. }) = self.link;
         let silent = now.saturating_sub(heard.max(changed.unwrap_or_default()));

@@ -1,4 +1,5 @@
-//! Seeded histories of memberships, in memory. The conditions are checked after every step: see `world`.
+//! Seeded histories of memberships, in memory. The conditions are checked after every
+//! step: see `world`.
 
 mod register;
 mod roles;
@@ -435,8 +436,8 @@ fn a_node_that_stood_still_suspects_nobody_when_it_wakes() {
 fn a_word_that_was_given_is_taken_back_by_a_new_epoch() {
     let mut world = three();
     let epoch = world.register.as_ref().unwrap().epoch;
-    // Node 3 is asked whether it, too, has lost node 2, and says yes; then the link is there again. The store is away, or it
-    // would make way before.
+    // Node 3 is asked whether it, too, has lost node 2, and says yes; then the link is there again.
+    // The store is away, or it would make way before.
     world.cut(2, 3, Cut::Silent);
     world.run(Duration::from_secs(1));
     world.away = BTreeSet::from([1, 2, 3]);

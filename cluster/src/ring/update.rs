@@ -1,6 +1,6 @@
-//! Updates a table from one view to the next. A new member is compared only with the owner and the backup of each slot.
-//! Slots of a lost member are assigned again. With fifty members this takes a tenth of the time of a complete
-//! computation.
+//! Updates a table from one view to the next. A new member is compared only with the owner and the
+//! backup of each slot. Slots of a lost member are assigned again. With fifty members this takes a
+//! tenth of the time of a complete computation.
 
 use super::{MemberSeed, NO_MEMBER, Owners, RoutingTable};
 use crate::{Role, Slot, View};

@@ -35,7 +35,8 @@ impl Node {
         }
     }
 
-    /// Returns each new share with the second at which the node has taken it. The last step of a leaving node has the share zero.
+    /// Returns each new share with the second at which the node has taken it. The last step of a
+    /// leaving node has the share zero.
     fn run(&mut self, wanted: u8) -> Vec<(u64, u8)> {
         let mut taken = Vec::new();
         for _ in 0..3_000 {

@@ -1,7 +1,8 @@
 //! The numbers of one sender that a receiver has handled. This module is pure, and knows no clock.
 //!
-//! Each message names the *watermark* of its sender: all messages with lower numbers are confirmed.
-//! The receiver keeps each number until a watermark has passed it. So a late message is never taken for a duplicate.
+//! Each message names the *watermark* of its sender: all messages with lower numbers are
+//! confirmed. The receiver keeps each number until a watermark has passed it. So a late message is
+//! never taken for a duplicate.
 
 use std::collections::VecDeque;
 
@@ -9,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 /// So many numbers below the highest one need no further memory.
 const WINDOW: u32 = u64::BITS;
-/// The limit of blocks below the window. Beyond it the numbers of the oldest block count as new again.
+/// The limit of blocks below the window. Beyond it the numbers of the oldest block
+/// count as new again.
 const BLOCKS_MAX: usize = 4_096;
 
 /// A set of numbers, which wrap around.
@@ -128,7 +130,8 @@ impl HandledNumbers {
     }
 
     fn begin_backlog(&mut self, watermark: u32) {
-        // An account has hundreds of backlogs after a storm of logins, and most of them never get a second block.
+        // An account has hundreds of backlogs after a storm of logins, and most of them never
+        // get a second block.
         let mut backlog = Box::new(Backlog {
             watermark,
             blocks: VecDeque::with_capacity(1),

@@ -1,11 +1,12 @@
 //! The handover of one slot, as one node sees it. This module is pure, and knows no clock.
 //!
-//! Each view that gives the slot to this node adds an *arrival*, and each view that takes it away adds a *departure*.
-//! Views can follow each other faster than slots move. The moves finish in the order of their views all the same, so
-//! the slot passes each of its owners like a token.
+//! Each view that gives the slot to this node adds an *arrival*, and each view that takes it away
+//! adds a *departure*. Views can follow each other faster than slots move. The moves finish in the
+//! order of their views all the same, so the slot passes each of its owners like a token.
 //!
-//! A wait for another node ends in two ways only: the node answers, or a view removes it. A move waits only for moves
-//! of the same view or of earlier ones, so no wait is circular. `docs/protocol.md` explains the whole protocol.
+//! A wait for another node ends in two ways only: the node answers, or a view removes it. A move
+//! waits only for moves of the same view or of earlier ones, so no wait is circular.
+//! `docs/protocol.md` explains the whole protocol.
 
 use std::collections::VecDeque;
 
@@ -60,7 +61,8 @@ pub enum Source {
     Nobody,
 }
 
-/// The question of a new owner, and the statement of the node that answers it: this node has sent all that it has of the slot.
+/// The question of a new owner, and the statement of the node that answers it: this node has sent
+/// all that it has of the slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Transfer {
     /// The statement covers all entities and messages from the time before the view of this epoch.
@@ -74,7 +76,8 @@ pub struct Transfer {
 pub struct Conditions {
     /// The last epoch that this node has applied completely.
     pub applied_epoch: Epoch,
-    /// The last epoch that all active members have acknowledged. No message of an older view is on its way to this node.
+    /// The last epoch that all active members have acknowledged. No message of an older view is on
+    /// its way to this node.
     pub acknowledged_epoch: Epoch,
     /// Whether entities that were told to leave are still here.
     pub has_leaving_entities: bool,
@@ -89,9 +92,11 @@ pub enum Action {
     Promote(Incarnation),
     /// Start the entities from their snapshots in the store.
     RestoreSnapshots,
-    /// Tell all nodes which entities exist, so that they give up the others. Wait until they have received that.
+    /// Tell all nodes which entities exist, so that they give up the others. Wait until they
+    /// have received that.
     ReportLoss,
-    /// Pass on the parked messages that were first routed before this epoch, the oldest epoch first.
+    /// Pass on the parked messages that were first routed before this epoch, the
+    /// oldest epoch first.
     Release {
         /// The epoch of the next departure, or the highest number.
         before: Epoch,
@@ -168,7 +173,8 @@ impl Handover {
         });
     }
 
-    /// This node has owned the slot in the epoch `owned_in`, and the view of `epoch` gives it to another node.
+    /// This node has owned the slot in the epoch `owned_in`, and the view of `epoch` gives
+    /// it to another node.
     pub fn depart(&mut self, owned_in: Epoch, epoch: Epoch, to: Incarnation) {
         let direction = Direction::Departure {
             to: Some(to),
@@ -194,8 +200,8 @@ impl Handover {
     /// The view of this epoch has removed members. `others` are its other active members.
     /// `owner` is its owner of the slot, unless that is this node.
     ///
-    /// Entities and messages for a dead node go straight to that owner, past the owners between them. So each arrival
-    /// asks all members, and waits for the messages that they repeat.
+    /// Entities and messages for a dead node go straight to that owner, past the owners between
+    /// them. So each arrival asks all members, and waits for the messages that they repeat.
     pub fn remove_members(
         &mut self,
         epoch: Epoch,
@@ -253,7 +259,8 @@ impl Handover {
         self.may_lack_state = true;
     }
 
-    /// Begins the next action. `None`: the slot waits, an action is running, or [all moves have finished](Self::is_finished).
+    /// Begins the next action. `None`: the slot waits, an action is running, or
+    /// [all moves have finished](Self::is_finished).
     pub fn next(&mut self, conditions: Conditions) -> Option<Action> {
         while self.running.is_none() && self.is_due(conditions) {
             self.running = self.remaining_action(conditions);
@@ -371,7 +378,8 @@ impl Handover {
         !self.has_handed_over(Epoch::MAX)
     }
 
-    /// Whether all departures up to this epoch have finished. Only then does this node answer a [`Transfer`].
+    /// Whether all departures up to this epoch have finished. Only then does this node
+    /// answer a [`Transfer`].
     pub fn has_handed_over(&self, epoch: Epoch) -> bool {
         self.moves
             .iter()
@@ -414,7 +422,8 @@ impl Handover {
         })
     }
 
-    /// The way of a message that was first routed in this epoch. All messages of one epoch take the same way, which keeps their order.
+    /// The way of a message that was first routed in this epoch. All messages of one epoch take the
+    /// same way, which keeps their order.
     pub fn route(&self, first_epoch: Epoch) -> Route {
         let departure = self.moves.front().filter(|first| first_epoch < first.epoch);
         match departure.and_then(Move::destination) {

@@ -1,8 +1,9 @@
 //! The replicas of one entity, as its owner knows them. This module is pure, and knows no clock.
 //!
-//! **Each replica has every committed change.** So a successor can promote any replica without comparing versions.
-//! The owner keeps this true as Kafka's leader does for its in-sync replicas. Before it commits without a replica, it
-//! *revokes* that replica: the holder confirms that it has dropped the replica, or a view removes the holder.
+//! **Each replica has every committed change.** So a successor can promote any replica without
+//! comparing versions. The owner keeps this true as Kafka's leader does for its in-sync replicas.
+//! Before it commits without a replica, it *revokes* that replica: the holder confirms that it has
+//! dropped the replica, or a view removes the holder.
 
 use std::fmt;
 
@@ -24,7 +25,8 @@ pub struct ReplicaSet {
     appended: Lsn,
     committed: Lsn,
     quorum: Quorum,
-    /// The nodes that can have a replica, and get no further changes. Each of them blocks all commits.
+    /// The nodes that can have a replica, and get no further changes. Each of them
+    /// blocks all commits.
     former: Vec<FormerHolder>,
 }
 
@@ -56,7 +58,8 @@ struct FormerHolder {
 }
 
 impl ReplicaSet {
-    /// The set of an entity that starts at this owner. These nodes keep replicas from earlier owners.
+    /// The set of an entity that starts at this owner. These nodes keep replicas
+    /// from earlier owners.
     pub fn new(holders: impl IntoIterator<Item = Incarnation>) -> Self {
         let former = holders
             .into_iter()
@@ -126,13 +129,14 @@ impl ReplicaSet {
         ) && self.former.is_empty()
     }
 
-    /// Whether no snapshot and no revocation is on its way. Only then may the entity move, because a late one would
-    /// replace the replica of the next owner.
+    /// Whether no snapshot and no revocation is on its way. Only then may the entity move, because
+    /// a late one would replace the replica of the next owner.
     pub fn is_quiet(&self) -> bool {
         self.unconfirmed_snapshot().is_none() && !self.former.iter().any(|holder| holder.is_asked)
     }
 
-    /// The owner has sent a snapshot with all changes to that node, which is its backup node from now on.
+    /// The owner has sent a snapshot with all changes to that node, which is its
+    /// backup node from now on.
     pub fn set_backup(&mut self, node: Incarnation) {
         self.retire_backup();
 
@@ -157,7 +161,8 @@ impl ReplicaSet {
         }
     }
 
-    /// The changes so far need no second copy. Returns the nodes that the owner must ask to drop their replicas.
+    /// The changes so far need no second copy. Returns the nodes that the owner must ask to
+    /// drop their replicas.
     #[must_use]
     pub fn commit_alone(&mut self) -> Vec<Incarnation> {
         self.retire_backup();
@@ -166,10 +171,12 @@ impl ReplicaSet {
         self.revoke()
     }
 
-    /// That node has all changes up to `lsn`. Returns the nodes that the owner must ask to drop their replicas.
+    /// That node has all changes up to `lsn`. Returns the nodes that the owner must ask to
+    /// drop their replicas.
     #[must_use]
     pub fn confirm(&mut self, by: Incarnation, lsn: Lsn) -> Vec<Incarnation> {
-        // A link keeps its order. So until a node has answered a revocation, it confirms the revoked replica.
+        // A link keeps its order. So until a node has answered a revocation, it confirms
+        // the revoked replica.
         let is_revoked = self.former.iter().any(|holder| holder.node == by);
         let Quorum::Backup {
             node,

@@ -1,5 +1,5 @@
-//! The only file that uses bincode: version 2.0.1 with its standard configuration (little-endian, variable-length
-//! integers). The size of the frame bounds decoding.
+//! The only file that uses bincode: version 2.0.1 with its standard configuration (little-endian,
+//! variable-length integers). The size of the frame bounds decoding.
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use serde::Serialize;
@@ -9,8 +9,8 @@ use super::Control;
 use super::frame::{self, HEADER, Kind, PAYLOAD_MAX};
 use crate::Message;
 
-/// Memory that a decoder may claim, in bytes. A collection of small elements can need more than the size of its
-/// payload.
+/// Memory that a decoder may claim, in bytes. A collection of small elements can need more than the
+/// size of its payload.
 const CLAIM_MAX: usize = 4 * PAYLOAD_MAX;
 /// The same limit for messages of several frames.
 const LARGE_CLAIM_MAX: usize = 4 * MESSAGE_MAX;
@@ -43,7 +43,8 @@ fn configuration() -> Bounded<CLAIM_MAX> {
     bincode::config::standard().with_limit::<CLAIM_MAX>()
 }
 
-/// The size of a value on a link, in bytes. If the value cannot be encoded, only the part before the error counts.
+/// The size of a value on a link, in bytes. If the value cannot be encoded, only the part
+/// before the error counts.
 pub fn encoded_len<T: Serialize>(value: &T) -> usize {
     let mut size = bincode::enc::write::SizeWriter::default();
     drop(bincode::serde::encode_into_writer(
@@ -67,7 +68,8 @@ pub fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     decode_message(bytes).ok()
 }
 
-/// Appends room for a header and the value; on an error `out` is as it was. Returns where the frame begins.
+/// Appends room for a header and the value; on an error `out` is as it was. Returns
+/// where the frame begins.
 ///
 /// # Errors
 /// The value cannot be encoded within `payload_max`.
@@ -120,7 +122,8 @@ pub(crate) fn encode_with_body<M: Message>(
 fn finish_frames(out: &mut Vec<u8>, mut start: usize, version: u8) -> u64 {
     let length = out.len() - start - HEADER;
     let count = length.div_ceil(PAYLOAD_MAX).max(1);
-    // Each part gets a header. The last part moves first, so no second buffer is needed: a snapshot can be large.
+    // Each part gets a header. The last part moves first, so no second buffer is needed: a
+    // snapshot can be large.
     out.resize(out.len() + (count - 1) * HEADER, 0);
     for part in (1..count).rev() {
         let from = start + HEADER + part * PAYLOAD_MAX;

@@ -1,6 +1,6 @@
-//! The format of a frame: length of the payload (4 bytes), kind (1), version (1), CRC-32C of all fields but the length
-//! and itself (4), payload. Numbers are big-endian. For a control frame the version is that of this format; for a
-//! message it is that of the payload's encoding.
+//! The format of a frame: length of the payload (4 bytes), kind (1), version (1), CRC-32C of all
+//! fields but the length and itself (4), payload. Numbers are big-endian. For a control frame the
+//! version is that of this format; for a message it is that of the payload's encoding.
 
 use bytes::{Buf, Bytes, BytesMut};
 

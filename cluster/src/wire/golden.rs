@@ -1,5 +1,6 @@
-//! Compares the bytes of every control frame with those on file. A difference would break clusters of mixed versions.
-//! Views are JSON, so fields can be added to them. `GOLDEN=write cargo test -p muster-cluster golden` writes the file.
+//! Compares the bytes of every control frame with those on file. A difference would break clusters
+//! of mixed versions. Views are JSON, so fields can be added to them.
+//! `GOLDEN=write cargo test -p muster-cluster golden` writes the file.
 
 use std::fmt::Write;
 

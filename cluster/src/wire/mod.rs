@@ -1,5 +1,5 @@
-//! The control frames of links. Their format is frozen: variants are only appended, and `golden/` holds the bytes of
-//! each.
+//! The control frames of links. Their format is frozen: variants are only appended, and `golden/`
+//! holds the bytes of each.
 
 mod body;
 pub(crate) mod codec;
@@ -33,15 +33,15 @@ pub(crate) enum Control {
     Welcome(Welcome),
     /// The first and last frame of the accepting side, if it does not.
     Refuse(Refusal),
-    /// A heartbeat that asks for a pong. `sent` is the sender's own clock, `received` counts messages.
-    /// `time_millis` is the cluster time, if the sender knows it.
+    /// A heartbeat that asks for a pong. `sent` is the sender's own clock, `received` counts
+    /// messages. `time_millis` is the cluster time, if the sender knows it.
     Ping {
         sent: u64,
         received: u64,
         time_millis: Option<u64>,
     },
-    /// The answer to a ping. `sent` is the value of the ping plus the time for which the answer was held back. Zero:
-    /// the answer contains no promise.
+    /// The answer to a ping. `sent` is the value of the ping plus the time for which the answer was
+    /// held back. Zero: the answer contains no promise.
     Pong { sent: u64, received: u64 },
     /// The number of messages received since the peer's incarnation began.
     Ack { received: u64 },
@@ -57,11 +57,11 @@ pub(crate) enum Control {
     },
     /// The sender knows the view of that epoch. Its later answers to pings are valid for that view.
     Known { epoch: Epoch },
-    /// After its welcome, the accepting side asks for a second connection that begins with this frame: the lane. It
-    /// carries only messages and confirmations.
+    /// After its welcome, the accepting side asks for a second connection that begins with this
+    /// frame: the lane. It carries only messages and confirmations.
     Lane { key: u64 },
-    /// The sender cannot reach the register and asks the receiver to write this view there. This frame is sent only to
-    /// nodes that report by gossip that they reach the register.
+    /// The sender cannot reach the register and asks the receiver to write this view there. This
+    /// frame is sent only to nodes that report by gossip that they reach the register.
     Propose { bytes: Vec<u8> },
 }
 

@@ -1,4 +1,5 @@
-//! Clusters of integers in one process, over loopback or a simulated network. Every wait is for an event, and bounded.
+//! Clusters of integers in one process, over loopback or a simulated network. Every wait is for an
+//! event, and bounded.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -116,7 +117,8 @@ impl Fixture {
         }
     }
 
-    /// Pauses the clock, and gives all nodes a simulated network. The test needs a runtime of the flavor `local`.
+    /// Pauses the clock, and gives all nodes a simulated network. The test needs a runtime of
+    /// the flavor `local`.
     pub(crate) fn simulated() -> Fixture {
         tokio::time::pause();
         let mut fixture = Fixture::new();
@@ -217,7 +219,8 @@ impl Fixture {
 }
 
 impl Node {
-    /// Whether the node holds its lease and is ready. Only a simulated test can assert this for a node with peers.
+    /// Whether the node holds its lease and is ready. Only a simulated test can assert this for
+    /// a node with peers.
     pub(crate) fn serves(&self) -> bool {
         self.cluster.holds_lease() && self.cluster.is_ready()
     }

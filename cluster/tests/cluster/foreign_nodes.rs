@@ -111,7 +111,8 @@ async fn a_node_with_another_gossip_key_is_heard_by_nobody() {
     stage.register.roll_back(view.epoch, Some(view.to_bytes()));
     let c = stage.start_with(config).await;
     c.join().await;
-    // Links and the register make it a member; gossip knows nothing of it, and it nothing of others.
+    // Links and the register make it a member; gossip knows nothing of it, and it
+    // nothing of others.
     a.sees("c", State::Up).await;
     let known = |n: &crate::fixture::Node, of: &NodeId| {
         n.cluster

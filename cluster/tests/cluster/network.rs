@@ -1,4 +1,5 @@
-//! A network in memory, for nodes that run on the paused clock of their test. No lease ends because the machine is slow.
+//! A network in memory, for nodes that run on the paused clock of their test. No lease ends because
+//! the machine is slow.
 
 use std::collections::BTreeMap;
 use std::io;

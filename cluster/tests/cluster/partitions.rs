@@ -1,5 +1,5 @@
-//! Links that lose bytes in one or both directions. A majority continues, the rest is fenced, and the cluster recovers
-//! by itself.
+//! Links that lose bytes in one or both directions. A majority continues, the rest is fenced, and
+//! the cluster recovers by itself.
 
 use muster_cluster::{Liveness, State};
 use tokio::time::timeout;

@@ -1,4 +1,5 @@
-//! Rate limits for rare operations on one account. The store has their counters, so a limit holds for all nodes together.
+//! Rate limits for rare operations on one account. The store has their counters, so a limit holds
+//! for all nodes together.
 
 use std::time::Duration;
 
@@ -33,7 +34,8 @@ const LINK_RATE: Rate = Rate {
 struct Counter {
     /// Its time is the date, because the record outlasts the cluster time.
     bucket: TokenBucket,
-    /// A random number of the last request. Without it, simultaneous requests would store equal values, and count once.
+    /// A random number of the last request. Without it, simultaneous requests would store equal
+    /// values, and count once.
     claim: u64,
 }
 
@@ -45,7 +47,8 @@ pub async fn count_export(host: &AccountService, account: &BareJid) -> Result<bo
     count(host, account, EXPORTS, &EXPORT_RATE).await
 }
 
-/// Counts a password link that is sent to the user of an account. Returns `false` if the account is at its limit.
+/// Counts a password link that is sent to the user of an account. Returns `false` if the
+/// account is at its limit.
 ///
 /// # Errors
 /// The store has failed.

@@ -66,7 +66,8 @@ pub enum ArchiveError {
 pub struct ArchiveSize {
     /// The account or the room.
     pub address: String,
-    /// The stored messages: their number, their bytes as XML, and the first and the last id. An id contains a timestamp.
+    /// The stored messages: their number, their bytes as XML, and the first and the last id. An id
+    /// contains a timestamp.
     pub stored: Size,
     /// The number of messages that were removed because of the limits of the configuration.
     pub removed: u64,
@@ -83,7 +84,8 @@ pub struct Archives {
 }
 
 impl Archives {
-    /// The size of each archive of an account or a room, the one with the most bytes first. Empty archives are left out.
+    /// The size of each archive of an account or a room, the one with the most bytes first. Empty
+    /// archives are left out.
     ///
     /// # Errors
     /// The store has failed.
@@ -168,7 +170,8 @@ impl Archives {
         Ok(self.storage.write(Batch::unfenced(writes)).await?)
     }
 
-    /// Writes the personal data of an account, as one line of JSON for each record. Secrets and internal state are left out.
+    /// Writes the personal data of an account, as one line of JSON for each record. Secrets and
+    /// internal state are left out.
     ///
     /// # Errors
     /// The address is invalid, the store has failed, or the output cannot be written.
@@ -188,9 +191,11 @@ impl Archives {
         }
     }
 
-    /// Some records of [`Archives::export_json`], and the `after` of the next page: a table and an id. Only a log ends a page.
+    /// Some records of [`Archives::export_json`], and the `after` of the next page: a table and an
+    /// id. Only a log ends a page.
     ///
-    /// `running` are the options of a running node, which has the shared groups. Without them, the first page reads all groups.
+    /// `running` are the options of a running node, which has the shared groups. Without them, the
+    /// first page reads all groups.
     pub async fn export_page(
         &self,
         address: &str,
@@ -386,7 +391,8 @@ fn invalid_address(address: &str) -> ArchiveError {
     ArchiveError::Address(address.to_owned())
 }
 
-/// An export has the data that a retired account keeps, and some lists. The other tables can hold keys.
+/// An export has the data that a retired account keeps, and some lists. The other
+/// tables can hold keys.
 fn is_exported(table: &Table) -> bool {
     table.removal == Removal::Retire && ![ARCHIVE_SIZE.name, ROSTER.name].contains(&table.name)
         || [
@@ -398,7 +404,8 @@ fn is_exported(table: &Table) -> bool {
         .contains(&table.name)
 }
 
-/// The record for a stored field, without the keys of the store and without secrets. `None`: the field is internal state.
+/// The record for a stored field, without the keys of the store and without secrets. `None`: the
+/// field is internal state.
 fn exported(table: &str, field: &str, value: Value) -> Option<Value> {
     let only = |value: &Value, names: &[&str]| {
         Value::from_iter(names.iter().map(|name| (*name, value[*name].clone())))

@@ -62,7 +62,8 @@ pub struct ListedRevision {
     pub at: u64,
     /// An account, a token, or a command.
     pub author: String,
-    /// `keys` of the cluster, delivery `rules`, a hosted `domain`, or the settings of ad-hoc `commands`.
+    /// `keys` of the cluster, delivery `rules`, a hosted `domain`, or the settings of
+    /// ad-hoc `commands`.
     #[schema(value_type = String)]
     pub subject: Subject,
     /// The domain of these settings. Null: the cluster.
@@ -132,7 +133,8 @@ pub struct History {
 }
 
 impl History {
-    /// Reads the history of a domain, or else that of the cluster. Another site than the primary has only its own keys.
+    /// Reads the history of a domain, or else that of the cluster. Another site than the primary
+    /// has only its own keys.
     pub async fn read(editor: &Editor<'_>, domain: Option<&str>) -> Result<Self, SettingsError> {
         let is_primary = muster_sites::read_site_table(editor.storage)
             .await?
@@ -184,7 +186,8 @@ impl History {
         }
     }
 
-    /// The revision with this number, or the last one that is not undone. A tenant cannot choose the latter for the cluster.
+    /// The revision with this number, or the last one that is not undone. A tenant cannot choose
+    /// the latter for the cluster.
     pub fn find(self, number: Option<u64>) -> Result<Revision, SettingsError> {
         let is_own = |it: &Revision| {
             self.horizon

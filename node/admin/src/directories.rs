@@ -1,4 +1,5 @@
-//! The synchronisation with directories as administrators see it: its state at the responsible nodes, and its warnings.
+//! The synchronisation with directories as administrators see it: its state at the responsible
+//! nodes, and its warnings.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,8 @@ pub struct DirectoryStatus {
     pub report: Report,
 }
 
-/// The state of one domain. For an empty name, that of all domains that have a directory, without their skipped entries.
+/// The state of one domain. For an empty name, that of all domains that have a directory, without
+/// their skipped entries.
 pub async fn status(
     system: &System,
     domains: &StoredDomains,
@@ -67,7 +69,8 @@ pub async fn status(
     names.into_keys().map(status).collect()
 }
 
-/// Requests a pass. Returns the responsible node and the number of the request; `None`: no node synchronises the domain now.
+/// Requests a pass. Returns the responsible node and the number of the request; `None`: no node
+/// synchronises the domain now.
 pub async fn request_pass(system: &System, domain: &str, is_full: bool) -> Option<(String, u64)> {
     let answers = query_all(system, &rpc::Synchronise(domain.into(), is_full)).await;
     answers

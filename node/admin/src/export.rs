@@ -1,4 +1,5 @@
-//! The export of whole domains as XEP-0227: as one document, or as one file for each account, which Prosody reads.
+//! The export of whole domains as XEP-0227: as one document, or as one file for each account,
+//! which Prosody reads.
 
 use std::fs::OpenOptions;
 use std::io::{self, BufWriter, Write};
@@ -168,7 +169,8 @@ impl Export<'_> {
     }
 }
 
-/// Random keys, which no password matches. Other servers do not create an account without keys, so its name would be free.
+/// Random keys, which no password matches. Other servers do not create an account without keys, so
+/// its name would be free.
 fn unknown_password() -> Credentials {
     let [salt, stored_key, server_key] = rand::random::<[[u8; 20]; 3]>().map(Vec::from);
     Credentials {

@@ -40,7 +40,8 @@ pub struct NodeHealth {
     /// The faults for which the node has just refused messages.
     refusals: Vec<Finding>,
     warnings: Vec<String>,
-    /// The app servers to which push notifications fail, by domain: `reason`, `failures`, and the time `at` of the last failure.
+    /// The app servers to which push notifications fail, by domain: `reason`, `failures`, and the
+    /// time `at` of the last failure.
     #[serde(default)]
     #[schema(value_type = Object)]
     push: BTreeMap<String, FailingAppServer>,
@@ -52,7 +53,8 @@ pub struct NodeHealth {
 }
 
 impl NodeHealth {
-    /// The state without text that can quote a setting or an error, for a support bundle. A member that is not named here is empty.
+    /// The state without text that can quote a setting or an error, for a support bundle. A member
+    /// that is not named here is empty.
     pub(crate) fn redacted(self) -> Self {
         // The origin of a certificate can be the URL of its authority.
         let without_origin = |certificate| Certificate {
@@ -233,7 +235,8 @@ fn task_warnings(task: &TaskStatus) -> Vec<String> {
     warnings
 }
 
-/// The findings that `read` gets from the store. If the store fails or is slow, one warning says that the state of `subject` is unknown.
+/// The findings that `read` gets from the store. If the store fails or is slow, one warning says
+/// that the state of `subject` is unknown.
 pub(crate) async fn stored_findings(
     check: Check,
     subject: &str,
@@ -299,7 +302,8 @@ fn warning(level: Severity, what: String, fix: &str) -> Finding {
     Check::Cluster.finding(level, what, fix)
 }
 
-/// Whether two nodes of one version have different settings. Versions are not compared, because they can have different keys.
+/// Whether two nodes of one version have different settings. Versions are not compared, because
+/// they can have different keys.
 fn settings_differ(nodes: &[&NodeHealth]) -> bool {
     nodes.iter().any(|one| {
         nodes
@@ -403,7 +407,8 @@ fn push_advice(reason: PushFailure) -> (&'static str, &'static str) {
     }
 }
 
-/// The load that a member reports by gossip. Gossip keeps the last report of a process that has ended, which no longer holds.
+/// The load that a member reports by gossip. Gossip keeps the last report of a process that has
+/// ended, which no longer holds.
 fn reported_load(seen: &MemberStatus) -> Option<Load> {
     let report = seen
         .gossip

@@ -23,7 +23,8 @@ pub struct ImportStatus {
     pub state: ImportState,
     /// The part of its source that the command has handled, from 0 to 100.
     pub percent: u8,
-    /// The number of accounts, rooms and publish-subscribe nodes of the domain that are out of service.
+    /// The number of accounts, rooms and publish-subscribe nodes of the domain that
+    /// are out of service.
     pub addresses: u64,
     /// The start of the first run, in seconds since 1970.
     pub since: u64,

@@ -32,7 +32,8 @@ pub struct NewInvitation {
     pub from: Option<String>,
     /// The domain, if there are several.
     pub domain: Option<String>,
-    /// The ids of the shared groups that the new user joins. They must not grant a role or come from a directory.
+    /// The ids of the shared groups that the new user joins. They must not grant a role or
+    /// come from a directory.
     #[serde(default)]
     pub groups: Vec<String>,
     /// The number of days for which the invitation is valid.
@@ -50,10 +51,12 @@ pub struct Links {
     pub expires: String,
 }
 
-/// Creates an invitation to register an account. The invitation ends when its `issuer` or its `api_token` loses access.
+/// Creates an invitation to register an account. The invitation ends when its `issuer` or its
+/// `api_token` loses access.
 ///
 /// # Errors
-/// The request names an unknown domain, account or group, or reserves the name of an existing account.
+/// The request names an unknown domain, account or group, or reserves the name of
+/// an existing account.
 pub async fn create(
     host: &AccountService,
     request: &NewInvitation,

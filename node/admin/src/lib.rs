@@ -1,4 +1,5 @@
-//! Administrative operations and the state of the dashboard. The HTTP API and the command line both call them.
+//! Administrative operations and the state of the dashboard. The HTTP API and the command
+//! line both call them.
 
 pub mod account_rates;
 pub mod archives;

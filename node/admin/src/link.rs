@@ -1,7 +1,7 @@
 //! Binds an account to a user of a source, or makes it local. The account keeps its data.
 //!
-//! No source can take over an account of another source, because equal names do not prove that two users are one person.
-//! An administrator states that by a link.
+//! No source can take over an account of another source, because equal names do not prove that two
+//! users are one person. An administrator states that by a link.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +47,8 @@ pub struct LinkRequest {
     /// Reports the results, and changes nothing.
     #[serde(default)]
     pub dry_run: bool,
-    /// Also links administrators, and other accounts that the settings name. By default they are skipped.
+    /// Also links administrators, and other accounts that the settings name. By
+    /// default they are skipped.
     #[serde(default)]
     pub with_roles: bool,
     /// For `oidc`: an account without `subject` goes to the first user who logs in with its name.
@@ -85,7 +86,8 @@ pub struct LinkedAccount {
     pub note: Option<String>,
 }
 
-/// `unchanged`: the account belongs to this user already. `skipped`: it has a role, or the source lacks its user.
+/// `unchanged`: the account belongs to this user already. `skipped`: it has a role, or the
+/// source lacks its user.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[allow(missing_docs)] // comments would enter the OpenAPI document
@@ -112,7 +114,8 @@ fn refusal(jid: &BareJid, why: &'static str) -> UserError {
     UserError::Source(jid.clone(), why)
 }
 
-/// Whether the account has this binding already. A request without a subject keeps the one that a login has bound.
+/// Whether the account has this binding already. A request without a subject keeps the one that
+/// a login has bound.
 fn has_binding(old: &Credentials, new: &Credentials) -> bool {
     match (&old.external, &new.external) {
         (Some(known), Some(user)) => {
@@ -138,7 +141,8 @@ impl Linker<'_> {
         self.users.run(jid, Operation::Create(Box::new(new))).await
     }
 
-    /// Changes the source of an account. `audit` gets the old and the new credentials, and whether the change is confirmed.
+    /// Changes the source of an account. `audit` gets the old and the new credentials, and whether
+    /// the change is confirmed.
     pub async fn link(
         &self,
         entry: &LinkEntry,
@@ -161,7 +165,8 @@ impl Linker<'_> {
         if has_binding(&old, &new) {
             return Ok((LinkResult::Unchanged, None));
         }
-        // Other administrators cannot set the password of such an account, and so cannot read its messages.
+        // Other administrators cannot set the password of such an account, and so cannot
+        // read its messages.
         if old.external.is_some() && !self.administers_cluster() {
             return Err(refusal(
                 &jid,
@@ -247,7 +252,8 @@ impl Linker<'_> {
                 return Err(refusal(jid, "a local account has no subject"));
             }
             SourceName::Local => return Ok(kept),
-            // The directory can give this user a role later, which the holder of the subject would get.
+            // The directory can give this user a role later, which the holder of the
+            // subject would get.
             SourceName::Ldap | SourceName::Http
                 if subject.is_some() && !self.administers_cluster() =>
             {
@@ -287,7 +293,8 @@ impl Linker<'_> {
         Ok(Credentials { subject, ..kept }.mirroring(&user))
     }
 
-    /// Refuses a link that would lock out an administrator, or give a tenant's source rights outside its domain.
+    /// Refuses a link that would lock out an administrator, or give a tenant's source rights
+    /// outside its domain.
     fn check_roles(&self, jid: &BareJid, new: &Credentials) -> Result<(), UserError> {
         let (options, domain) = (self.users.host.options(), jid.domain().as_str());
         let Some(user) = new.external.as_ref().filter(|_| options.is_reserved(jid)) else {

@@ -1,4 +1,5 @@
-//! The login history of an account from all nodes, and the file that keeps the history of a stand-alone node over a restart.
+//! The login history of an account from all nodes, and the file that keeps the history of a
+//! stand-alone node over a restart.
 
 use std::io::{self, BufReader, BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -42,7 +43,8 @@ pub async fn of_account(system: &System, account: &BareJid) -> Logins {
     Logins { logins, missing }
 }
 
-/// The last known login of each account, in seconds since 1970. A login writes nothing, so the store knows only ended sessions.
+/// The last known login of each account, in seconds since 1970. A login writes nothing, so the
+/// store knows only ended sessions.
 pub async fn last(system: &System, accounts: &[String]) -> Vec<Option<u64>> {
     let (storage, request) = (&*system.storage(), rpc::LastLogins(accounts.to_vec()));
     let stored = accounts.iter().map(|account| async move {
@@ -117,7 +119,8 @@ pub fn erase_saved(config: &Config, account: &BareJid) -> io::Result<()> {
     write(&file, &copies)
 }
 
-/// Reads the file and removes it. Otherwise a crash would bring back the records of removed accounts.
+/// Reads the file and removes it. Otherwise a crash would bring back the records
+/// of removed accounts.
 fn take(path: &Path) -> io::Result<Vec<LoginCopy>> {
     let file = match std::fs::File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

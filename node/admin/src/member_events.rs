@@ -27,8 +27,8 @@ pub struct Event {
     /// Distinguishes two runs of a node.
     pub(crate) incarnation: u64,
     pub(crate) what: EventKind,
-    /// The duration in milliseconds: from the loss of the link until other nodes had taken over, or until all slots had
-    /// moved. Not set while slots are moving.
+    /// The duration in milliseconds: from the loss of the link until other nodes had taken over, or
+    /// until all slots had moved. Not set while slots are moving.
     pub(crate) took_ms: Option<u64>,
 }
 
@@ -170,7 +170,8 @@ impl Events {
     }
 }
 
-/// The events that several nodes have observed, each once, newest first. The longest duration counts.
+/// The events that several nodes have observed, each once, newest first. The
+/// longest duration counts.
 pub fn merged(observed: impl IntoIterator<Item = Event>) -> Vec<Event> {
     let mut all: Vec<Event> = Vec::new();
     for event in observed {

@@ -8,15 +8,18 @@ use muster_proto::store::StoreError;
 
 use super::users::Users;
 
-/// Whether the password of an account is set in this server, and not in a directory or at a login service.
+/// Whether the password of an account is set in this server, and not in a directory or
+/// at a login service.
 pub fn has_local_password(options: &Options, account: &BareJid, found: &Credentials) -> bool {
     let domain = options.domain(account.domain().as_str());
     found.external.is_none() && domain.is_some_and(|domain| !domain.provider.is_read_only)
 }
 
-/// Sets the password of a user who has proved the current one. As each new password, it revokes all other access.
+/// Sets the password of a user who has proved the current one. As each new password, it
+/// revokes all other access.
 ///
-/// `seen` are the credentials before that proof. So a thief who knows the old password cannot overwrite a simultaneous reset.
+/// `seen` are the credentials before that proof. So a thief who knows the old password cannot
+/// overwrite a simultaneous reset.
 ///
 /// # Errors
 /// [`AccountError::Busy`] if the credentials have changed since. Otherwise as [`Operation::run`].

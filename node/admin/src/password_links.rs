@@ -1,7 +1,9 @@
-//! One-time links at which a user chooses a password. They serve password resets and the first administrator.
+//! One-time links at which a user chooses a password. They serve password resets and the
+//! first administrator.
 //!
-//! An account has at most one link. Its record is in the map of the account's dashboard sessions. Each change of the password or
-//! the state, and the removal of the account, deletes that map in the same batch.
+//! An account has at most one link. Its record is in the map of the account's dashboard
+//! sessions. Each change of the password or the state, and the removal of the account, deletes
+//! that map in the same batch.
 
 use jid::BareJid;
 use muster_actors::AccountService;
@@ -54,7 +56,8 @@ struct Record {
 pub enum Recipient {
     /// The issuer, who needs [`Scope::Accounts`].
     Issuer,
-    /// Only the operator's webhooks, which pass it to the user. So [`Scope::Support`] is sufficient for the issuer.
+    /// Only the operator's webhooks, which pass it to the user. So [`Scope::Support`] is
+    /// sufficient for the issuer.
     Webhook,
 }
 
@@ -94,7 +97,8 @@ impl LinkAccount {
     }
 }
 
-/// Creates a link for its issuer, which replaces an earlier one. The caller has checked the rights of `issuer`.
+/// Creates a link for its issuer, which replaces an earlier one. The caller has checked the
+/// rights of `issuer`.
 ///
 /// # Errors
 /// The account does not exist, is disabled, or is managed in another system.
@@ -225,8 +229,9 @@ pub async fn is_valid(
     })
 }
 
-/// Sets the password, which deletes the link and ends all sessions and tokens. Returns `false` if the link is not valid.
-/// Of several simultaneous attempts on any nodes, one succeeds. If its node dies meanwhile, the link is used up.
+/// Sets the password, which deletes the link and ends all sessions and tokens. Returns `false` if
+/// the link is not valid. Of several simultaneous attempts on any nodes, one succeeds. If its node
+/// dies meanwhile, the link is used up.
 ///
 /// # Errors
 /// The password was not set, or the change is not confirmed.
@@ -254,7 +259,8 @@ pub async fn redeem(
     outcome
 }
 
-/// The fingerprint of an administrator's credentials, which stay at their home. `None`: the account does not exist.
+/// The fingerprint of an administrator's credentials, which stay at their home. `None`: the
+/// account does not exist.
 async fn fingerprint(
     host: &AccountService,
     admin: &BareJid,

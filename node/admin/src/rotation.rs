@@ -1,6 +1,8 @@
-//! Rotates the cluster key, and optionally all certificates or the server secret, while the nodes run. The node that gets the command coordinates.
+//! Rotates the cluster key, and optionally all certificates or the server secret, while the nodes
+//! run. The node that gets the command coordinates.
 //!
-//! New secrets travel only over links. They never pass the store, so a removed node cannot learn them.
+//! New secrets travel only over links. They never pass the store, so a removed node
+//! cannot learn them.
 
 use std::time::Duration;
 
@@ -38,7 +40,8 @@ pub struct RotationOptions {
     /// Whether the certificate authority and the certificates of all nodes are replaced, too.
     #[serde(default)]
     pub certificates: bool,
-    /// Whether to continue although nodes are down. Those nodes need `muster join --rejoin` afterwards.
+    /// Whether to continue although nodes are down. Those nodes need
+    /// `muster join --rejoin` afterwards.
     #[serde(default)]
     pub force: bool,
     /// The change of the server secret at all sites. Default: none.
@@ -68,7 +71,8 @@ pub struct RotationResult {
     pub skipped: Vec<String>,
 }
 
-/// Replaces the cluster key on all nodes. After an error the cluster keeps working, and a new rotation completes the change.
+/// Replaces the cluster key on all nodes. After an error the cluster keeps working, and a new
+/// rotation completes the change.
 pub async fn rotate(system: &System, options: &RotationOptions) -> Result<RotationResult, String> {
     let authority = options
         .certificates
@@ -128,7 +132,8 @@ pub(super) fn stopped(error: String) -> String {
     format!("the rotation has stopped: {error}. The cluster keeps working. Run the command again")
 }
 
-/// Changes the server secret at all sites. Each step begins at the primary site, whose domains the others copy.
+/// Changes the server secret at all sites. Each step begins at the primary site, whose
+/// domains the others copy.
 pub async fn rotate_secret(
     system: &System,
     state: &AdminState,
@@ -152,7 +157,8 @@ pub async fn rotate_secret(
         _ => old.login_key,
     };
     let number = muster_cluster::incarnation_now().0;
-    // Only nodes that the new cluster key locks out may miss a step. Resealing alone changes no node.
+    // Only nodes that the new cluster key locks out may miss a step. Resealing
+    // alone changes no node.
     let (running, skipped) = members(system);
     let run = async |step| {
         let rotation = Rotation {
@@ -206,7 +212,8 @@ pub async fn answer_site(
     }
 }
 
-/// Runs a step for the server secret on all nodes of this cluster. Only the `skipped` nodes may be down.
+/// Runs a step for the server secret on all nodes of this cluster. Only the `skipped`
+/// nodes may be down.
 async fn run_step(
     system: &System,
     domains: &StoredDomains,
@@ -235,7 +242,8 @@ async fn run_step(
     Err("some records are still sealed with an old secret".into())
 }
 
-/// Seals each kind of sealed record with the secret in use. Returns the number of records that had another one.
+/// Seals each kind of sealed record with the secret in use. Returns the number of records
+/// that had another one.
 async fn reseal(system: &System, domains: &StoredDomains) -> Result<usize, AccountError> {
     let mut outdated = domains.reseal(system).await?;
     outdated += Editor::new(&domains.config, &*system.storage())
@@ -275,7 +283,8 @@ pub(super) async fn send(
     join_all(requests).await.into_iter().collect()
 }
 
-/// Waits until the stored view names the new key. From then on, a starting node with only the old key is refused.
+/// Waits until the stored view names the new key. From then on, a starting node with only the
+/// old key is refused.
 async fn wait_for_store(system: &System, key: &str) -> Result<(), String> {
     let is_stored = async || {
         let view = View::from_bytes(&system.storage().register().load().await.ok()??).ok()?;

@@ -1,4 +1,5 @@
-//! Requests between nodes, so that each node can show and change the whole cluster. No other site may send them.
+//! Requests between nodes, so that each node can show and change the whole cluster. No other
+//! site may send them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -42,7 +43,8 @@ pub struct AnsweringNode {
 /// Marks a costly request as a read: see [`Request::IS_READ`].
 const READ: bool = true;
 
-/// Declares and registers each [`Request`]: its name, its type with the fields, the type of its response, and its answer.
+/// Declares and registers each [`Request`]: its name, its type with the fields, the type of its
+/// response, and its answer.
 macro_rules! requests {
     ($($(#[$doc:meta])* $name:literal $($is_read:ident)?: $request:ident $(($($field:ident: $type:ty),+))? -> $response:ty
         = |$node:pat_param| $answer:expr;)*) => {
@@ -108,7 +110,8 @@ requests! {
         |node| Ok(doctor::answer_download(&node.system, &node.config, &file).await);
     "longest-queues": LongestQueues -> Vec<QueuedMessages> =
         |node| Ok(node.admin.queued_messages.read(&node.system).await);
-    /// The messages between an account or a room and its contact that the entities of the node hold, without their content.
+    /// The messages between an account or a room and its contact that the entities of the node
+    /// hold, without their content.
     "conversation-in-memory" READ: ConversationInMemory(owner: BareJid, contact: BareJid) -> InMemory =
         |node| read_memory(&node.system, &owner, &contact).await.map_err(|error| error.to_string());
     /// The number of online accounts, and a page of them.
@@ -165,7 +168,8 @@ requests! {
     /// The synchronisation of a domain with its directory. An empty name stands for all domains.
     "directories": Directories(domain: String) -> BTreeMap<String, Progress> =
         |node| Ok(node.admin.directories.progress(&domain));
-    /// Requests a pass of that synchronisation. The responsible node gives the number of the request.
+    /// Requests a pass of that synchronisation. The responsible node gives the
+    /// number of the request.
     "sync": Synchronise(domain: String, is_full: bool) -> Option<u64> =
         |node| Ok(node.admin.directories.request_pass(&domain, is_full));
 }
@@ -180,7 +184,8 @@ async fn set_draining(system: System, node: muster_config::Node, is_draining: bo
     }
 }
 
-/// The responses of all running nodes, by name. `None`: the node has failed, or has not answered in time.
+/// The responses of all running nodes, by name. `None`: the node has failed, or has
+/// not answered in time.
 pub async fn query_all<R: Request>(
     system: &System,
     request: &R,

@@ -1,7 +1,8 @@
-//! Sessions of the dashboard. They are in the store, so a session that ends is invalid on all nodes at once.
+//! Sessions of the dashboard. They are in the store, so a session that ends is invalid on
+//! all nodes at once.
 //!
-//! Administrators need the dashboard most while the store is unavailable. For that time each node caches the sessions
-//! that it has served lately.
+//! Administrators need the dashboard most while the store is unavailable. For that time each node
+//! caches the sessions that it has served lately.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -55,7 +56,8 @@ impl SessionToken {
         }
     }
 
-    /// The token as a session of the account page. Such a session has another id in the store, so it cannot open the dashboard or the API.
+    /// The token as a session of the account page. Such a session has another id in the store, so
+    /// it cannot open the dashboard or the API.
     pub fn for_account_page(self) -> Self {
         Self {
             is_for_account_page: true,
@@ -63,7 +65,8 @@ impl SessionToken {
         }
     }
 
-    /// The token as another site has passed it on. A session that begins through a branch works only through that branch.
+    /// The token as another site has passed it on. A session that begins through a branch works
+    /// only through that branch.
     pub fn through(self, site: Option<SiteId>) -> Self {
         Self {
             branch: site.filter(|site| *site != SiteId::PRIMARY),
@@ -116,7 +119,8 @@ impl SessionToken {
         self.hash(&serde_json::to_vec(&credentials).expect("keys are plain data"))
     }
 
-    /// As `SessionToken::fingerprint`, but from the salts. Another site could test guesses of the password against the keys.
+    /// As `SessionToken::fingerprint`, but from the salts. Another site could test guesses of the
+    /// password against the keys.
     pub fn public_fingerprint(&self, found: &Credentials) -> String {
         let salts = Hash::ALL.map(|hash| found.keys(hash).map(|keys| &keys.salt));
         let state = (salts, found.disabled, found.generation, &found.external);
@@ -146,7 +150,8 @@ impl fmt::Display for SessionToken {
 #[serde(deny_unknown_fields)]
 struct DashboardSession {
     expires: Timestamp,
-    /// The fingerprint of the credentials at login. Any later change of password ends the session, even one during the login.
+    /// The fingerprint of the credentials at login. Any later change of password ends the session,
+    /// even one during the login.
     credentials: Option<String>,
     /// Whether the node required TOTP at the login.
     #[serde(default)]

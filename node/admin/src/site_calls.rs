@@ -1,4 +1,5 @@
-//! Calls of the HTTP server of one site to that of another. They cross the link as JSON, and the called site limits their rights.
+//! Calls of the HTTP server of one site to that of another. They cross the link as JSON, and the
+//! called site limits their rights.
 
 use std::net::IpAddr;
 
@@ -19,17 +20,21 @@ use serde_json::{Value, json};
 pub enum Call {
     /// A request to the API or for a page. Gives an `HttpReply`.
     Http(Origin, HttpCall),
-    /// A login to the dashboard with an address, a password and a code. Gives an `HttpReply` whose body is the token of the session.
+    /// A login to the dashboard with an address, a password and a code. Gives an `HttpReply` whose
+    /// body is the token of the session.
     LogIn(Origin, BareJid, String, Option<String>),
-    /// Ends a single sign-on for this page. Gives an `HttpReply` whose body is the secret of the session.
+    /// Ends a single sign-on for this page. Gives an `HttpReply` whose body is the
+    /// secret of the session.
     SignOn(Origin, Identity, Value),
-    /// Reads the data of the account with this session of the account page, after this position. Gives an `HttpReply` with a page.
+    /// Reads the data of the account with this session of the account page, after this position.
+    /// Gives an `HttpReply` with a page.
     Export(String, Option<String>),
     /// Gives the validity of the session with this token.
     CheckSession(String),
     /// Ends the session with this token.
     EndSession(String),
-    /// Gives the fingerprint of an account's credentials for this token, or null without an account.
+    /// Gives the fingerprint of an account's credentials for this token, or null
+    /// without an account.
     Fingerprint(BareJid, String),
     /// The called site copies the changes of the primary site, and its nodes apply them.
     CopyChanges,
@@ -64,7 +69,8 @@ pub struct HttpCall {
     pub headers: Vec<(String, String)>,
     /// The body, as text.
     pub body: String,
-    /// The caller of the API, whom the calling site has authenticated. A page checks its own cookie.
+    /// The caller of the API, whom the calling site has authenticated. A page
+    /// checks its own cookie.
     pub caller: Option<KnownCaller>,
 }
 

@@ -1,7 +1,9 @@
-//! The accounts, rooms, domains and IP addresses that have caused the most stanzas on this node in the last minutes.
+//! The accounts, rooms, domains and IP addresses that have caused the most stanzas on this node
+//! in the last minutes.
 //!
-//! The actors count by name. When the node collects their counts, it labels each name with the id of the [`Tenant`] that holds it.
-//! So a later holder of a domain's name does not see the counts of an earlier one.
+//! The actors count by name. When the node collects their counts, it labels each name with the id
+//! of the [`Tenant`] that holds it. So a later holder of a domain's name does not see the counts
+//! of an earlier one.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -92,7 +94,8 @@ impl TopHistory {
         history.complete.truncate(MINUTES_MAX);
     }
 
-    /// The counts of the present window and of so many complete ones. With `tenants`, the lists have only the names of those.
+    /// The counts of the present window and of so many complete ones. With `tenants`, the lists
+    /// have only the names of those.
     pub(crate) fn read(
         &self,
         system: &System,
@@ -126,7 +129,8 @@ impl TopHistory {
     }
 }
 
-/// Appends the id of its present tenant to each name. IP addresses, components and other servers have no tenant.
+/// Appends the id of its present tenant to each name. IP addresses, components and other
+/// servers have no tenant.
 fn labelled(
     mut lists: TopLists<TopCounts>,
     system: &System,

@@ -1,6 +1,7 @@
 //! The second factor of logins to the dashboard: time-based one-time passwords (TOTP, RFC 6238).
 //!
-//! An account has one sealed document, which changes by compare-and-set. So all nodes share the used codes and the rate limit.
+//! An account has one sealed document, which changes by compare-and-set. So all nodes share the
+//! used codes and the rate limit.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use serde::{Deserialize, Serialize};
 use super::users::{UserError, Users};
 use muster_runtime::sealing::SealingKey;
 
-/// The lifetime of a code, in seconds. The codes before and after the current one are accepted too (§5.2).
+/// The lifetime of a code, in seconds. The codes before and after the current one are
+/// accepted too (§5.2).
 const STEP_SECONDS: u64 = 30;
 /// The wrong codes for one account: five at once, and then one in five minutes.
 const FAILURES: Rate = Rate {
@@ -90,7 +92,8 @@ pub async fn check(
                 record,
             )
         }
-        // Each enrolment has a new secret, because another holder of the password may have seen the last one.
+        // Each enrolment has a new secret, because another holder of the password may have
+        // seen the last one.
         _ => {
             let record = Record {
                 secret: rand::random(),
@@ -110,7 +113,8 @@ pub async fn check(
             new.clone(),
         )]))
         .await?;
-    // The nonce makes each sealed record unique. An attempt that was not counted does not reveal its result.
+    // The nonce makes each sealed record unique. An attempt that was not counted does not
+    // reveal its result.
     Ok(if read().await? == Some(new) {
         outcome
     } else {
@@ -118,7 +122,8 @@ pub async fn check(
     })
 }
 
-/// Removes the secret of an account, and ends its sessions of the dashboard. Its next login begins an enrolment.
+/// Removes the secret of an account, and ends its sessions of the dashboard. Its next login
+/// begins an enrolment.
 pub async fn reset(users: &Users, jid: &str) -> Result<(), UserError> {
     let account = users.existing(jid).await?;
     let removals = vec![TOTP.clear(&account), DASHBOARD_SESSIONS.clear(&account)];
@@ -126,7 +131,8 @@ pub async fn reset(users: &Users, jid: &str) -> Result<(), UserError> {
 }
 
 impl Record {
-    /// Counts an attempt, unless the rate limit refuses it. Attempts with dates in the future count for one time step.
+    /// Counts an attempt, unless the rate limit refuses it. Attempts with dates in the future count
+    /// for one time step.
     fn admit(&mut self, Clocks { now, date }: Clocks) -> bool {
         let (date, step) = (
             Duration::from_millis(date.0),

@@ -29,7 +29,8 @@ pub struct TraceEvents {
     pub missing: Vec<String>,
 }
 
-/// The position of a reader in the buffer of each node, from text such as `17-4.93-0`. Malformed parts are ignored.
+/// The position of a reader in the buffer of each node, from text such as `17-4.93-0`. Malformed
+/// parts are ignored.
 fn positions(cursor: &str) -> HashMap<u32, u64> {
     let position = |part: &str| {
         let (buffer, next) = part.split_once('-')?;

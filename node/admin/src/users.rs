@@ -1,5 +1,5 @@
-//! Operations of administrators on accounts. Each parses an address, checks its domain against the configuration, and acts on the
-//! store.
+//! Operations of administrators on accounts. Each parses an address, checks its domain against the
+//! configuration, and acts on the store.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,10 +19,11 @@ use muster_proto::store::StoreError;
 
 use muster_runtime::auth_password;
 
-/// The number of accounts that an import processes concurrently. The store writes the accounts of a domain one after another, and a
-/// query waits only some seconds behind those writes.
+/// The number of accounts that an import processes concurrently. The store writes the accounts of a
+/// domain one after another, and a query waits only some seconds behind those writes.
 const CONCURRENT_IMPORTS_MAX: usize = 32;
-/// The attempts to import one account while the store is overloaded, a second apart. A lost lock expires within this time.
+/// The attempts to import one account while the store is overloaded, a second apart. A lost lock
+/// expires within this time.
 const IMPORT_ATTEMPTS_MAX: usize = 90;
 /// The interval at which a node continues unfinished operations on accounts.
 const RESUME_INTERVAL: Duration = Duration::from_secs(10);
@@ -70,7 +71,8 @@ pub enum UserError {
     /// The account exists already.
     #[error("{0} exists already; `muster user password` changes its password")]
     Exists(BareJid),
-    /// The name has its home at the named site. The registry does not tell whether an account uses it.
+    /// The name has its home at the named site. The registry does not tell whether
+    /// an account uses it.
     #[error(
         "the name {0} belongs to the site {1}: the account exists, or that site has not released the name yet. \
          Until the release, only `muster user add --site {1}` can use it again"
@@ -167,7 +169,8 @@ impl Users {
         self.run(jid, Operation::reset_password(credentials)).await
     }
 
-    /// Ends the sessions of an account, and refuses its logins with this reason. Its credentials stay.
+    /// Ends the sessions of an account, and refuses its logins with this reason.
+    /// Its credentials stay.
     ///
     /// # Errors
     /// The account does not exist, or the change is not confirmed.
@@ -188,7 +191,8 @@ impl Users {
         self.run(self.account(jid)?, Operation::Enable).await
     }
 
-    /// Ends the sessions of an account, and erases its device passwords, tokens, push registrations and open invitations.
+    /// Ends the sessions of an account, and erases its device passwords, tokens, push registrations
+    /// and open invitations.
     ///
     /// # Errors
     /// The account does not exist, or the change is not confirmed.
@@ -204,8 +208,8 @@ impl Users {
         self.run(self.account(jid)?, Operation::Remove).await
     }
 
-    /// Creates the accounts that [`parse_accounts`] has read, or sets their passwords. The last line of an account wins. Returns the
-    /// number of lines.
+    /// Creates the accounts that [`parse_accounts`] has read, or sets their passwords. The last
+    /// line of an account wins. Returns the number of lines.
     ///
     /// # Errors
     /// One account cannot be imported. Other accounts may have been imported.
@@ -215,7 +219,8 @@ impl Users {
             .into_iter()
             .map(|(jid, secret)| Ok((self.account(&jid)?, secret)));
         let parsed = parsed.collect::<Result<BTreeMap<_, _>, UserError>>()?;
-        // After an error no further account begins. Those in progress finish, so that they release their locks.
+        // After an error no further account begins. Those in progress finish, so that they
+        // release their locks.
         let has_failed = AtomicBool::new(false);
         // A suspension ends an import that has begun before it.
         let suspension = |jid: &BareJid| self.host.options().unavailability(jid.domain().as_str());
@@ -353,7 +358,8 @@ impl Users {
             .map_err(|error| refused(error.to_string()))
     }
 
-    /// Runs a key derivation. A domain that was added at run time stays within its share, and the others can use all cores.
+    /// Runs a key derivation. A domain that was added at run time stays within its share, and the
+    /// others can use all cores.
     async fn offload<T: Send + 'static>(
         &self,
         jid: &BareJid,
@@ -388,8 +394,9 @@ impl Users {
 
 /// Continues unfinished operations on accounts while the node runs.
 ///
-/// Each round handles the domains of the configuration file. Of the others, the owner of the name handles a part in each round,
-/// and all after a node has come or gone. A failing domain is part of each round, so the task fails until that domain works.
+/// Each round handles the domains of the configuration file. Of the others, the owner of the name
+/// handles a part in each round, and all after a node has come or gone. A failing domain is part of
+/// each round, so the task fails until that domain works.
 pub fn resume_operations(system: System) {
     let (mut epoch, mut after) = (Epoch::ZERO, String::new());
     let mut failing = Vec::<String>::new();
@@ -434,7 +441,8 @@ pub fn resume_operations(system: System) {
         });
 }
 
-/// Reads a file of accounts: on each line an address, a space or tab, and the password, which may itself hold spaces.
+/// Reads a file of accounts: on each line an address, a space or tab, and the password, which may
+/// itself hold spaces.
 ///
 /// # Errors
 /// A line has no password, or has keys that cannot be read.

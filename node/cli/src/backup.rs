@@ -28,7 +28,8 @@ use muster_config::Config;
 /// The options of `muster backup`.
 #[derive(Args)]
 pub(super) struct Backup {
-    /// The new file, which may replace an earlier backup. A directory gets a file with the date in its name; - writes to standard output
+    /// The new file, which may replace an earlier backup. A directory gets a file with the date in
+    /// its name; - writes to standard output
     #[arg(value_name = "FILE")]
     path: PathBuf,
     /// After a backup to a directory, remove the oldest backups there, so that this number remains
@@ -52,7 +53,8 @@ pub(super) struct Restore {
     /// Restore only this account, room or domain, while the nodes keep running. Can be repeated
     #[arg(long, value_name = "ADDRESS", value_parser = parse_address, conflicts_with_all = ["print_secret", "keep_secret"])]
     only: Vec<BareJid>,
-    /// Write nothing. Check the file and list its content, which needs no configuration; with --only, show what would return
+    /// Write nothing. Check the file and list its content, which needs no configuration;
+    /// with --only, show what would return
     #[arg(long, visible_alias = "dry-run")]
     verify: bool,
     /// Only print the secret of the backup, for a node that cannot write its own secret file
@@ -230,7 +232,8 @@ fn write_backup(
     })
 }
 
-/// Refuses a file of SQLite that does not exist. Otherwise a wrong configuration would give an empty result.
+/// Refuses a file of SQLite that does not exist. Otherwise a wrong configuration would
+/// give an empty result.
 pub(super) fn require_store(config: &Config) -> Result<(), Failure> {
     let mut stores = [&config.storage]
         .into_iter()
@@ -253,7 +256,8 @@ pub(super) fn parent(path: &Path) -> &Path {
         .unwrap_or(Path::new("."))
 }
 
-/// Writes a private file under a temporary name, and renames it when it is complete and on the disk.
+/// Writes a private file under a temporary name, and renames it when it is
+/// complete and on the disk.
 pub(super) fn write_atomically<T>(
     path: &Path,
     write: impl FnOnce(&mut File) -> Result<T, Failure>,

@@ -24,7 +24,8 @@ pub(super) enum Command {
     Renew {
         /// Only this domain
         domain: Option<String>,
-        /// Also replace a certificate that is not due. Let's Encrypt allows five with the same names in a week
+        /// Also replace a certificate that is not due. Let's Encrypt allows five with the
+        /// same names in a week
         #[arg(long)]
         force: bool,
         #[command(flatten)]

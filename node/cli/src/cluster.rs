@@ -1,4 +1,5 @@
-//! `muster cluster` and `muster node`: the status of the running node, new and removed members, and rotation.
+//! `muster cluster` and `muster node`: the status of the running node, new and removed
+//! members, and rotation.
 
 use std::path::Path;
 
@@ -23,7 +24,8 @@ use muster_runtime::{data_dir, setup};
 pub(super) enum Command {
     /// Show the nodes with their state, slots and load
     Status(ConfigFile),
-    /// Make a stand-alone server the first node of a cluster: write its credentials, and add lines to its configuration
+    /// Make a stand-alone server the first node of a cluster: write its credentials, and add lines
+    /// to its configuration
     Create {
         #[command(flatten)]
         options: LinkOptions,
@@ -32,9 +34,11 @@ pub(super) enum Command {
     },
     /// Replace the cluster key on all nodes while they run
     RotateKey(Rotate),
-    /// Replace the certificate authority, the certificates of all nodes and the cluster key while the nodes run
+    /// Replace the certificate authority, the certificates of all nodes and the cluster key
+    /// while the nodes run
     RotateCertificates(Rotate),
-    /// Replace the server secret, which seals keys in the store, on all running nodes and sites. A cluster also gets a new key
+    /// Replace the server secret, which seals keys in the store, on all running nodes and sites. A
+    /// cluster also gets a new key
     RotateSecret {
         /// Also replace the login key. Clients then log in with their passwords again
         #[arg(long)]
@@ -42,15 +46,18 @@ pub(super) enum Command {
         #[command(flatten)]
         options: Rotate,
     },
-    /// Seal the keys in the store with the server secret in use. It is a step of a rotation by files
+    /// Seal the keys in the store with the server secret in use. It is a step of
+    /// a rotation by files
     Reseal {
         #[command(flatten)]
         file: ConfigFile,
     },
-    /// Remove all old members from the store, and assign it to this configuration's cluster name and key. Use it after a
-    /// restore onto other or fewer nodes. Refuses while old members are alive
+    /// Remove all old members from the store, and assign it to this configuration's
+    /// cluster name and key. Use it after a restore onto other or fewer nodes. Refuses
+    /// while old members are alive
     Recover {
-        /// The store is a copy, and the old members continue with the original: ignore that their addresses answer
+        /// The store is a copy, and the old members continue with the original: ignore that
+        /// their addresses answer
         #[arg(long)]
         copy: bool,
         #[command(flatten)]
@@ -69,9 +76,11 @@ pub(super) struct Rotate {
 
 #[derive(Subcommand)]
 pub(super) enum NodeCommand {
-    /// Move all sessions and rooms to other nodes. The node keeps running, not ready, until it is stopped or resumed
+    /// Move all sessions and rooms to other nodes. The node keeps running, not ready, until it is
+    /// stopped or resumed
     Drain {
-        /// Start the drain of this node, and do not wait. Default: drain this machine's node, and wait until it is empty
+        /// Start the drain of this node, and do not wait. Default: drain this machine's node, and
+        /// wait until it is empty
         node: Option<String>,
         #[command(flatten)]
         file: ConfigFile,
@@ -223,7 +232,8 @@ fn rotate(
     Ok(())
 }
 
-/// The configuration and the settings of the cluster for a recovery. From here on, a command of root has the rights of the service.
+/// The configuration and the settings of the cluster for a recovery. From here on, a command of
+/// root has the rights of the service.
 pub(super) fn prepare_recovery(
     file: &ConfigFile,
 ) -> Result<(Config, muster_cluster::Config), Failure> {
@@ -268,7 +278,8 @@ fn nodes_down(status: &Value) -> Vec<String> {
         .collect()
 }
 
-/// Instructions to restart a node that is down. `muster up` keeps the configurations of all nodes in sibling directories.
+/// Instructions to restart a node that is down. `muster up` keeps the configurations of all nodes
+/// in sibling directories.
 fn restart_hint(own_config: &Path, node: &str) -> String {
     let beside = own_config
         .parent()

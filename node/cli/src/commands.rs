@@ -1,5 +1,6 @@
-//! All commands, in the order of the help. A row with `call` is a whole command, which `derived` builds from that operation of the API.
-//! Other rows add examples and a confirmation to a handwritten command. The verbs are list, show, add, set and remove.
+//! All commands, in the order of the help. A row with `call` is a whole command, which `derived`
+//! builds from that operation of the API. Other rows add examples and a confirmation to a
+//! handwritten command. The verbs are list, show, add, set and remove.
 
 use serde_json::Value;
 
@@ -9,10 +10,12 @@ use muster_config::Config;
 type Preparation = fn(&mut Value) -> Result<(), Failure>;
 type OfflineCall = fn(&Config, &Value) -> Result<Value, Failure>;
 
-/// A command, or a group of commands. In its texts, `{name}` is an argument or a member of the response.
+/// A command, or a group of commands. In its texts, `{name}` is an argument or a
+/// member of the response.
 #[derive(Default)]
 pub(super) struct Definition {
-    /// The words of the command. Fields in capitals follow as positional arguments, and all other fields are options.
+    /// The words of the command. Fields in capitals follow as positional arguments, and all other
+    /// fields are options.
     usage: &'static str,
     pub(super) about: &'static str,
     /// The arguments of each example. A group has none.
@@ -149,10 +152,12 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// Create a link at which a user chooses a new password; it works once, for 24 hours
     "user reset-link JID" ["juliet@example.org"]
         call: "POST /accounts/{jid}/password-link", offline: Some(user::reset_link), print: Some(user::print_link);
-    /// Create such a link, and post it to the webhook that passes it to the user. The link is not shown
+    /// Create such a link, and post it to the webhook that passes it to the user.
+    /// The link is not shown
     "user send-reset-link JID" ["juliet@example.org"]
         call: "POST /accounts/{jid}/password-link/send", done: "{jid}: the webhook has accepted a link, valid until {expires}";
-    /// Remove the TOTP secret of an administrator, who then enrols again at the next login to the dashboard
+    /// Remove the TOTP secret of an administrator, who then enrols again at the next
+    /// login to the dashboard
     "user reset-totp JID" ["juliet@example.org"]
         call: "DELETE /accounts/{jid}/totp", offline: Some(user::reset_totp), ask: "Remove the TOTP secret of {jid}?",
         done: "{jid}: enrols again at the next login to the dashboard";
@@ -162,7 +167,8 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// Let a disabled account log in again
     "user enable JID" ["juliet@example.org"]
         call: "PATCH /accounts/{jid}", fixed: "enabled=true", omit: "password reason", done: "{jid}: enabled";
-    /// End the sessions of an account, and erase its device passwords, login tokens, push registrations and open invitations
+    /// End the sessions of an account, and erase its device passwords, login tokens, push
+    /// registrations and open invitations
     "user revoke JID" ["juliet@example.org"]
         call: "DELETE /accounts/{jid}/access", ask: "Revoke the access of all devices of {jid}?",
         done: "{jid}: all devices must log in again. The password is unchanged";
@@ -304,7 +310,8 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// List or search the archived messages of an account
     "message list JID" ["juliet@example.org --with romeo@example.org"]
         call: "GET /accounts/{jid}/archive", list: "messages", columns: "archive_id time from to body";
-    /// Show where the messages between an account or a room and another address are, without their text
+    /// Show where the messages between an account or a room and another address are,
+    /// without their text
     "message status JID CONTACT" ["juliet@example.org romeo@example.org", "hall@conference.example.org romeo@example.org --start 2026-01-31T08:00:00Z"]
         call: "GET /delivery-status/{jid}/{contact}", list: "messages", columns: "time from id state queue error archives explanation",
         hint: "The list has only the messages that an archive or a queue still knows.\n{notes*}";
@@ -451,7 +458,8 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "cluster events" [""] call: "GET /cluster/events", list: "events", columns: "at node what took_ms";
     /// Show the present load of each node. Rates are per second, and --json has the last hour
     "cluster traffic" [""] call: "GET /cluster/traffic", print: Some(cluster::print_traffic);
-    /// Show the accounts, rooms, domains and IP addresses that have caused the most stanzas in the last minutes
+    /// Show the accounts, rooms, domains and IP addresses that have caused the most stanzas
+    /// in the last minutes
     "cluster top" ["", "--node node-2 --minutes 1"] call: "GET /cluster/top", print: Some(super::top::print);
     /// Show the slot of an account or a room, its owner, and the nodes that would take over
     "cluster ring JID" ["juliet@example.org"]
@@ -473,7 +481,8 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// List the nodes with their versions and their load
     "node list" [""]
         call: "GET /cluster", list: "nodes", columns: "name state zone version since link rtt_ms connections sessions rooms";
-    /// Compare the settings that the nodes have in their files and variables. --json includes the defaults
+    /// Compare the settings that the nodes have in their files and variables. --json
+    /// includes the defaults
     "node settings" [""] call: "GET /cluster/settings", print: Some(cluster::print_settings);
     "node drain" ["", "node-2"] uses: "POST /drain, POST /nodes/{node}/{action}";
     /// End the drain of a node, so that it takes clients again
@@ -496,21 +505,24 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "site init NAME" ["berlin --address berlin.example.org:7300"]
         call: "POST /sites/init", rename: "addresses=address", omit: "minutes",
         done: "This cluster is the primary site {name}. To add a site: muster site add NAME --address HOST:7300";
-    /// At the primary site: print a single-use token for a new site, or change the addresses of an existing one
+    /// At the primary site: print a single-use token for a new site, or change the addresses
+    /// of an existing one
     "site add NAME" ["tokyo --address tokyo.example.org:7300"]
         call: "POST /sites/tokens", rename: "addresses=address", omit: "new_authority", done: "{token}",
         hint: "On a node of that site, run: muster site join TOKEN\n\
                It needs the same domains, and the same secret: see `muster site secret`.\n\
                The token works once, until {expires}. An existing site has its new addresses without it.";
     "site secret" ["sites.secret"] text_only: true;
-    /// Make this running, empty cluster a site. At an existing site: replace its certificate. - reads the token from standard input
+    /// Make this running, empty cluster a site. At an existing site: replace its certificate. -
+    /// reads the token from standard input
     "site join TOKEN" ["TOKEN"]
         call: "POST /sites/join", prepare: Some(site::read_token),
         done: "The unused local account {removed_accounts*} was removed. The account of that name at the primary site is valid here.\n\
                This cluster has joined. `muster site status` shows its links.";
     "site move" ["juliet@example.org tokyo", "juliet@example.org --cancel"]
         uses: "POST /sites/moves/{address}, GET /sites/moves/{address}, DELETE /sites/moves/{address}";
-    /// At the primary site: replace the certificate authority and the keys of all sites while they run
+    /// At the primary site: replace the certificate authority and the keys of all
+    /// sites while they run
     "site rotate-certificates" [""]
         call: "POST /sites/rotation", done: "rotated: all sites have new keys and a new certificate authority";
     "site recover" ["--address standby.example.org:7300"] ask: "Replace every other copy of this site, even one with newer data?";

@@ -45,7 +45,8 @@ fn name(value: impl Serialize) -> String {
     json!(value).as_str().unwrap_or_default().to_owned()
 }
 
-/// The values that are set, each as ` name="value"`. The quotes keep a client's text from imitating other fields.
+/// The values that are set, each as ` name="value"`. The quotes keep a client's text from
+/// imitating other fields.
 fn fields(values: &[(&str, &Option<String>)]) -> String {
     let field = |(name, value): &(&str, &Option<String>)| {
         Some(format!(

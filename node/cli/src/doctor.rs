@@ -1,4 +1,5 @@
-//! `muster doctor`: runs the checks of the health page on the node of this machine, or by itself if no node answers.
+//! `muster doctor`: runs the checks of the health page on the node of this machine, or by itself
+//! if no node answers.
 
 use clap::Args;
 use muster_dev::shell;

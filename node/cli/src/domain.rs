@@ -1,4 +1,5 @@
-//! `muster domain`: the domains that are added, changed, suspended and removed while the cluster runs.
+//! `muster domain`: the domains that are added, changed, suspended and removed
+//! while the cluster runs.
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -40,17 +41,20 @@ pub(super) enum Command {
         #[command(flatten)]
         settings: Settings,
     },
-    /// End all sessions of a domain, and refuse its logins and messages. Its data stays. This also works while no node runs
+    /// End all sessions of a domain, and refuse its logins and messages. Its data stays. This also
+    /// works while no node runs
     Suspend {
         #[command(flatten)]
         domain: Named,
-        /// Why the domain is suspended: one line of at most 200 characters. Its users see it after a login with correct credentials
+        /// Why the domain is suspended: one line of at most 200 characters. Its users see it after
+        /// a login with correct credentials
         #[arg(long)]
         reason: Option<String>,
     },
     /// End a suspension
     Resume(Named),
-    /// Erase a domain with all its accounts, rooms and files. This cannot be undone, so a script needs --yes
+    /// Erase a domain with all its accounts, rooms and files. This cannot be undone, so a
+    /// script needs --yes
     Remove(Named),
 }
 
@@ -82,13 +86,15 @@ pub(super) struct Settings {
     /// The quota of uploaded files
     #[arg(long, value_name = "BYTES")]
     upload_bytes_max: Option<u64>,
-    /// A PEM file with the certificate and its intermediate certificates. Default: ACME, or the certificate of the server
+    /// A PEM file with the certificate and its intermediate certificates. Default: ACME, or the
+    /// certificate of the server
     #[arg(long, value_name = "FILE", requires = "key")]
     certificate: Option<PathBuf>,
     /// A PEM file with its private key
     #[arg(long, value_name = "FILE", requires = "certificate")]
     key: Option<PathBuf>,
-    /// A TOML file with the keys of a domain, such as a table accounts.ldap. The files that it names are uploaded
+    /// A TOML file with the keys of a domain, such as a table accounts.ldap. The files that it
+    /// names are uploaded
     #[arg(long = "settings", value_name = "FILE")]
     settings_file: Option<PathBuf>,
     /// Any other key of a domain, such as registration=true

@@ -24,8 +24,8 @@ shared groups, archive preferences, push registrations, invitations, login token
 /// The options of `muster export`.
 #[derive(Args)]
 pub(super) struct Export {
-    /// A new directory, which gets one file for each account, as Prosody needs it. A name that ends with .xml, or - for
-    /// standard output, gives one document
+    /// A new directory, which gets one file for each account, as Prosody needs it. A name that ends
+    /// with .xml, or - for standard output, gives one document
     path: PathBuf,
     /// Export only this domain; can be repeated [default: all]
     #[arg(long)]
@@ -130,7 +130,8 @@ pub(super) fn run(options: &Export) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Fills a private directory. A new one gets its name when it is complete. An existing one may be a mount point.
+/// Fills a private directory. A new one gets its name when it is complete. An existing one
+/// may be a mount point.
 fn write_directory(
     path: &Path,
     write: impl FnOnce(&Path) -> Result<(), Failure>,

@@ -1,4 +1,5 @@
-//! The credentials and the settings of the first node of a cluster, for `muster init` and `muster cluster create`.
+//! The credentials and the settings of the first node of a cluster, for `muster init` and
+//! `muster cluster create`.
 
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -21,7 +22,8 @@ const CA: &str = "cluster/ca.pem";
 const CA_KEY: &str = "cluster/ca.key";
 /// One file has the certificate and its key, so that a renewal replaces both at once.
 const NODE: &str = "cluster/node.pem";
-/// The keys of `[cluster]` that name files. The files are in the data directory, because the node replaces them.
+/// The keys of `[cluster]` that name files. The files are in the data directory, because the
+/// node replaces them.
 pub(super) const FILES: [(&str, &str); 5] = [
     ("key_file", KEY_FILE),
     ("ca", CA),
@@ -38,7 +40,8 @@ pub(super) struct NodeCredentials {
 }
 
 impl NodeCredentials {
-    /// The credentials of a new cluster. `auth` is the secret of logins, unless `auth.secret_file` has it.
+    /// The credentials of a new cluster. `auth` is the secret of logins, unless
+    /// `auth.secret_file` has it.
     pub(super) fn generate(node: &str, auth: Option<Secret>) -> Result<Self, Failure> {
         let authority = Authority::generate().map_err(to_failure)?;
         Ok(Self {
@@ -66,7 +69,8 @@ impl NodeCredentials {
 /// How other nodes reach the first one.
 #[derive(Args)]
 pub(super) struct LinkOptions {
-    /// The address at which other nodes reach this one [default: the address from which this machine reaches the store]
+    /// The address at which other nodes reach this one [default: the address from which this
+    /// machine reaches the store]
     #[arg(long, value_name = "IP")]
     pub(super) advertise: Option<IpAddr>,
     /// The TCP port for links between nodes, and for `muster join`
@@ -78,7 +82,8 @@ pub(super) struct LinkOptions {
 }
 
 impl LinkOptions {
-    /// The given address, or the source address towards a store on another machine, or that of the default route.
+    /// The given address, or the source address towards a store on another machine, or that of
+    /// the default route.
     pub(super) fn address(&self, storage: &Storage) -> Result<IpAddr, Failure> {
         let source = |target: SocketAddr| {
             // Connecting a UDP socket sends nothing.
@@ -102,7 +107,8 @@ impl LinkOptions {
             .ok_or_else(|| to_failure(why))
     }
 
-    /// The section `[cluster]` and its listeners. `data` is the data directory as the configuration names it.
+    /// The section `[cluster]` and its listeners. `data` is the data directory as the
+    /// configuration names it.
     pub(super) fn settings(&self, advertise: IpAddr, data: &Path) -> String {
         let path = |file| toml::Value::from(data.join(file).to_string_lossy().as_ref());
         let files = FILES
@@ -168,7 +174,8 @@ pub(super) fn store_servers(storage: &Storage) -> Vec<String> {
     }
 }
 
-/// Makes a stand-alone server the first node of a cluster. The configuration only gets further lines.
+/// Makes a stand-alone server the first node of a cluster. The configuration only
+/// gets further lines.
 pub(super) fn create(file: &ConfigFile, options: &LinkOptions) -> Result<(), Failure> {
     let path = file.absolute();
     let config = Config::load(&path)?;

@@ -1,4 +1,5 @@
-//! `muster import` and `muster user mechanisms`: their options, the progress bar, and what they tell the operator.
+//! `muster import` and `muster user mechanisms`: their options, the progress bar, and what they
+//! tell the operator.
 
 use std::fs::OpenOptions;
 use std::io::{self, BufWriter, Write};
@@ -59,7 +60,8 @@ pub(super) struct Import {
     /// Write nothing; only show what an import would do
     #[arg(long)]
     dry_run: bool,
-    /// The file for the list of everything left out [default: import-report.txt in the data directory]
+    /// The file for the list of everything left out
+    /// [default: import-report.txt in the data directory]
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
     /// The domain of an ejabberd database that names none
@@ -68,13 +70,15 @@ pub(super) struct Import {
     /// The directory of uploaded files, if it is not inside PATH
     #[arg(long, value_name = "DIRECTORY")]
     uploads: Option<PathBuf>,
-    /// Remove what an earlier import brought and PATH lacks, even if PATH is damaged or lacks most accounts
+    /// Remove what an earlier import brought and PATH lacks, even if PATH is damaged or
+    /// lacks most accounts
     #[arg(long)]
     remove_missing: bool,
     /// Import what can be read of a damaged source. Accounts can be incomplete then
     #[arg(long)]
     allow_damaged: bool,
-    /// Give up the interrupted import or restore of this domain: erase its new accounts and rooms, and return the others to service
+    /// Give up the interrupted import or restore of this domain: erase its new accounts and rooms,
+    /// and return the others to service
     #[arg(long, value_name = "DOMAIN", value_parser = parse_address, conflicts_with_all = ["source", "only", "dry_run"])]
     cancel: Option<BareJid>,
     /// End with exit code 1 if anything was left out
@@ -179,7 +183,8 @@ pub(super) fn run(options: &Import) -> Result<(), Failure> {
     let bar = ProgressBar::new(1)
         .with_style(style)
         .with_finish(indicatif::ProgressFinish::AndClear);
-    // The thread keeps the rights of root. The files of the old server often belong to another user.
+    // The thread keeps the rights of root. The files of the old server often
+    // belong to another user.
     let (source, chunks) = start_reading(options, bar.clone())?;
     let chosen = options.report.as_deref().map(create_report).transpose()?;
     drop_privileges(&config)?;
@@ -335,7 +340,8 @@ fn create_report(path: &Path) -> Result<Box<dyn Write>, Failure> {
     }
 }
 
-/// Prints the counts and what was left out. `path` is the report; without one, the complete list is on the screen.
+/// Prints the counts and what was left out. `path` is the report; without one, the complete
+/// list is on the screen.
 fn conclude(options: &Import, report: Report, path: Option<&Path>) -> Result<(), Failure> {
     let (counts, summary, lines) = (report.counts(), report.summary(), report.lines());
     let has_only_unknown_hosts = report.has_only_unknown_hosts();
@@ -379,10 +385,12 @@ pub(super) struct Mechanisms {
     /// Offer the mechanisms for which all accounts have keys by now
     #[arg(long)]
     update: bool,
-    /// Offer all mechanisms. Accounts that lack keys then need an app that tries further mechanisms, or a new password
+    /// Offer all mechanisms. Accounts that lack keys then need an app that tries further
+    /// mechanisms, or a new password
     #[arg(long, conflicts_with = "update")]
     all: bool,
-    /// Offer exactly these SCRAM mechanisms. With several sites, name those for which the accounts of every site have keys
+    /// Offer exactly these SCRAM mechanisms. With several sites, name those for which the accounts
+    /// of every site have keys
     #[arg(long, value_name = "MECHANISM", value_delimiter = ',', value_parser = parse_mechanism, conflicts_with_all = ["update", "all"])]
     offer: Vec<Hash>,
     #[command(flatten)]

@@ -35,7 +35,8 @@ pub(super) fn limit_process() -> Result<(), Failure> {
     // The command aborts at that limit, and its core file could fill the disk.
     setrlimit(Resource::Core, limit(0)).map_err(to_failure)?;
 
-    // If the machine runs out of memory first, the kernel kills this process and not the node. A sandbox can refuse the change.
+    // If the machine runs out of memory first, the kernel kills this process and not the node. A
+    // sandbox can refuse the change.
     drop(std::fs::write("/proc/self/oom_score_adj", "1000"));
     set_parent_process_death_signal(Some(Signal::KILL)).map_err(to_failure)
 }

@@ -1,7 +1,8 @@
 //! The command line: its commands, help texts and exit codes.
 
-/// Prints a line and ignores errors. A closed pipe or terminal must not interrupt the command.
-/// Control characters are escaped, because the line can contain text of users and of other programs.
+/// Prints a line and ignores errors. A closed pipe or terminal must not interrupt the
+/// command. Control characters are escaped, because the line can contain text of users and
+/// of other programs.
 macro_rules! say {
     ($($words:tt)*) => {{
         let _ = writeln!($crate::output::text_stream(), "{}", muster_runtime::escape::lines(&format!($($words)*)));
@@ -92,16 +93,19 @@ enum Command {
     Init(Box<init::Init>),
     /// Make this machine a node of a running cluster, with a token from `muster cluster invite`
     Join(Box<join::Join>),
-    /// Run a node in the foreground until SIGTERM (drains, then exits). SIGHUP reloads certificates and the log level
+    /// Run a node in the foreground until SIGTERM (drains, then exits). SIGHUP reloads
+    /// certificates and the log level
     Serve(ConfigFile),
     /// Report every error in a configuration, with its fix
     Check(ConfigFile),
     /// The settings of the cluster: show, change and undo them without a restart
     #[command(subcommand)]
     Config(settings::Command),
-    /// Check DNS, certificates, ports, federation, TURN, clocks, the store, uploads and directories, and say what to do
+    /// Check DNS, certificates, ports, federation, TURN, clocks, the store, uploads and
+    /// directories, and say what to do
     Doctor(doctor::Doctor),
-    /// Write the versions, settings, health, metrics and recent warnings of all nodes to one archive, without secrets and messages
+    /// Write the versions, settings, health, metrics and recent warnings of all nodes to one
+    /// archive, without secrets and messages
     SupportBundle(support_bundle::Collect),
     #[command(subcommand)]
     User(user::Command),
@@ -119,9 +123,11 @@ enum Command {
     Journal(journal::Command),
     /// Write all data, the secret and the uploaded files to one file; the nodes may be running
     Backup(backup::Backup),
-    /// Fill an empty store of any kind from a backup, bring back one account, room or domain, or verify a backup
+    /// Fill an empty store of any kind from a backup, bring back one account, room or domain,
+    /// or verify a backup
     Restore(backup::Restore),
-    /// Take over the data of Prosody or ejabberd, or an XEP-0227 export; run it again to take what has changed
+    /// Take over the data of Prosody or ejabberd, or an XEP-0227 export; run it again to
+    /// take what has changed
     Import(import::Import),
     /// Write all accounts as XEP-0227, which Prosody and ejabberd import
     Export(export::Export),

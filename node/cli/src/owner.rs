@@ -45,7 +45,8 @@ impl FileOwner {
         })
     }
 
-    /// Whether the kernel refuses this user to read a file. A thread takes the ids of the user and opens the file.
+    /// Whether the kernel refuses this user to read a file. A thread takes the ids of the user
+    /// and opens the file.
     pub(crate) fn is_denied(&self, path: &Path) -> bool {
         let open = || self.take_ids().is_ok() && File::open(path).is_err();
         std::thread::scope(|scope| scope.spawn(open).join().unwrap_or(false))
@@ -60,8 +61,9 @@ impl FileOwner {
     }
 }
 
-/// Continues a command of root as the owner of the data directory. Otherwise that user could place symbolic links there,
-/// and root would read or write their targets. The command stays root if the node itself runs as root.
+/// Continues a command of root as the owner of the data directory. Otherwise that user could place
+/// symbolic links there, and root would read or write their targets. The command stays root if the
+/// node itself runs as root.
 pub(super) fn drop_privileges(config: &Config) -> Result<(), Failure> {
     let data = &config.node.data;
     let Some(directory) = data
@@ -76,7 +78,8 @@ pub(super) fn drop_privileges(config: &Config) -> Result<(), Failure> {
         groups: vec![directory.gid()],
     });
     let token = config.admin_token_file().symlink_metadata();
-    // The owner can always change the mode of the directory, so only its parent shows whether the owner can use it.
+    // The owner can always change the mode of the directory, so only its parent shows whether
+    // the owner can use it.
     let is_unreachable = data.parent().is_some_and(|parent| owner.is_denied(parent));
     if token.is_ok_and(|token| token.uid() == 0) || is_unreachable {
         return Ok(());
@@ -89,7 +92,8 @@ pub(super) fn drop_privileges(config: &Config) -> Result<(), Failure> {
     })
 }
 
-/// Continues a command of root as the user that will run the node. Returns whether the user has changed.
+/// Continues a command of root as the user that will run the node. Returns whether
+/// the user has changed.
 pub(super) fn become_service(config: &Config) -> Result<bool, Failure> {
     let was_root = geteuid().is_root();
     drop_privileges(config)?;
@@ -102,7 +106,8 @@ pub(super) fn become_service(config: &Config) -> Result<bool, Failure> {
     Ok(was_root && !geteuid().is_root())
 }
 
-/// Runs a function on a thread that has dropped its privileges. The calling thread keeps its own, for the output of the command.
+/// Runs a function on a thread that has dropped its privileges. The calling thread keeps its own,
+/// for the output of the command.
 pub(super) fn as_owner<T: Send>(
     config: &Config,
     work: impl FnOnce() -> Result<T, Failure> + Send,

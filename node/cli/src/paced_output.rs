@@ -22,7 +22,8 @@ pub(super) struct PacedOutput<W, F> {
     step_began: Instant,
 }
 
-/// An output whose pace follows the node of this configuration, or else a seed node. Without a running node, it never pauses.
+/// An output whose pace follows the node of this configuration, or else a seed node. Without a
+/// running node, it never pauses.
 pub(super) fn paced<W>(output: W, config: &Config) -> PacedOutput<W, impl FnMut() -> Duration> {
     PacedOutput {
         output,
@@ -31,7 +32,8 @@ pub(super) fn paced<W>(output: W, config: &Config) -> PacedOutput<W, impl FnMut(
     }
 }
 
-/// A function that asks the node of this configuration, or else a seed node, for the delay of users' work. It blocks for up to a second.
+/// A function that asks the node of this configuration, or else a seed node, for the delay of
+/// users' work. It blocks for up to a second.
 fn users_delay(config: &Config) -> impl FnMut() -> Duration {
     let node = Remote::find(config)
         .ok()
@@ -62,7 +64,8 @@ fn delay_in_status(node: &Remote) -> Option<Duration> {
         .map(Duration::from_millis)
 }
 
-/// The listener for metrics of a running seed node, which has the same port as in this configuration. It needs no token.
+/// The listener for metrics of a running seed node, which has the same port as in this
+/// configuration. It needs no token.
 fn find_seed(config: &Config) -> Option<SocketAddr> {
     let listener = config.listeners(Kind::Http).find(|it| {
         it.services().contains(&Service::Metrics)

@@ -1,4 +1,5 @@
-//! Passwords come from standard input or a file, never from the command line, where other users could see them.
+//! Passwords come from standard input or a file, never from the command line, where other
+//! users could see them.
 
 use std::io::{BufRead, IsTerminal};
 use std::path::PathBuf;

@@ -31,7 +31,8 @@ pub(super) const JSON: &str = "application/json";
 pub(super) struct Remote {
     socket: Option<PathBuf>,
     base: String,
-    /// The file with the token. A node writes a new token at each start, so each request reads the file.
+    /// The file with the token. A node writes a new token at each start, so each
+    /// request reads the file.
     token_file: PathBuf,
     /// The timeout of a request.
     time_max: Duration,
@@ -46,7 +47,8 @@ pub(super) enum Response {
 }
 
 impl Remote {
-    /// The node of this configuration, if it runs. From here on, a command of root has the rights of the service.
+    /// The node of this configuration, if it runs. From here on, a command of root has the
+    /// rights of the service.
     pub(super) fn find(config: &Config) -> Result<Option<Self>, Failure> {
         super::owner::drop_privileges(config)?;
         if let Some(path) = &config.admin.socket
@@ -133,7 +135,8 @@ impl Remote {
         self.send("GET", path, None)
     }
 
-    /// Reads the pages of a list, and joins them to one page with at most `limit` entries. `list` names the entries in a page.
+    /// Reads the pages of a list, and joins them to one page with at most `limit` entries. `list`
+    /// names the entries in a page.
     pub(super) fn get_all(
         &self,
         path: &str,
@@ -258,7 +261,8 @@ impl Response {
     }
 }
 
-/// Fails if a response lacks the part of a node or a site, or if a change has not reached all nodes.
+/// Fails if a response lacks the part of a node or a site, or if a change has not
+/// reached all nodes.
 pub(super) fn require_complete(response: &Value) -> Result<(), Failure> {
     if let failed @ [_, ..] = elements(&response["failed"]) {
         let reasons: Vec<_> = failed.iter().map(text).collect();

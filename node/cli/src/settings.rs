@@ -1,4 +1,5 @@
-//! `muster config`: the settings of the cluster. Without a running node, the commands use the store directly.
+//! `muster config`: the settings of the cluster. Without a running node, the commands use
+//! the store directly.
 
 use std::path::{Path, PathBuf};
 
@@ -151,12 +152,14 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
 
 /// The editor for a command that has opened the store.
 pub(super) fn editor<'a>(config: &'a Config, storage: &'a dyn Storage) -> Editor<'a> {
-    // A server that has never run has no secret. Only sealed values need it, and they report its absence.
+    // A server that has never run has no secret. Only sealed values need it, and they
+    // report its absence.
     let _ = load_server_secret(config);
     Editor::new(config, storage)
 }
 
-/// The configuration with the settings of the cluster. If they cannot be read, it has those of the file, as a node would.
+/// The configuration with the settings of the cluster. If they cannot be read, it has those of the
+/// file, as a node would.
 pub(super) async fn combined(config: &Config, storage: &dyn Storage) -> Config {
     editor(config, storage)
         .predict()
@@ -215,7 +218,8 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
         .map_err(|error| to_failure(format!("{} cannot be read: {error}", path.display())))
 }
 
-/// Replaces the names of files with their contents. This happens before a command of root drops its rights.
+/// Replaces the names of files with their contents. This happens before a command of
+/// root drops its rights.
 fn with_contents(values: Values, directory: &Path) -> Result<Values, Failure> {
     let include =
         |(key, value): (String, Value)| match key.strip_suffix(FILE_SUFFIX).zip(value.as_str()) {

@@ -1,4 +1,5 @@
-//! `muster support-bundle`: writes the bundle that the node of this machine collects, or a smaller one if that node does not answer.
+//! `muster support-bundle`: writes the bundle that the node of this machine collects, or a smaller
+//! one if that node does not answer.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -22,7 +23,8 @@ const RESPONSE_TIME_MAX: Duration = Duration::from_secs(30);
 /// The options of `muster support-bundle`.
 #[derive(Args)]
 pub(super) struct Collect {
-    /// The new file, a tar archive with gzip. A directory gets a file with the date in its name; - writes to standard output
+    /// The new file, a tar archive with gzip. A directory gets a file with the date in its name; -
+    /// writes to standard output
     #[arg(default_value = ".")]
     path: PathBuf,
     /// Collect the bundle of this other site

@@ -42,7 +42,8 @@ pub(super) enum Command {
     },
     /// Give accounts another source, such as the directory; they keep their data
     Link(super::link::Link),
-    /// Add many accounts, or set their passwords. Each line has address, space, password (or SCRAM keys, RFC 5803)
+    /// Add many accounts, or set their passwords. Each line has address, space, password (or
+    /// SCRAM keys, RFC 5803)
     Import {
         /// The file; - reads standard input
         accounts: PathBuf,
@@ -212,7 +213,8 @@ pub(super) fn with_store<T>(
     })?
 }
 
-/// Opens the store, unless it has only a part of a backup. From here on, `config.options` also has the stored domains.
+/// Opens the store, unless it has only a part of a backup. From here on, `config.options` also has
+/// the stored domains.
 pub(super) async fn open_store(config: &Config) -> Result<Arc<dyn Storage>, Failure> {
     let storage = storage::open(&config.storage).await.map_err(to_failure)?;
     match RestoreMarker::load(&*storage)

@@ -24,7 +24,8 @@ muster_proto::with_defaults! {
     }
 }
 
-/// Whether a certificate authority can validate a name by DNS. IP addresses and names without a dot cannot be validated.
+/// Whether a certificate authority can validate a name by DNS. IP addresses and names without a dot
+/// cannot be validated.
 pub fn is_public_name(name: &str) -> bool {
     name.contains('.') && !name.ends_with(".localhost") && name.parse::<std::net::IpAddr>().is_err()
 }

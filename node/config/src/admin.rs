@@ -14,7 +14,8 @@ muster_proto::with_defaults! {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     #[serde(default, deny_unknown_fields)]
     pub struct Admin {
-        /// A Unix socket for the API, in addition to HTTP listeners. Only the node's user can connect.
+        /// A Unix socket for the API, in addition to HTTP listeners. Only the
+        /// node's user can connect.
         pub socket: Option<PathBuf>,
         /// The file of API tokens: a name, scopes and a secret on each line.
         pub tokens_file: Option<PathBuf>,
@@ -26,9 +27,11 @@ muster_proto::with_defaults! {
         pub totp_required: bool = false,
         /// The days for which the logins of accounts are listed. 0: no login is recorded.
         pub login_history_days: u16 = 7,
-        /// The age in days at which the last complete backup is overdue. 0: no warnings about backups.
+        /// The age in days at which the last complete backup is overdue. 0: no
+        /// warnings about backups.
         pub backup_days_max: u16 = 2,
-        /// The directory, shared by all nodes, with the sources of the imports and restores that the API starts.
+        /// The directory, shared by all nodes, with the sources of the imports and restores
+        /// that the API starts.
         pub import_directory: Option<PathBuf>,
         /// The directory of a development cluster, whose nodes the dashboard may kill and start.
         pub cluster_directory: Option<PathBuf>,

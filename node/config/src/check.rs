@@ -49,7 +49,8 @@ fn node(sections: &Sections, errors: &mut ConfigErrors) {
     }
     if sections.auth.secret_file.is_none() && sections.cluster.key_file.is_none() {
         let generated = sections.node.data.join(super::GENERATED_SECRET);
-        // A missing file is generated at the start. The command line may run as a user who cannot read the file.
+        // A missing file is generated at the start. The command line may run as a user who
+        // cannot read the file.
         secret_file(
             "node.data",
             &std::fs::File::open(&generated).is_ok().then_some(generated),
@@ -177,7 +178,8 @@ fn listeners(sections: &Sections, errors: &mut ConfigErrors) {
     }
 }
 
-/// Whether two listeners need the same port. `0.0.0.0` takes the port on all addresses of IPv4, and `[::]` on all addresses.
+/// Whether two listeners need the same port. `0.0.0.0` takes the port on all addresses of IPv4, and
+/// `[::]` on all addresses.
 fn overlap(one: &Listener, other: &Listener) -> bool {
     let (a, b) = (one.address, other.address);
     let is_wildcard = [(a, b), (b, a)]
@@ -397,7 +399,8 @@ fn storage(sections: &Sections, errors: &mut ConfigErrors) {
         );
     }
     sections.admin.check(errors);
-    // `muster doctor` checks that all nodes share the directory of uploads. All nodes of SQLite have one machine.
+    // `muster doctor` checks that all nodes share the directory of uploads. All nodes of
+    // SQLite have one machine.
     let shares_files = sections.upload.store == crate::upload::Store::Directory
         || storage.kind == StoreKind::Sqlite;
     let has_bucket = sections.upload.store == crate::upload::Store::S3;
@@ -629,7 +632,8 @@ fn numbers(sections: &Sections, errors: &mut ConfigErrors) {
             );
         }
     }
-    // A limit of 0 would refuse every client. It turns registration off, and the size of stanzas has a check of its own.
+    // A limit of 0 would refuse every client. It turns registration off, and the size of stanzas
+    // has a check of its own.
     if let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(limits) {
         for (key, value) in fields {
             let allows_zero =

@@ -1,7 +1,8 @@
 //! The keys that belong to the cluster. All other keys belong to one node.
 //!
-//! A key of the cluster is flat, and has the name of a list's entry in place of its position: `webhook.shop.url`.
-//! It never names a file: `webhook.shop.secret` is the content of `secret_file`.
+//! A key of the cluster is flat, and has the name of a list's entry in place of its
+//! position: `webhook.shop.url`. It never names a file: `webhook.shop.secret` is the
+//! content of `secret_file`.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -144,7 +145,8 @@ fn find_any(key: &str) -> Option<(&'static Definition, &str)> {
     fitting.min_by_key(|(_, name)| name.len())
 }
 
-/// The definition of a key of the cluster, and the name of its entry. The name is empty outside of lists.
+/// The definition of a key of the cluster, and the name of its entry. The name is
+/// empty outside of lists.
 pub fn find(key: &str) -> Option<(&'static Definition, &str)> {
     find_any(key).filter(|(it, _)| it.is_of_cluster)
 }
@@ -168,7 +170,8 @@ pub fn refusal(key: &str) -> String {
     }
 }
 
-/// Whether `prefix` is this key, or a section, an entry or a table that contains it. A part of an entry's name does not count.
+/// Whether `prefix` is this key, or a section, an entry or a table that contains it. A part of an
+/// entry's name does not count.
 pub fn is_within(key: &str, prefix: &str) -> bool {
     let Some(rest) = key.strip_prefix(prefix) else {
         return false;
@@ -178,7 +181,8 @@ pub fn is_within(key: &str, prefix: &str) -> bool {
     rest.is_empty() || rest.starts_with('.') && find(key).is_none_or(is_whole)
 }
 
-/// The beginning of the keys that are valid only together with this one: an entry, a source of accounts, a push service, or a small section.
+/// The beginning of the keys that are valid only together with this one: an entry, a source of
+/// accounts, a push service, or a small section.
 pub fn group(key: &str) -> &str {
     match find(key) {
         Some((it, _))
@@ -279,7 +283,8 @@ impl Definition {
         }
     }
 
-    /// Converts text to the type of this key. Text that does not fit stays, so that the check reports it.
+    /// Converts text to the type of this key. Text that does not fit stays, so that
+    /// the check reports it.
     pub fn typed(&self, mut value: Value) -> Value {
         units::resolve(&self.field, &mut value);
         let is_number = self.field.ends_with("_max") || self.field == "partitions";

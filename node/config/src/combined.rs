@@ -1,4 +1,5 @@
-//! Combines the keys of a node with those of its cluster. The code that checks a file checks the result.
+//! Combines the keys of a node with those of its cluster. The code that checks a file
+//! checks the result.
 
 use std::sync::Arc;
 
@@ -24,7 +25,8 @@ impl std::fmt::Debug for FileValues {
 
 /// A configuration with the settings of the cluster.
 pub struct Combined {
-    /// Its options share the registries, the rules of federation and the secrets with the earlier configuration.
+    /// Its options share the registries, the rules of federation and the secrets with the
+    /// earlier configuration.
     pub config: Config,
     /// The new values for those shared parts.
     pub domains: Vec<Domain>,
@@ -42,7 +44,8 @@ impl Config {
             .collect()
     }
 
-    /// The settings of the cluster that the file and the environment contain, with the content of their secrets.
+    /// The settings of the cluster that the file and the environment contain, with the
+    /// content of their secrets.
     pub fn cluster_values(&self) -> Result<Values, String> {
         if let Some(accepted) = &self.file_values {
             return Ok(accepted.0.clone());
@@ -58,7 +61,8 @@ impl Config {
         self.written.of_cluster().into_iter().map(read).collect()
     }
 
-    /// This configuration with other settings of the cluster. The keys of domains that the node does not have are ignored.
+    /// This configuration with other settings of the cluster. The keys of domains that the node
+    /// does not have are ignored.
     ///
     /// # Errors
     /// One line for each mistake, with its key and its fix.
@@ -148,7 +152,8 @@ impl Config {
         ))
     }
 
-    /// Adds flat keys to the tables of a file. Only known keys pass, so no value becomes the path of a file.
+    /// Adds flat keys to the tables of a file. Only known keys pass, so no value becomes
+    /// the path of a file.
     fn with_values(&self, mut tables: Value, values: &Values) -> Result<Value, String> {
         let (domains, written) = (self.domain_names(), self.written.of_cluster());
         for (key, value) in values {

@@ -22,12 +22,14 @@ use super::urls::host_of;
 const TITLE_CHARS_MAX: usize = 100;
 
 muster_proto::with_defaults! {
-    /// The settings of a domain: a `[[domain]]` of the configuration file, or the body of a request.
+    /// The settings of a domain: a `[[domain]]` of the configuration file, or the
+    /// body of a request.
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
     #[serde(default, deny_unknown_fields)]
     #[schema(as = DomainSettings)]
     pub struct Domain {
-        /// Required for a new domain. The name and the addresses of the services cannot be changed later.
+        /// Required for a new domain. The name and the addresses of the services
+        /// cannot be changed later.
         pub(super) name: String,
         /// The address of its rooms. Default: `conference.` and the name.
         conference: String,
@@ -45,7 +47,8 @@ muster_proto::with_defaults! {
         room_creators: RoomCreators = RoomCreators::Accounts,
         registration: bool = false,
         password_chars_min: usize = 8,
-        /// The age in days at which its archived messages are removed; 0: never. Default: `archive.days_max`.
+        /// The age in days at which its archived messages are removed; 0: never. Default:
+        /// `archive.days_max`.
         archive_days_max: Option<u64>,
         search: bool = false,
         /// `nobody`, `admins` or `users`.
@@ -58,7 +61,8 @@ muster_proto::with_defaults! {
         /// Lists of URIs by purpose, such as `abuse` (XEP-0157).
         #[schema(value_type = Object)]
         contacts: BTreeMap<String, Vec<String>>,
-        /// The numbers `accounts_max`, `rooms_max`, `upload_bytes_max`, `group_bytes_max` and `memory_bytes_max`.
+        /// The numbers `accounts_max`, `rooms_max`, `upload_bytes_max`, `group_bytes_max` and
+        /// `memory_bytes_max`.
         #[schema(value_type = Object)]
         quota: Quota,
         /// The certificate and its intermediate certificates. A request has them as PEM text.
@@ -67,10 +71,12 @@ muster_proto::with_defaults! {
         /// The private key. A request has it as PEM text.
         #[schema(value_type = Option<String>)]
         pub(super) key: Option<PathBuf>,
-        /// The sources of accounts. A request has the content of each file, such as `password` in place of `password_file`.
+        /// The sources of accounts. A request has the content of each file, such as `password` in
+        /// place of `password_file`.
         #[schema(value_type = Object)]
         pub(super) accounts: AccountSources,
-        /// The tables `apns`, `fcm` and `webpush`. A request has `key` and `ca` as text, in place of their files.
+        /// The tables `apns`, `fcm` and `webpush`. A request has `key` and `ca` as text, in
+        /// place of their files.
         #[schema(value_type = Object)]
         pub(super) push: Push,
     }

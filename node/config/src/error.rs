@@ -110,7 +110,8 @@ impl ConfigErrors {
         })
     }
 
-    /// Adds an error at the location of this key, or of the nearest enclosing section that was written.
+    /// Adds an error at the location of this key, or of the nearest enclosing
+    /// section that was written.
     pub(super) fn at(&mut self, path: &str, message: impl Into<String>, fix: impl Into<String>) {
         if self.is_consequence(path) {
             return;

@@ -1,4 +1,5 @@
-//! The content of `cluster.key_file`: one key, or lines that each begin with `use`, `accept` or `auth`.
+//! The content of `cluster.key_file`: one key, or lines that each begin with `use`,
+//! `accept` or `auth`.
 
 use std::path::Path;
 
@@ -10,7 +11,8 @@ use super::error::ConfigErrors;
 use super::secret::{self, read_secret, trimmed};
 use super::sections::Sections;
 
-/// The maximum number of accepted keys. A datagram that cannot be decrypted costs one attempt for each.
+/// The maximum number of accepted keys. A datagram that cannot be decrypted costs
+/// one attempt for each.
 const ACCEPTED_MAX: usize = 15;
 /// The minimum length of the secret of `[auth]`, in bytes.
 pub(super) const AUTH_BYTES_MIN: usize = 16;
@@ -24,7 +26,8 @@ pub struct KeyFile {
     pub primary: Secret,
     /// Further keys that decrypt gossip.
     pub accepted: Vec<Secret>,
-    /// The default of `auth.secret_file`. In a file with one key, it is that key. Each line `auth` has one line of it.
+    /// The default of `auth.secret_file`. In a file with one key, it is that key. Each line `auth`
+    /// has one line of it.
     pub auth: Option<Secret>,
 }
 
@@ -140,7 +143,8 @@ pub(super) fn entries<'a>(bytes: &'a [u8], words: &[&str]) -> Option<&'a str> {
         .filter(|text| text.lines().any(is_entry))
 }
 
-/// Returns the key in use, followed by the accepted ones. `other` takes each further entry, or refuses it with `None`.
+/// Returns the key in use, followed by the accepted ones. `other` takes each further entry, or
+/// refuses it with `None`.
 pub(super) fn parse_ring(
     text: &str,
     mut other: impl FnMut(&str, Secret) -> Option<()>,

@@ -1,7 +1,9 @@
-//! The configuration: a TOML file, overridden by environment variables. All errors are reported together.
+//! The configuration: a TOML file, overridden by environment variables. All errors are
+//! reported together.
 //!
-//! [`Config::load`] turns both into validated values. An error names the file, the line and the fix. `muster.toml` at the root
-//! documents every key. A running node combines its own keys with the stored ones of its cluster.
+//! [`Config::load`] turns both into validated values. An error names the file, the line and the
+//! fix. `muster.toml` at the root documents every key. A running node combines its own keys with
+//! the stored ones of its cluster.
 
 pub mod accounts;
 mod acme;
@@ -151,8 +153,8 @@ impl Config {
         Self::parse(file, &Self::read(file)?, environment)
     }
 
-    /// Like [`Self::load`], but returns the errors in certificates and their keys instead of failing. A running node keeps its
-    /// old certificates, so `muster doctor` can still ask it.
+    /// Like [`Self::load`], but returns the errors in certificates and their keys instead of
+    /// failing. A running node keeps its old certificates, so `muster doctor` can still ask it.
     pub fn load_despite_certificates(file: &Path) -> Result<(Self, Vec<ConfigIssue>), ConfigError> {
         let environment = std::env::vars().collect::<Vec<_>>();
         Self::parse_tolerating(

@@ -79,13 +79,15 @@ pub(super) fn from_table(mut table: Table, faults: &mut ConfigErrors) -> Section
     sections
 }
 
-/// `MUSTER_NODE__ID=a` sets `node.id`; `MUSTER_LISTENER__0__ADDRESS` sets a key of the first listener.
+/// `MUSTER_NODE__ID=a` sets `node.id`; `MUSTER_LISTENER__0__ADDRESS` sets a key of
+/// the first listener.
 fn apply_environment(
     environment: &[(String, String)],
     table: &mut Table,
     errors: &mut ConfigErrors,
 ) {
-    // Variables without a double underscore are ignored: Kubernetes derives MUSTER_SERVICE_HOST from the name of a service.
+    // Variables without a double underscore are ignored: Kubernetes derives MUSTER_SERVICE_HOST
+    // from the name of a service.
     let ours = environment
         .iter()
         .filter(|(name, _)| name.starts_with("MUSTER_") && name.contains("__"));
@@ -161,7 +163,8 @@ fn list<T: Serialize + DeserializeOwned + Default>(
     list
 }
 
-/// Deserialises each key separately to report all errors, then builds the section from the valid keys.
+/// Deserialises each key separately to report all errors, then builds the section
+/// from the valid keys.
 fn keys<T: Serialize + DeserializeOwned + Default>(
     section: Table,
     path: &str,
@@ -197,7 +200,8 @@ fn keys<T: Serialize + DeserializeOwned + Default>(
     }
 }
 
-/// Checks the value of a key. Environment variables are strings, so a refused string is parsed as TOML and checked again.
+/// Checks the value of a key. Environment variables are strings, so a refused string is parsed as
+/// TOML and checked again.
 fn check_value<T: DeserializeOwned>(key: &str, value: Value) -> Result<Value, String> {
     let attempt = |value: &Value| {
         let mut json = serde_json::json!(value);

@@ -21,14 +21,16 @@ muster_proto::with_defaults! {
     pub struct Federation {
         /// Whether servers of other domains are found by DNS.
         pub dns: bool = false,
-        /// The name server to ask, `address:port`, instead of those of the system. Muster trusts its DNSSEC validation.
+        /// The name server to ask, `address:port`, instead of those of the system. Muster trusts
+        /// its DNSSEC validation.
         pub name_server: Option<SocketAddr>,
         /// Private networks in which DNS records of other servers may point.
         #[serde(deserialize_with = "muster_proto::networks::deserialize")]
         pub private_networks: Vec<IpNet>,
         /// The required authentication of other servers.
         pub certificates: Certificates = Certificates::Wanted,
-        /// A PEM file with certificate authorities that are trusted in addition to those of the system.
+        /// A PEM file with certificate authorities that are trusted in addition to
+        /// those of the system.
         pub ca: Option<PathBuf>,
         /// If not empty, only these domains and their subdomains are allowed.
         pub allow: Vec<String>,
@@ -55,7 +57,8 @@ pub enum Certificates {
 }
 
 muster_proto::with_defaults! {
-    /// The server of a domain, and its rules. Without a rule here, the one of [`Federation`] applies.
+    /// The server of a domain, and its rules. Without a rule here, the one of
+    /// [`Federation`] applies.
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(default, deny_unknown_fields)]
     pub struct Peer {
@@ -136,7 +139,8 @@ pub struct Component {
     pub unconfirmed: Unconfirmed,
     /// The number of entities that share the traffic of the domain. The default is 1.
     pub partitions: Option<u8>,
-    /// The name of the site to which it connects. It is the same at every site. The default is the primary site.
+    /// The name of the site to which it connects. It is the same at every site. The default
+    /// is the primary site.
     pub site: String,
 }
 

@@ -14,7 +14,8 @@ impl Listener {
             .any(|network| network.contains(&address.to_canonical()))
     }
 
-    /// Whether only programs of this machine are clients. A proxy on a loopback address relays clients from anywhere.
+    /// Whether only programs of this machine are clients. A proxy on a loopback address relays
+    /// clients from anywhere.
     pub fn is_local(&self) -> bool {
         self.address.ip().is_loopback() && self.proxies.is_empty()
     }
@@ -32,7 +33,8 @@ impl Listener {
         self.kind == Kind::Http && self.services().iter().any(takes)
     }
 
-    /// Whether the proxies must terminate TLS, because this HTTP listener takes secrets and has no TLS of its own.
+    /// Whether the proxies must terminate TLS, because this HTTP listener takes secrets and has
+    /// no TLS of its own.
     pub fn needs_proxy_tls(&self) -> bool {
         self.has_http_proxies() && self.encryption() == ListenerTls::None && self.takes_secrets()
     }

@@ -20,7 +20,8 @@ muster_proto::with_defaults! {
     pub struct Webhook {
         /// Its name, for the log and the queue of its events.
         pub name: String,
-        /// The URL to which events are posted. A journal can name `files:`, or `s3:` and the URL of a bucket.
+        /// The URL to which events are posted. A journal can name `files:`, or `s3:` and
+        /// the URL of a bucket.
         pub url: String,
         /// The file of the key that signs events, in base64.
         pub secret_file: Option<SecretSource>,
@@ -70,9 +71,11 @@ muster_proto::with_defaults! {
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(default, deny_unknown_fields)]
     pub struct RedisStream {
-        /// Its name, for the log and the queue of its events. It differs from the names of all webhooks.
+        /// Its name, for the log and the queue of its events. It differs from the
+        /// names of all webhooks.
         pub name: String,
-        /// The server: `redis://` or `rediss://`, host, port, and perhaps a user and the number of a database.
+        /// The server: `redis://` or `rediss://`, host, port, and perhaps a user and the
+        /// number of a database.
         pub url: String,
         /// File of the password.
         pub password_file: Option<SecretSource>,
@@ -258,7 +261,8 @@ pub(super) fn check(
     check_filters(&receivers(webhooks, streams), webhooks.len(), errors);
 }
 
-/// Checks the keys that all receivers have. The first `webhooks` entries are webhooks, and the others are streams.
+/// Checks the keys that all receivers have. The first `webhooks` entries are webhooks, and the
+/// others are streams.
 fn check_filters(receivers: &[Receiver], webhooks: usize, errors: &mut ConfigErrors) {
     for (index, receiver) in receivers.iter().enumerate() {
         let path = |key: &str| match index.checked_sub(webhooks) {

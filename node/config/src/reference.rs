@@ -1,4 +1,5 @@
-//! The reference of all settings. `muster.toml` at the root has its texts, and a test compares that file with the code.
+//! The reference of all settings. `muster.toml` at the root has its texts, and a test compares that
+//! file with the code.
 
 use std::fmt::Write;
 use std::sync::LazyLock;

@@ -10,7 +10,8 @@ use super::error::ConfigErrors;
 use super::receivers::{check_endpoint, is_plain_name, normalised};
 use super::sections::Sections;
 
-/// A request of the API waits ten seconds for its message, so a filter must answer well before that.
+/// A request of the API waits ten seconds for its message, so a filter must
+/// answer well before that.
 const TIMEOUT_MS_MAX: u64 = 5_000;
 
 muster_proto::with_defaults! {
@@ -52,7 +53,8 @@ impl Config {
         })
     }
 
-    /// Checks that the settings have the filter and the lists of a rule. The error is for administrators.
+    /// Checks that the settings have the filter and the lists of a rule. The error is
+    /// for administrators.
     pub fn check_rule(&self, rule: &Rule, owner: &str) -> Result<(), String> {
         if let Some(name) = rule
             .filter

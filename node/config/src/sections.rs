@@ -1,4 +1,5 @@
-//! The sections of the configuration file, with their defaults. `muster.toml` at the root documents each key.
+//! The sections of the configuration file, with their defaults. `muster.toml` at the root
+//! documents each key.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -53,7 +54,8 @@ muster_proto::with_defaults! {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     #[serde(default, deny_unknown_fields)]
     pub struct Node {
-        /// Its name, stable over restarts and unique in the cluster. Empty in the file: the host name.
+        /// Its name, stable over restarts and unique in the cluster. Empty in the
+        /// file: the host name.
         pub id: String,
         /// Its failure domain. Replicas are placed in another zone if there is one.
         pub zone: String = "default".into(),
@@ -65,7 +67,8 @@ muster_proto::with_defaults! {
         pub data: PathBuf = "/var/lib/muster".into(),
         /// Threads that run sessions, rooms and sockets; 0 is one per core.
         pub threads: usize = 0,
-        /// The delay before a drain, in seconds. Meanwhile the node reports that it is not ready, but still serves clients.
+        /// The delay before a drain, in seconds. Meanwhile the node reports that it is not ready,
+        /// but still serves clients.
         pub drain_delay_seconds: u64 = 0,
         /// Seconds that a drain may make no progress before the node stops anyway.
         pub drain_seconds_max: u64 = 20,
@@ -95,15 +98,18 @@ muster_proto::with_defaults! {
         pub default: Preference,
         /// The number of days after which archived messages are removed; 0: never.
         pub days_max: u64 = 0,
-        /// The approximate maximum number of messages in an archive; 0: no limit. The oldest are removed.
+        /// The approximate maximum number of messages in an archive; 0: no limit. The
+        /// oldest are removed.
         pub messages_max: u64 = 0,
-        /// The approximate maximum size of an archive, in bytes; 0: no limit. The oldest messages are removed.
+        /// The approximate maximum size of an archive, in bytes; 0: no limit. The oldest
+        /// messages are removed.
         pub bytes_max: u64 = 0,
         /// The accounts, rooms and domains whose data must not be removed.
         pub legal_hold: Vec<jid::BareJid>,
         /// Whether users can search archives for words (XEP-0431).
         pub search: bool = false,
-        /// Whether accounts have a list of conversations (XEP-0430), and private rooms notify absent members.
+        /// Whether accounts have a list of conversations (XEP-0430), and private rooms
+        /// notify absent members.
         pub inbox: bool = false,
         /// Whether messages are stored compressed.
         pub compressed: bool = true,
@@ -127,7 +133,8 @@ muster_proto::with_defaults! {
         /// The load balancers and reverse proxies that may name the address of a client.
         #[serde(deserialize_with = "muster_proto::networks::deserialize")]
         pub proxies: Vec<IpNet>,
-        /// Whether each connection of a proxy begins with a PROXY header. Otherwise proxies use `X-Forwarded-For`.
+        /// Whether each connection of a proxy begins with a PROXY header. Otherwise proxies use
+        /// `X-Forwarded-For`.
         pub proxy_protocol: bool = false,
         /// See [`Listener::connection_limit`]. Only for HTTP and uploads.
         pub connections_max: Option<usize>,
@@ -137,7 +144,8 @@ muster_proto::with_defaults! {
         pub serves: Option<Vec<Service>>,
         /// Accepted host names in addition to the domains. Only for HTTP.
         pub hosts: Vec<String>,
-        /// Other origins whose pages may connect, such as `https://chat.example.org`. Only for HTTP.
+        /// Other origins whose pages may connect, such as
+        /// `https://chat.example.org`. Only for HTTP.
         pub origins: Vec<String>,
         /// The WebSocket URLs of other nodes, to which the web chat fails over. Only for HTTP.
         pub websockets: Vec<String>,
@@ -191,7 +199,8 @@ muster_proto::with_defaults! {
         pub client_ca: Option<PathBuf>,
         /// The minimum version of TLS.
         pub version_min: TlsVersion = TlsVersion::V1_2,
-        /// The interval at which the files are checked, in seconds. Changed files are reloaded without a restart.
+        /// The interval at which the files are checked, in seconds. Changed files are reloaded
+        /// without a restart.
         pub reload_seconds: u64 = 60,
     }
 }
@@ -212,13 +221,15 @@ muster_proto::with_defaults! {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     #[serde(default, deny_unknown_fields)]
     pub struct Auth {
-        /// File of at least 16 bytes that makes unknown accounts look like known ones, the same on every node.
+        /// File of at least 16 bytes that makes unknown accounts look like known ones, the
+        /// same on every node.
         pub secret_file: Option<PathBuf>,
         /// Rounds of PBKDF2 for passwords that are set from now on.
         pub iterations: u32 = ITERATIONS,
         /// The lifetime of a login token, in days; 0 disables tokens.
         pub token_days_max: u64 = 30,
-        /// The number of accounts whose keys are cached, so that they can log in while the store is unavailable.
+        /// The number of accounts whose keys are cached, so that they can log in while the
+        /// store is unavailable.
         pub credential_cache_max: usize = 10_000,
     }
 }
@@ -234,7 +245,8 @@ muster_proto::with_defaults! {
         pub key_file: Option<PathBuf>,
         /// PEM file: authorities of the other nodes.
         pub ca: Option<PathBuf>,
-        /// PEM file: the private key of one of these authorities. With it, the node issues and renews certificates.
+        /// PEM file: the private key of one of these authorities. With it, the node issues and
+        /// renews certificates.
         pub ca_key: Option<PathBuf>,
         /// PEM file: this node's certificate, which names its id.
         pub certificate: Option<PathBuf>,
@@ -242,12 +254,14 @@ muster_proto::with_defaults! {
         pub key: Option<PathBuf>,
         /// The gossip addresses of seed nodes: `host:port`. A DNS name can resolve to many nodes.
         pub seeds: Vec<String>,
-        /// The address at which other nodes reach this node. The default is the address of its listeners.
+        /// The address at which other nodes reach this node. The default is the
+        /// address of its listeners.
         pub advertise: Option<IpAddr>,
-        /// The number of nodes that must hold acknowledged data. With 1, the cluster continues with one copy if there is no
-        /// second node. With 2, it waits.
+        /// The number of nodes that must hold acknowledged data. With 1, the cluster continues with
+        /// one copy if there is no second node. With 2, it waits.
         pub copies_min: u8 = 1,
-        /// The file with the ids of the nodes that the cluster should have. Other nodes are removed when they are down.
+        /// The file with the ids of the nodes that the cluster should have. Other nodes are removed
+        /// when they are down.
         pub members_file: Option<PathBuf>,
     }
 }
@@ -287,7 +301,8 @@ impl Listener {
             })
     }
 
-    /// The TLS mode. The default is STARTTLS for clients and servers, direct TLS for uploads, and no TLS otherwise.
+    /// The TLS mode. The default is STARTTLS for clients and servers, direct TLS for uploads,
+    /// and no TLS otherwise.
     pub fn encryption(&self) -> ListenerTls {
         self.tls.unwrap_or(match self.kind {
             Kind::Client | Kind::Server => ListenerTls::StartTls,
@@ -296,8 +311,9 @@ impl Listener {
         })
     }
 
-    /// The services of this listener. The default on a loopback address is everything but the dashboard and uploads. On other
-    /// addresses, and behind proxies, it is the services for users, if they are encrypted, and health.
+    /// The services of this listener. The default on a loopback address is everything but the
+    /// dashboard and uploads. On other addresses, and behind proxies, it is the services for users,
+    /// if they are encrypted, and health.
     pub fn services(&self) -> Vec<Service> {
         let is_default = |service: &Service| {
             self.is_local() && ![Service::Dashboard, Service::Upload].contains(service)
@@ -319,7 +335,8 @@ impl Listener {
 }
 
 impl Sections {
-    /// Replaces an empty zone with the default. The zone can come from a label that a machine does not have.
+    /// Replaces an empty zone with the default. The zone can come from a label that a
+    /// machine does not have.
     pub(super) fn default_empty_zone(&mut self) {
         if self.node.zone.is_empty() {
             self.node.zone = Node::default().zone;

@@ -1,4 +1,5 @@
-//! The content of `auth.secret_file`: one secret, or lines that each begin with `use`, `accept`, `login` or `login-key`.
+//! The content of `auth.secret_file`: one secret, or lines that each begin with `use`, `accept`,
+//! `login` or `login-key`.
 
 use muster_cluster::Secret;
 use muster_proto::secret::derive;

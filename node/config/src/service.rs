@@ -26,7 +26,8 @@ pub enum Service {
     Metrics,
     /// The liveness and readiness probes.
     Health,
-    /// Answers to the challenges of a certificate authority (RFC 8555 §8.3), and redirects to HTTPS. It is never a default.
+    /// Answers to the challenges of a certificate authority (RFC 8555 §8.3), and redirects to
+    /// HTTPS. It is never a default.
     Acme,
 }
 
@@ -51,7 +52,8 @@ impl Service {
 }
 
 impl Config {
-    /// A warning for each listener on which the dashboard has the origin of the web chat. A development cluster gets none.
+    /// A warning for each listener on which the dashboard has the origin of the web chat. A
+    /// development cluster gets none.
     pub fn origin_warnings(&self) -> impl Iterator<Item = String> {
         let listeners = self
             .listeners

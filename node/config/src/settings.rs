@@ -1,4 +1,5 @@
-//! The keys of a node with their sources, for administrators. Secrets are in files; passwords within URLs are hidden.
+//! The keys of a node with their sources, for administrators. Secrets are in files; passwords
+//! within URLs are hidden.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -115,7 +116,8 @@ fn hide(text: &str, hides_paths: bool) -> String {
 
     // A password may contain any character, so it ends at the last @.
     let (user, rest) = match rest.rsplit_once('@') {
-        // This @ can also belong to a secret path or query, so the text on both sides can be secret.
+        // This @ can also belong to a secret path or query, so the text on both
+        // sides can be secret.
         Some((before, _)) if secret_start(before).is_some() => {
             return format!("{scheme}://{HIDDEN}");
         }

@@ -15,7 +15,8 @@ muster_proto::with_defaults! {
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(default, deny_unknown_fields)]
     pub struct Sites {
-        /// The address at which other sites reach this node. It is bound only while the cluster is a site.
+        /// The address at which other sites reach this node. It is bound only while the
+        /// cluster is a site.
         pub listen: SocketAddr = SocketAddr::from(([0, 0, 0, 0], 7300)),
         /// Addresses that replace those in the table of sites, by the name of the site.
         pub addresses: BTreeMap<String, Vec<String>>,
@@ -25,7 +26,8 @@ muster_proto::with_defaults! {
         pub sender_bytes_max: u64 = LinkLimits::default().sender_bytes_max,
         /// The seconds after which a waiting message returns as an error.
         pub backlog_seconds_max: u64 = LinkLimits::default().backlog_seconds_max,
-        /// The seconds for which confirmed entries are kept, for a site that recovers from a standby.
+        /// The seconds for which confirmed entries are kept, for a site that
+        /// recovers from a standby.
         pub replay_seconds: u64 = LinkLimits::default().replay_seconds,
     }
 }
@@ -49,7 +51,8 @@ impl Sites {
     }
 }
 
-/// Only a node whose listeners for clients all have `rate_limited = false` lets another site turn off its limits.
+/// Only a node whose listeners for clients all have `rate_limited = false` lets another site
+/// turn off its limits.
 pub(super) fn limits_relayed_logins(listeners: &[Listener]) -> bool {
     let of_clients = listeners
         .iter()

@@ -19,7 +19,8 @@ const PATH: &str = "domain";
 pub const FILE_SUFFIX: &str = "_file";
 
 impl Config {
-    /// The options of a stored domain. Its sources of accounts and its push services are not checked.
+    /// The options of a stored domain. Its sources of accounts and its push
+    /// services are not checked.
     ///
     /// # Errors
     /// All errors of the settings, each with its fix.
@@ -79,7 +80,8 @@ impl Config {
                     "a component".to_owned()
                 }
                 None if seen.contains(&name) => "this domain, for another service".to_owned(),
-                // The store also has owners such as `cluster`, which must never be the name of a domain.
+                // The store also has owners such as `cluster`, which must never be
+                // the name of a domain.
                 None if !name.contains('.') || host_of(&format!("https://{name}")).is_none() => {
                     return Err(format!(
                         "{name} is not a name in the DNS, such as chat.example.org"

@@ -1,4 +1,5 @@
-//! Tokens of programs. The settings of the cluster have them, or a file with a name, scopes and a secret on each line.
+//! Tokens of programs. The settings of the cluster have them, or a file with a name, scopes and a
+//! secret on each line.
 
 use std::path::Path;
 
@@ -114,14 +115,16 @@ pub fn is_node_token(file: &Path, given: &str) -> bool {
     given.len() >= TOKEN_BYTES_MIN && read_secret(file).is_ok_and(is_given)
 }
 
-/// The name and the permissions of a token. The file is read for each request, so changes take effect at once.
+/// The name and the permissions of a token. The file is read for each request, so changes
+/// take effect at once.
 pub fn find(file: &Path, given: &str) -> Option<(String, Vec<Scope>)> {
     let text = String::from_utf8(read_secret(file).ok()?).ok()?;
     let given = sha256(given.as_bytes());
     let mut found = None;
     for (_, line) in lines(&text) {
         let Ok(token) = parse(line) else { continue };
-        // All lines are compared by hashes of equal length, so the time reveals nothing about the tokens.
+        // All lines are compared by hashes of equal length, so the time reveals
+        // nothing about the tokens.
         if memcmp::eq(&sha256(token.secret.as_bytes()), &given) {
             found = Some((token.name.to_owned(), token.scopes));
         }

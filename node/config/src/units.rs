@@ -1,4 +1,5 @@
-//! Sizes and times with units, such as `50MB` and `10m`. The name of a key gives the unit of its number.
+//! Sizes and times with units, such as `50MB` and `10m`. The name of a key gives the
+//! unit of its number.
 
 use serde_json::Value;
 

@@ -11,7 +11,8 @@ use super::sections::Sections;
 use super::service::Service;
 use super::urls::host_of;
 
-/// The maximum retention of files, in days. The server counts the uploads of each account for this time.
+/// The maximum retention of files, in days. The server counts the uploads of each
+/// account for this time.
 const DAYS_MAX: u64 = 3_650;
 
 muster_proto::with_defaults! {
@@ -29,7 +30,8 @@ muster_proto::with_defaults! {
         pub file_bytes_max: u64 = 100_000_000,
         /// Bytes that one account may upload in `days_max` days.
         pub account_bytes_max: u64 = 2_000_000_000,
-        /// Bytes that one component may upload in `days_max` days. `None`: the quota of ten accounts.
+        /// Bytes that one component may upload in `days_max` days. `None`: the
+        /// quota of ten accounts.
         pub component_bytes_max: Option<u64>,
         /// Days that files are kept.
         pub days_max: u64 = 30,
@@ -155,7 +157,8 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) {
     super::check::secret_file("upload.secret_key_file", &upload.secret_key_file, 1, errors);
 }
 
-/// On an HTTP listener, files need a host name of their own. Browsers then keep them apart from the chat and the dashboard.
+/// On an HTTP listener, files need a host name of their own. Browsers then keep them apart from the
+/// chat and the dashboard.
 fn check_listeners(sections: &Sections, errors: &mut ConfigErrors) {
     for (index, listener) in sections.listener.iter().enumerate() {
         if !listener.services().contains(&Service::Upload) {

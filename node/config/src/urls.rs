@@ -21,7 +21,8 @@ pub fn is_confidential(text: &str) -> bool {
     text.starts_with("https://") || (is_local && is_literal && url.username().is_empty())
 }
 
-/// The host name of a URL, in lower case and without a final dot. `None`: the URL is malformed, or has an IP address.
+/// The host name of a URL, in lower case and without a final dot. `None`: the URL is malformed, or
+/// has an IP address.
 pub(super) fn host_of(url: &str) -> Option<String> {
     Some(
         Url::parse(url)

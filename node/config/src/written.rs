@@ -1,4 +1,5 @@
-//! The settings that a file and the environment contain, without defaults. A new node gets them from a running one.
+//! The settings that a file and the environment contain, without defaults. A new node gets them
+//! from a running one.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -64,7 +65,8 @@ impl WrittenSettings {
         self.value(key)?.as_str()
     }
 
-    /// Sets a key, and creates its section. Returns false if the key names no section or entry of a list.
+    /// Sets a key, and creates its section. Returns false if the key names no section
+    /// or entry of a list.
     pub fn set(&mut self, key: &str, value: impl Into<Value>) -> bool {
         let Some((parent, name)) = key.rsplit_once('.') else {
             return false;
@@ -87,7 +89,8 @@ impl WrittenSettings {
         self.0.pointer_mut(&pointer(key))?.as_object_mut()
     }
 
-    /// The keys that name secrets and certificates, with their absolute paths. The files of `[cluster]` are not included.
+    /// The keys that name secrets and certificates, with their absolute paths. The files of
+    /// `[cluster]` are not included.
     pub fn files(&self) -> Vec<(String, String)> {
         let mut files = Vec::new();
         for (name, section) in self
@@ -112,7 +115,8 @@ fn pointer(key: &str) -> String {
     format!("/{}", key.replace('.', "/"))
 }
 
-/// Removes the keys that have no origin. An environment variable sets a key as a whole, so nested tables only lose empty values.
+/// Removes the keys that have no origin. An environment variable sets a key as a whole, so nested
+/// tables only lose empty values.
 fn retain_written(value: &mut Value, path: &str, errors: &ConfigErrors) {
     let is_whole = errors.is_variable(path.trim_end_matches('.'));
     match value {

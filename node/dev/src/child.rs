@@ -38,7 +38,8 @@ impl Process {
         self.0.try_wait().ok().flatten()
     }
 
-    /// Sends a signal. Nobody has waited for the child, so its pid cannot belong to another process.
+    /// Sends a signal. Nobody has waited for the child, so its pid cannot belong
+    /// to another process.
     pub fn signal(&mut self, signal: Signal) -> anyhow::Result<()> {
         if self.ended().is_some() {
             return Ok(());

@@ -1,6 +1,8 @@
-//! Development clusters (`muster up`), and the only launchers of private PostgreSQL, Redis and OpenLDAP servers.
+//! Development clusters (`muster up`), and the only launchers of private PostgreSQL, Redis
+//! and OpenLDAP servers.
 //!
-//! The crate does not depend on the server, so the tests of every crate can use it. [`up::Server`] names what it needs from the server.
+//! The crate does not depend on the server, so the tests of every crate can use it. [`up::Server`]
+//! names what it needs from the server.
 
 /// Prints a line and ignores errors. A closed pipe or terminal must not interrupt the command.
 macro_rules! say {
@@ -30,7 +32,8 @@ const START_TIME_MAX: Duration = Duration::from_secs(60);
 /// The pause between two attempts. Calls of the API stay below its rate limit.
 const RETRY_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Repeats an attempt until it succeeds, and blocks meanwhile. After `time_max` it returns the last error.
+/// Repeats an attempt until it succeeds, and blocks meanwhile. After `time_max` it
+/// returns the last error.
 pub fn retry<T, E>(time_max: Duration, mut attempt: impl FnMut() -> Result<T, E>) -> Result<T, E> {
     let start = Instant::now();
     loop {

@@ -1,6 +1,8 @@
-//! The network between the sites of a development cluster (`muster up --sites`): its links, and which of them are cut.
+//! The network between the sites of a development cluster (`muster up --sites`): its links, and
+//! which of them are cut.
 //!
-//! Both are files in `DIR/network`. So every node can cut a link, and the process that carries the links only reads.
+//! Both are files in `DIR/network`. So every node can cut a link, and the process that carries
+//! the links only reads.
 
 use std::io;
 use std::net::SocketAddr;
@@ -43,7 +45,8 @@ pub struct Link {
 #[derive(Clone)]
 pub struct Network(pub PathBuf);
 
-/// The directory that has the accounts and the certificate authority. The directory of a site is inside it.
+/// The directory that has the accounts and the certificate authority. The directory of a
+/// site is inside it.
 pub fn root(cluster_directory: &Path) -> PathBuf {
     let real = cluster_directory
         .canonicalize()

@@ -1,6 +1,7 @@
 //! Reserves ports for servers that bind them later, or restart.
 //!
-//! A process reserves a block of ports by binding the first one for UDP. `tests/kit/kit.py` follows the same rule.
+//! A process reserves a block of ports by binding the first one for UDP. `tests/kit/kit.py`
+//! follows the same rule.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
@@ -32,7 +33,8 @@ impl ReservedPorts {
 
     fn reserve_block(&mut self) -> io::Result<()> {
         let mut blocks = Vec::from_iter(PORTS.step_by(BLOCK_LEN.into()));
-        // Servers can outlive the process that has reserved their ports. A random order rarely meets them.
+        // Servers can outlive the process that has reserved their ports. A random order
+        // rarely meets them.
         blocks.shuffle(&mut rand::rng());
         let address = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let locked = blocks
@@ -53,7 +55,8 @@ impl ReservedPorts {
     }
 }
 
-/// An address on loopback that is free for TCP and UDP. No other call in any process returns it while this process runs.
+/// An address on loopback that is free for TCP and UDP. No other call in any process returns it
+/// while this process runs.
 ///
 /// # Errors
 /// No port is free.

@@ -1,4 +1,5 @@
-//! A private PostgreSQL server on a free loopback port. Its user is `muster`, and its database is `postgres`.
+//! A private PostgreSQL server on a free loopback port. Its user is `muster`, and its
+//! database is `postgres`.
 //!
 //! All calls block. An error has the output of the program that failed.
 
@@ -82,14 +83,16 @@ impl Postgres {
         .map(drop)
     }
 
-    /// Creates an empty server without a password and with these lines of `postgresql.conf`, and starts it.
+    /// Creates an empty server without a password and with these lines of
+    /// `postgresql.conf`, and starts it.
     pub fn start_empty(&mut self, settings: &str) -> Result<()> {
         self.create(&["-A", "trust", "--no-sync"])?;
         self.configure(settings)?;
         self.start()
     }
 
-    /// Starts this server as a new standby, which has each write before the primary acknowledges it.
+    /// Starts this server as a new standby, which has each write before the
+    /// primary acknowledges it.
     pub fn start_as_standby(&mut self, primary: &mut Self) -> Result<()> {
         if self.data().exists() {
             fs::remove_dir_all(self.data())?;
@@ -187,7 +190,8 @@ impl Postgres {
         self.execute("psql", &["-XAtq", "-c", sql, &self.url()])
     }
 
-    /// Ends the server. `KILL` leaves its connections running for a moment; `QUIT` ends them first, without a checkpoint.
+    /// Ends the server. `KILL` leaves its connections running for a moment; `QUIT` ends them first,
+    /// without a checkpoint.
     pub fn stop(&mut self, signal: Signal) -> Result<()> {
         self.process
             .take()
@@ -247,7 +251,8 @@ impl Drop for Postgres {
     }
 }
 
-/// A program of the newest installed version. Debian keeps them out of the search path. Root runs it as the user `postgres`.
+/// A program of the newest installed version. Debian keeps them out of the search path. Root runs
+/// it as the user `postgres`.
 fn program(name: &str) -> Result<Command> {
     let versions = std::fs::read_dir("/usr/lib/postgresql")
         .into_iter()

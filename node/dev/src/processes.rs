@@ -12,7 +12,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::network;
 use crate::shell::program;
 
-/// The file in the directory of the cluster that has the addresses and the passwords of its accounts.
+/// The file in the directory of the cluster that has the addresses and the
+/// passwords of its accounts.
 pub const ACCOUNTS_FILE: &str = "accounts";
 /// The users that the start page can open without a password. The administrator is not one of them.
 /// With sites, the position of a user is the number of the home site.
@@ -33,7 +34,8 @@ pub fn spawn(directory: &Path, mut command: Command) -> io::Result<Child> {
         .append(true)
         .open(directory.join("log"))?;
     let err = out.try_clone()?;
-    // The child has its own process group, so Ctrl-C reaches only the parent. The parent stops its children in order.
+    // The child has its own process group, so Ctrl-C reaches only the parent. The parent stops its
+    // children in order.
     let child = command
         .stdin(Stdio::null())
         .stdout(out)
@@ -54,10 +56,12 @@ pub fn launch(directory: &Path) -> io::Result<Child> {
     spawn(directory, command)
 }
 
-/// The running processes of a cluster, each with its directory. This includes processes that `muster up` did not start.
+/// The running processes of a cluster, each with its directory. This includes processes that
+/// `muster up` did not start.
 ///
-/// A node is identified by its configuration file, so one that was started by hand is found, too. The servers of the
-/// store, the LDAP server and the network are identified by their working directories.
+/// A node is identified by its configuration file, so one that was started by hand is found,
+/// too. The servers of the store, the LDAP server and the network are identified by their
+/// working directories.
 pub fn running(dir: &Path) -> Vec<(Pid, PathBuf)> {
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|process| process.file_name().to_str()?.parse().ok());
@@ -111,7 +115,8 @@ pub async fn stop_nodes(dir: &Path) -> usize {
     stop(nodes, dir).await
 }
 
-/// Stops processes and returns their number. Processes of other users cannot be stopped and do not count.
+/// Stops processes and returns their number. Processes of other users cannot be
+/// stopped and do not count.
 async fn stop(mut group: Vec<(Pid, PathBuf)>, dir: &Path) -> usize {
     group.retain(|(pid, _)| kill_process(*pid, Signal::TERM).is_ok());
     let deadline = Instant::now() + STOP_TIME_MAX;

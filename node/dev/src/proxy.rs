@@ -1,6 +1,8 @@
-//! A TCP proxy that delays, holds and counts bytes. It carries the links between sites in `muster up` and in tests.
+//! A TCP proxy that delays, holds and counts bytes. It carries the links between sites in
+//! `muster up` and in tests.
 //!
-//! A cut resets nothing: bytes stop, and continue afterwards. A delay does not limit the throughput.
+//! A cut resets nothing: bytes stop, and continue afterwards. A delay does not
+//! limit the throughput.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,7 +20,8 @@ use crate::network::{Link, Network};
 /// The interval at which the process looks for new cuts.
 const POLL_TIME: Duration = Duration::from_millis(50);
 const READ_BYTES: usize = 64 * 1024;
-/// The bytes in flight in one direction of a connection. At a delay of 75 ms they allow 200 MiB in a second.
+/// The bytes in flight in one direction of a connection. At a delay of 75 ms they allow
+/// 200 MiB in a second.
 const FLIGHT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The same limit in reads.
 const FLIGHT_READS_MAX: usize = 65_536;
@@ -92,7 +95,8 @@ pub fn run() -> Result<()> {
 }
 
 impl Proxy {
-    /// Joins each connection with the next target that accepts it. `targets` is called once for each connection.
+    /// Joins each connection with the next target that accepts it. `targets` is called once
+    /// for each connection.
     pub async fn serve(self, listener: TcpListener, targets: impl Fn() -> Vec<SocketAddr>) {
         for turn in 0.. {
             match listener.accept().await {

@@ -1,4 +1,5 @@
-//! A private Redis server or sentinel on a free loopback port. Acknowledged writes survive the death of its process.
+//! A private Redis server or sentinel on a free loopback port. Acknowledged writes survive the
+//! death of its process.
 
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
@@ -29,7 +30,8 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// A stopped server with these lines of `redis.conf`. `sentinel monitor` makes it a sentinel. Ctrl-C does not reach its process.
+    /// A stopped server with these lines of `redis.conf`. `sentinel monitor` makes it a sentinel.
+    /// Ctrl-C does not reach its process.
     pub fn at(directory: &Path, settings: &str) -> Result<Self> {
         std::fs::create_dir_all(directory)
             .with_context(|| format!("{} cannot be created", directory.display()))?;
@@ -72,7 +74,8 @@ impl Redis {
         command
     }
 
-    /// Continues or starts the server, and blocks until it listens. It may still load its data. The error has its log.
+    /// Continues or starts the server, and blocks until it listens. It may still load its data. The
+    /// error has its log.
     pub fn start(&mut self) -> Result<()> {
         if self.process.is_some() {
             return self.signal(Signal::CONT);

@@ -1,6 +1,7 @@
 //! Private OpenLDAP servers on loopback, for `muster up`, tests and fault injection.
 //!
-//! The servers replicate each other, and share one directory of files. It has `ca.pem`, `admin.password` and `muster.password`.
+//! The servers replicate each other, and share one directory of files. It has `ca.pem`,
+//! `admin.password` and `muster.password`.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
@@ -21,7 +22,8 @@ pub const ADMIN: &str = "cn=admin,dc=example,dc=org";
 /// The service account. Searches of other accounts end after 500 entries.
 pub const SERVICE_ACCOUNT: &str = "cn=muster,dc=example,dc=org";
 
-/// The entries that every directory begins with. The password policy lets `pwdAccountLockedTime` disable a user.
+/// The entries that every directory begins with. The password policy lets
+/// `pwdAccountLockedTime` disable a user.
 const SKELETON: &str = "\
 dn: dc=example,dc=org\nobjectClass: domain\ndc: example\n
 dn: ou=users,dc=example,dc=org\nobjectClass: organizationalUnit\nou: users\n
@@ -34,7 +36,8 @@ pub fn user_dn(name: &str) -> String {
     format!("uid={},ou=users,{BASE}", ldap3::dn_escape(name))
 }
 
-/// The LDIF of a user (RFC 2849). It ends with one line feed, so more attributes can follow, such as `shadowExpire` or `authPassword`.
+/// The LDIF of a user (RFC 2849). It ends with one line feed, so more attributes can follow, such
+/// as `shadowExpire` or `authPassword`.
 pub fn user(name: &str, full_name: &str, password: &str) -> String {
     let (given_name, family_name) = full_name.split_once(' ').unwrap_or((full_name, full_name));
     format!(
@@ -88,7 +91,8 @@ pub struct Slapd {
 }
 
 impl Slapd {
-    /// Writes the files of one server for each of `ports`. A new database gets the entries of `ldif`; an existing one is kept.
+    /// Writes the files of one server for each of `ports`. A new database gets the entries of
+    /// `ldif`; an existing one is kept.
     ///
     /// # Errors
     /// OpenLDAP is not installed, `ldif` is invalid, or a file cannot be written.
@@ -205,7 +209,8 @@ impl Slapd {
             "/usr/bin/slapd",
             "/usr/local/libexec/slapd",
         ])?;
-        // The AppArmor profile confines this path to the files of the system's server. It does not apply to a copy.
+        // The AppArmor profile confines this path to the files of the system's server. It does
+        // not apply to a copy.
         if Path::new("/etc/apparmor.d/usr.sbin.slapd").exists() {
             let copy = self.file("slapd");
             if fs::metadata(&copy).and_then(|copy| copy.modified()).ok()

@@ -1,6 +1,6 @@
-//! The budget of each client address on an HTTP listener: a rate of input, and a share of the memory for bodies.
-//! Its network has a rate too, so the addresses of one network cannot occupy a thread together.
-//! They take turns at that rate, so they cannot starve each other either.
+//! The budget of each client address on an HTTP listener: a rate of input, and a share of the
+//! memory for bodies. Its network has a rate too, so the addresses of one network cannot occupy a
+//! thread together. They take turns at that rate, so they cannot starve each other either.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -40,9 +40,11 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 pub(super) const CONNECTION_BYTES: usize = 16 * 1024;
 /// The cost of a request in addition to its size, in bytes.
 pub(super) const REQUEST_BYTES: usize = 8 * 1024;
-/// The further cost of each byte that is parsed as XML, in bytes. A network then gets a quarter of a thread for costly XML.
+/// The further cost of each byte that is parsed as XML, in bytes. A network then gets a quarter of
+/// a thread for costly XML.
 const XML_FACTOR: usize = 32;
-/// The memory for which one permit pays, in bytes. A smaller body needs none, so small requests work during an attack.
+/// The memory for which one permit pays, in bytes. A smaller body needs none, so small requests
+/// work during an attack.
 pub(super) const PERMIT_BYTES: usize = 16 * 1024;
 /// The memory for the bodies of requests and responses, in bytes.
 const BODY_BYTES_MAX: usize = 32 * MIB;
@@ -79,7 +81,8 @@ struct Rates {
 #[derive(Default)]
 struct AddressUse {
     bucket: TokenBucket,
-    /// One request of the address at a time takes turns at the rate of the network. The others wait for this lock.
+    /// One request of the address at a time takes turns at the rate of the network. The others
+    /// wait for this lock.
     turns: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -117,7 +120,8 @@ impl Budget {
         }
     }
 
-    /// Charges input to an address, and waits until its rate and that of its network allow that input. Returns the delay.
+    /// Charges input to an address, and waits until its rate and that of its network allow that
+    /// input. Returns the delay.
     pub(super) async fn charge(&self, address: IpAddr, bytes: usize) -> Result<Duration, Refusal> {
         let Some(rates) = &self.rates else {
             return Ok(Duration::ZERO);
@@ -129,7 +133,8 @@ impl Budget {
         let key = network_and_address(address);
         let bytes = bytes as u64 / factor;
 
-        // Without `unconstrained`, the lock of the turns would yield to other tasks, which would look like a delay.
+        // Without `unconstrained`, the lock of the turns would yield to other tasks, which would
+        // look like a delay.
         let mut taken = pin!(unconstrained(self.take(rates, key, bytes)));
         let at_once = poll_immediate(&mut taken).await;
         if at_once == Some(Ok(())) {
@@ -205,7 +210,8 @@ impl Budget {
         }
     }
 
-    /// Adds permits to `memory` until they pay for a body of this size. One address gets half of the memory at most.
+    /// Adds permits to `memory` until they pay for a body of this size. One address gets half of
+    /// the memory at most.
     pub(super) fn hold(
         &self,
         client: (IpAddr, &PermitHolder),
@@ -241,7 +247,8 @@ async fn pause(time: Duration) {
     }
 }
 
-/// The cost of parsing this number of bytes as XML. It is at most one burst, so a stanza of any permitted size can pass.
+/// The cost of parsing this number of bytes as XML. It is at most one burst, so a stanza of any
+/// permitted size can pass.
 pub(super) fn xml_cost(bytes: usize) -> usize {
     (XML_FACTOR * bytes).min(RATE.tokens as usize)
 }
@@ -289,7 +296,8 @@ mod tests {
             budget.charge([198, 51, 100, 1].into(), 16 * MIB).await,
             Ok(Duration::ZERO)
         );
-        // The bucket rounds each turn down to microseconds, so the delay is slightly less than a second.
+        // The bucket rounds each turn down to microseconds, so the delay is slightly
+        // less than a second.
         assert_eq!(
             budget.charge([192, 0, 2, 5].into(), 16 * MIB).await,
             Ok(Duration::from_millis(998))
@@ -321,7 +329,8 @@ mod tests {
         let budget = Budget::new(true);
         let charge = |host: u8, bytes| budget.charge([192, 0, 2, host].into(), bytes);
 
-        // The rate of each address allows this input after nine seconds. That of the network does not.
+        // The rate of each address allows this input after nine seconds. That of
+        // the network does not.
         let flood =
             futures_util::future::join_all((0..10).map(|host| charge(host, 52 * MIB))).await;
 

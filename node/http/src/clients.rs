@@ -1,4 +1,5 @@
-//! The clients of an HTTP listener: their addresses behind proxies, and the share of the connections that each address gets.
+//! The clients of an HTTP listener: their addresses behind proxies, and the share of the
+//! connections that each address gets.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use muster_runtime::proxy_protocol;
 
 // queue: HTTPS connections in the admission queue | half of the listener's `connections_max`, and an eighth for BOSH users | that of the admission queue | – | The connection closes.
 
-/// The time in which the request of an evicted connection can still get its response. Then it gets [`EVICTED`].
+/// The time in which the request of an evicted connection can still get its response. Then
+/// it gets [`EVICTED`].
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// The time in which a new connection must send its first byte.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -80,8 +82,8 @@ impl Clients {
         }
     }
 
-    /// A permit of a limit that is the listener's limit, divided by `divisor`. One address gets half of it at most.
-    /// An address that reaches a limit is listed for the operator.
+    /// A permit of a limit that is the listener's limit, divided by `divisor`. One address gets
+    /// half of it at most. An address that reaches a limit is listed for the operator.
     fn acquire(
         &self,
         limit: &NetworkLimit,
@@ -108,8 +110,8 @@ impl Clients {
         permit
     }
 
-    /// The peer of a new connection, and its permit. `None`: the caller must close the connection. An HTTP proxy needs no
-    /// permit, because its connections carry the requests of many clients.
+    /// The peer of a new connection, and its permit. `None`: the caller must close the connection.
+    /// An HTTP proxy needs no permit, because its connections carry the requests of many clients.
     pub(crate) async fn admit(
         &self,
         tcp: &mut TcpStream,
@@ -130,7 +132,8 @@ impl Clients {
         Some((peer, Some(permit)))
     }
 
-    /// Waits for the turn of a connection in the admission queue. `None`: the caller must close the connection.
+    /// Waits for the turn of a connection in the admission queue. `None`: the caller must
+    /// close the connection.
     pub(super) async fn wait_for_turn(
         &self,
         queue: &Arc<AdmissionQueue>,
@@ -159,7 +162,8 @@ impl Clients {
         Some(turn)
     }
 
-    /// Replaces the peer of a request from an HTTP proxy with its client. Returns the permit of that client.
+    /// Replaces the peer of a request from an HTTP proxy with its client. Returns the
+    /// permit of that client.
     pub(super) fn identify(
         &self,
         head: &mut RequestHead,
@@ -186,7 +190,8 @@ impl Clients {
         self.settings.has_http_proxies() && self.settings.is_proxy(peer.ip())
     }
 
-    /// The rightmost entry that is not a proxy. The client can forge the entries before it. `None`: that entry is invalid.
+    /// The rightmost entry that is not a proxy. The client can forge the entries before it. `None`:
+    /// that entry is invalid.
     fn forwarded_for(&self, head: &RequestHead, proxy: IpAddr) -> Option<IpAddr> {
         let lines = head.headers().get_all(X_FORWARDED_FOR);
         let entries: Vec<_> = lines

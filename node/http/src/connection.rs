@@ -1,7 +1,8 @@
-//! A connection to an HTTP listener. It gives the HTTP parser only the bytes that the current request needs.
+//! A connection to an HTTP listener. It gives the HTTP parser only the bytes that the
+//! current request needs.
 //!
-//! Without this rule, actix-http reads ahead, and buffers thousands of pipelined requests, their responses, or tiny chunks.
-//! Here they stay in the kernel, so TCP slows down the sender.
+//! Without this rule, actix-http reads ahead, and buffers thousands of pipelined requests, their
+//! responses, or tiny chunks. Here they stay in the kernel, so TCP slows down the sender.
 
 use std::cell::Cell;
 use std::io;
@@ -21,13 +22,15 @@ use tokio_openssl::SslStream;
 
 use super::budget::count_excess;
 
-/// The wait for the first bytes, before the timeout for the head starts. actix-http updates its clock at this interval.
+/// The wait for the first bytes, before the timeout for the head starts. actix-http updates its
+/// clock at this interval.
 const FIRST_READ_TIME_MAX: Duration = Duration::from_millis(500);
 /// The time for which a client may accept no byte of a response.
 const WRITE_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The maximum size of the head of a request, in bytes.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
-/// The bytes of a refused body that are discarded. Many clients read the refusal only after they have sent the body.
+/// The bytes of a refused body that are discarded. Many clients read the refusal only after they
+/// have sent the body.
 const DISCARDED_BYTES_MAX: usize = 8 * 1024 * 1024;
 const HEAD_TOO_LARGE: &[u8] =
     b"HTTP/1.1 431 Request Header Fields Too Large\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
@@ -57,7 +60,8 @@ pub(super) struct Demand {
     connection: AtomicWaker,
     /// Each read wakes the task that waits for the body.
     pub(super) body: AtomicWaker,
-    /// Its turn of the admission queue. The first request passes it to its XMPP stream, or drops it.
+    /// Its turn of the admission queue. The first request passes it to its XMPP
+    /// stream, or drops it.
     pub(super) turn: Cell<Option<Box<LoginTurn>>>,
     /// Holds the permits for the connection, for its request behind an HTTP proxy, and for bodies.
     pub(super) holder: PermitHolder,
@@ -103,7 +107,8 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Performs the TLS handshake, if the listener is encrypted, and reads the first bytes. The caller limits the time.
+    /// Performs the TLS handshake, if the listener is encrypted, and reads the first bytes. The
+    /// caller limits the time.
     pub(super) async fn open(
         tcp: TcpStream,
         tls: Option<Arc<SslContext>>,
@@ -120,7 +125,8 @@ impl Connection {
         } else {
             Self::new(Box::new(tcp), demand)
         };
-        // After a stall of the thread, the clock of actix-http is behind. It would answer 408 before it reads the request.
+        // After a stall of the thread, the clock of actix-http is behind. It would answer 408
+        // before it reads the request.
         timeout(FIRST_READ_TIME_MAX, connection.transport.fill_buf())
             .await
             .unwrap_or(Ok(&[]))?;
@@ -147,7 +153,8 @@ impl Connection {
         self.transport.into_inner().into_stream()
     }
 
-    /// The end of the first empty line in so many buffered bytes. A head ends with such a line, and so does a chunked body.
+    /// The end of the first empty line in so many buffered bytes. A head ends with such a line, and
+    /// so does a chunked body.
     fn find_empty_line(&mut self, count: usize) -> Option<usize> {
         let is_end = |byte: &u8| {
             *byte != b'\r'

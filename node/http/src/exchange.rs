@@ -1,4 +1,5 @@
-//! One request and its response, within the budget of the client. The handlers limit the size of each body.
+//! One request and its response, within the budget of the client. The handlers limit the
+//! size of each body.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -29,14 +30,17 @@ use super::listener::header_text;
 const TIME_MAX: Duration = Duration::from_secs(20);
 /// The minimum transfer rate. Each such number of received bytes extends the timeout by one second.
 const BYTES_PER_SECOND: u32 = 16 * 1024;
-/// Files can be slower by this factor, because phones send them over slow networks. Their bytes are as much cheaper.
+/// Files can be slower by this factor, because phones send them over slow networks. Their bytes
+/// are as much cheaper.
 const FILE_FACTOR: u32 = 16;
 /// The minimum cost of one read or chunk of a body, in bytes.
 const PART_BYTES_MIN: usize = 512;
-/// The time for which a response waits for a small body that its handler has ignored. The connection then stays usable.
+/// The time for which a response waits for a small body that its handler has ignored. The
+/// connection then stays usable.
 const SKIP_TIME_MAX: Duration = Duration::from_millis(100);
 
-/// The permits for the body of a request. The request owns them, because a handler can outlive its connection.
+/// The permits for the body of a request. The request owns them, because a handler can
+/// outlive its connection.
 type RequestMemory = Rc<RefCell<Memory>>;
 
 /// Gives the permits of a request to a holder that keeps the body after the response.
@@ -50,7 +54,8 @@ pub(super) fn take_memory(request: &HttpRequest, holder: &PermitHolder) -> Memor
     memory
 }
 
-/// The request has proved that it is from a user. Until its response is written, no new connection replaces its connection.
+/// The request has proved that it is from a user. Until its response is written, no new connection
+/// replaces its connection.
 pub fn protect_connection(request: &HttpRequest) {
     if let Some(demand) = request.conn_data::<Rc<Demand>>() {
         demand.holder.set_priority(Priority::Protected);
@@ -104,7 +109,8 @@ pub(super) async fn run(
         };
         let (head, content) = response?.into_parts();
         let content = content.try_into_bytes();
-        // Built-in files take no memory. The response to a change is not refused here, because the change has happened.
+        // Built-in files take no memory. The response to a change is not refused here, because the
+        // change has happened.
         if let Some(bytes) = content
             .as_ref()
             .ok()
@@ -255,7 +261,8 @@ impl RequestBody {
         Ok(part)
     }
 
-    /// Takes a part from the parser, or lets the connection read once. Also returns the number of bytes that were read.
+    /// Takes a part from the parser, or lets the connection read once. Also returns the number of
+    /// bytes that were read.
     fn poll_part(
         &self,
         cx: &mut Context<'_>,
@@ -293,7 +300,8 @@ impl RequestBody {
     }
 }
 
-/// The body of a response. It yields small parts, because actix-http copies each part into the buffer of the connection.
+/// The body of a response. It yields small parts, because actix-http copies each part into the
+/// buffer of the connection.
 pub(super) struct ResponseBody {
     content: BoxBody,
     unsent: Bytes,

@@ -2,7 +2,8 @@
 
 use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 
-/// Adds the headers that the handler has not set. `is_https`: browsers must reach this host only by HTTPS.
+/// Adds the headers that the handler has not set. `is_https`: browsers must reach this
+/// host only by HTTPS.
 pub(super) fn protect(headers: &mut HeaderMap, is_https: bool) {
     // Only the built-in pages set a policy. Other responses run no script.
     let is_page = headers.contains_key(header::CONTENT_SECURITY_POLICY);

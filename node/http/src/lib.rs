@@ -1,6 +1,7 @@
 //! HTTP listeners: connections and their limits, WebSocket, BOSH and uploaded files.
 //!
-//! Stanzas pass this crate. The API and the pages are in `muster_routes`, which implements [`Backend`].
+//! Stanzas pass this crate. The API and the pages are in `muster_routes`, which
+//! implements [`Backend`].
 
 pub mod bosh;
 mod budget;

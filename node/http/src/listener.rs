@@ -73,7 +73,8 @@ impl HttpListener {
             .iter()
             .chain(&peer_origins)
             .map(|origin| origin.to_lowercase());
-        // A customer controls the DNS records of an added domain. So its name must not reach a listener for operators.
+        // A customer controls the DNS records of an added domain. So its name must not reach a
+        // listener for operators.
         let for_users = [
             Service::Chat,
             Service::Websocket,
@@ -139,7 +140,8 @@ impl HttpListener {
         }
     }
 
-    /// The listener for the requests that other sites pass on. `is_secure`: the client uses TLS there.
+    /// The listener for the requests that other sites pass on. `is_secure`: the
+    /// client uses TLS there.
     pub fn forwarded(is_secure: bool) -> Self {
         Self {
             services: vec![Service::Chat, Service::Dashboard],
@@ -200,7 +202,8 @@ impl HttpListener {
         self.domains.at_web_host(&host_name(host(head))?)
     }
 
-    /// Whether the listener has no pages, and redirects to HTTPS. Its answers are not secret, so any host name is allowed.
+    /// Whether the listener has no pages, and redirects to HTTPS. Its answers are not secret, so
+    /// any host name is allowed.
     pub fn only_redirects(&self) -> bool {
         let has_pages = self
             .services
@@ -209,7 +212,8 @@ impl HttpListener {
         self.serves(Service::Acme) && !self.is_secure && !has_pages
     }
 
-    /// Whether the request names the host of uploaded files. Links that Prosody and ejabberd made may name any host.
+    /// Whether the request names the host of uploaded files. Links that Prosody and ejabberd made
+    /// may name any host.
     pub fn is_for_files(&self, head: &RequestHead) -> bool {
         let is_old_link = || {
             ["/file_share/", "/upload/"]
@@ -221,8 +225,9 @@ impl HttpListener {
             .is_some_and(|(name, _)| host_name(host(head)).as_ref() == Some(name) || is_old_link())
     }
 
-    /// Whether the request names the host of pages. A foreign web page can make its own name resolve to this address (DNS
-    /// rebinding). Then the browser sends that name, and the page could read the answer.
+    /// Whether the request names the host of pages. A foreign web page can make its own name
+    /// resolve to this address (DNS rebinding). Then the browser sends that name, and the page
+    /// could read the answer.
     pub fn allows_host(&self, head: &RequestHead) -> bool {
         match host_name(host(head)) {
             Some(name) => (is_local(&name) || self.has_host(&name)) && !self.is_for_files(head),
@@ -231,8 +236,8 @@ impl HttpListener {
         }
     }
 
-    /// Whether the `Origin` of the request is allowed: this server, one of its domains, or a configured origin. A request without
-    /// `Origin` is allowed.
+    /// Whether the `Origin` of the request is allowed: this server, one of its domains, or a
+    /// configured origin. A request without `Origin` is allowed.
     pub fn allows_origin(&self, head: &RequestHead) -> bool {
         let Some(origin) = head.headers().get(ORIGIN) else {
             return true;
@@ -269,7 +274,8 @@ fn https_port(config: &Config) -> u16 {
         .unwrap_or(443)
 }
 
-/// Whether a page of another origin has caused the request. Browsers also send cookies for pages on other ports of this host.
+/// Whether a page of another origin has caused the request. Browsers also send cookies for pages on
+/// other ports of this host.
 pub fn is_cross_origin(head: &RequestHead) -> bool {
     let is_own = |origin: &str| {
         origin
@@ -285,7 +291,8 @@ pub fn is_cross_origin(head: &RequestHead) -> bool {
     }
 }
 
-/// The web site that a WebSocket belongs to: `https://b.example.org` for `wss://b.example.org/xmpp-websocket`.
+/// The web site that a WebSocket belongs to: `https://b.example.org` for
+/// `wss://b.example.org/xmpp-websocket`.
 fn origin(websocket: &str) -> Option<String> {
     let mut url = Url::parse(websocket).ok()?;
     url.set_scheme(if url.scheme() == "wss" {
@@ -308,13 +315,14 @@ pub fn header_text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// Whether a name is `localhost` or an IP address. An attacker cannot use such a name for DNS rebinding.
+/// Whether a name is `localhost` or an IP address. An attacker cannot use such a name
+/// for DNS rebinding.
 pub fn is_local(name: &str) -> bool {
     name == "localhost" || name.ends_with(".localhost") || name.parse::<IpAddr>().is_ok()
 }
 
-/// The name or address in `host` or `host:port`, in lower case, without the brackets of IPv6. `None` if the text has
-/// other characters than a host and a port can have.
+/// The name or address in `host` or `host:port`, in lower case, without the brackets of IPv6.
+/// `None` if the text has other characters than a host and a port can have.
 pub fn host_name(host: Option<&str>) -> Option<String> {
     let host = host.filter(|host| {
         host.chars()

@@ -154,7 +154,8 @@ impl Worker {
                 HEAD_TIME_MAX
             })
             .client_disconnect_timeout(CLOSING_TIME_MAX)
-            // A request for a page ends with its connection, so BOSH notices that a held request can take no answer.
+            // A request for a page ends with its connection, so BOSH notices that a held request
+            // can take no answer.
             .h1_allow_half_closed(is_for_files)
             .on_connect_ext(|connection: &Connection, data| {
                 drop(data.insert(connection.demand.clone()))
@@ -183,7 +184,8 @@ impl Worker {
                 });
                 match holder.run(&mut serve).await {
                     Ok(outcome) => outcome,
-                    // The request has one grace period for its response or status 503. The client has another one to read that.
+                    // The request has one grace period for its response or status 503. The client
+                    // has another one to read that.
                     Err(grace_period) if holder.priority() > Priority::Idle => {
                         timeout(2 * grace_period, serve).await.unwrap_or(Ok(()))
                     }
@@ -193,8 +195,9 @@ impl Worker {
         })))
     }
 
-    /// Performs the TLS handshake. On a listener for users, the admission queue comes first. `None`: it has refused.
-    /// Behind an HTTP proxy only the stream waits, because its request names the client.
+    /// Performs the TLS handshake. On a listener for users, the admission queue comes first.
+    /// `None`: it has refused. Behind an HTTP proxy only the stream waits, because its
+    /// request names the client.
     async fn open(
         &self,
         tcp: TcpStream,
@@ -274,8 +277,9 @@ impl Worker {
     }
 }
 
-/// A listener for files on a loopback address also takes requests without TLS, because they do not leave the machine. So the web
-/// chat of `muster up` needs no trusted certificate, and apps get the `https` URLs that XEP-0363 §4 requires.
+/// A listener for files on a loopback address also takes requests without TLS, because they do not
+/// leave the machine. So the web chat of `muster up` needs no trusted certificate, and apps get the
+/// `https` URLs that XEP-0363 §4 requires.
 async fn begins_with_tls(tcp: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     timeout(FILE_HEAD_TIME_MAX, tcp.peek(&mut first)).await??;
@@ -288,7 +292,8 @@ mod tests {
 
     use super::*;
 
-    /// The response to these bytes, if the thread has stalled for longer than the timeout for a head.
+    /// The response to these bytes, if the thread has stalled for longer than the
+    /// timeout for a head.
     fn response_after_stall(request: &str) -> String {
         const TIMEOUT: Duration = Duration::from_millis(10);
         actix_rt::System::new().block_on(async {

@@ -1,4 +1,5 @@
-//! `/xmpp-websocket`: the handshake of a WebSocket (RFC 6455 §4.2). Afterwards the actors handle it as a client connection.
+//! `/xmpp-websocket`: the handshake of a WebSocket (RFC 6455 §4.2). Afterwards the actors handle it
+//! as a client connection.
 
 use std::io;
 use std::time::Duration;

@@ -85,7 +85,8 @@ impl Part {
         }))
     }
 
-    /// SCRAM keys from stored key, server key and salt in base64. ejabberd's export encodes them twice.
+    /// SCRAM keys from stored key, server key and salt in base64. ejabberd's export
+    /// encodes them twice.
     pub fn base64_keys([stored, server, salt]: [&str; 3], iterations: i64) -> Parsed<Self> {
         let decode = |text: &[u8]| {
             let text: Vec<u8> = text
@@ -109,7 +110,8 @@ impl Part {
         Self::keys(stored, server, salt, iterations)
     }
 
-    /// An element in private XML storage. ejabberd records a ban there, together with the old password.
+    /// An element in private XML storage. ejabberd records a ban there, together
+    /// with the old password.
     pub fn private(namespace: &str, xml: String) -> Self {
         if namespace.ends_with("ejabberd:banned") {
             Self::Disabled
@@ -223,7 +225,8 @@ impl Builder {
         records
     }
 
-    /// The rules of the default list that are blocks (XEP-0191 §5). Reports all other rules that have an effect.
+    /// The rules of the default list that are blocks (XEP-0191 §5). Reports all other rules
+    /// that have an effect.
     fn blocks(&mut self, address: &Address, records: &mut Vec<Record>) -> Vec<String> {
         let mut blocked = Vec::new();
         for (name, mut rules) in std::mem::take(&mut self.lists) {

@@ -99,7 +99,8 @@ impl<'a> Collector<'a> {
         }
     }
 
-    /// Adds a fact. `order` sorts the messages or items of one owner. With equal values, the first fact is first.
+    /// Adds a fact. `order` sorts the messages or items of one owner. With equal values, the
+    /// first fact is first.
     pub fn push(&mut self, fact: Fact, order: i64) {
         if self.failure.is_none() {
             self.facts += 1;

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use crate::input::{self, NOT_REGULAR};
 use crate::{Error, ejabberd, prosody, sql, uploads, xep0227};
 
-/// The number of levels that data can be below the given directory, as in an unpacked `var/lib/prosody`.
+/// The number of levels that data can be below the given directory, as in an unpacked
+/// `var/lib/prosody`.
 const DEPTH_MAX: usize = 4;
 /// The bytes of a file that show its format.
 const HEAD_BYTES: u64 = 8192;

@@ -89,7 +89,8 @@ pub fn size(path: &Path) -> u64 {
     fs::symlink_metadata(path).map_or(0, |it| it.len())
 }
 
-/// A position in a file with a view of what follows. Parsers work on the view, so they need no state between reads.
+/// A position in a file with a view of what follows. Parsers work on the view, so they need no
+/// state between reads.
 pub struct Window {
     file: File,
     buffer: Vec<u8>,

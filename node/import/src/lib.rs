@@ -1,8 +1,9 @@
 //! Readers for the data of other XMPP servers.
 //!
-//! [`Source::open`] recognises the format. [`Source::read`] reads the whole source once and sorts it in
-//! compressed temporary files. [`Records`] then yields the [`Record`]s in a fixed order, in bounded memory.
-//! All calls block, so asynchronous code needs a thread for them. The source is never changed.
+//! [`Source::open`] recognises the format. [`Source::read`] reads the whole source once and
+//! sorts it in compressed temporary files. [`Records`] then yields the [`Record`]s in a fixed
+//! order, in bounded memory. All calls block, so asynchronous code needs a thread for them. The
+//! source is never changed.
 
 mod account;
 mod collector;
@@ -32,8 +33,9 @@ pub use source::Source;
 /// The operator's options for a source.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// The domain of an ejabberd database that has no column `server_host`. Without it, the reader takes the
-    /// domain that messages or PEP nodes show, or else the name of the file (`example.org.sql`).
+    /// The domain of an ejabberd database that has no column `server_host`. Without it, the reader
+    /// takes the domain that messages or PEP nodes show, or else the name of the file
+    /// (`example.org.sql`).
     pub domain: Option<String>,
     /// The directory of uploaded files, if it is not inside the source.
     pub uploads: Option<PathBuf>,

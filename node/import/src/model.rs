@@ -1,8 +1,9 @@
 //! The records that all readers produce.
 //!
-//! Names and addresses are the old server's text: not prepared and not checked. Times are microseconds since
-//! the Unix epoch. XML is the text of one element that declares its own namespaces. Only a stanza may lack
-//! `xmlns='jabber:client'`. XML can be malformed, so the consumer parses it and reports what it refuses.
+//! Names and addresses are the old server's text: not prepared and not checked. Times are
+//! microseconds since the Unix epoch. XML is the text of one element that declares its own
+//! namespaces. Only a stanza may lack `xmlns='jabber:client'`. XML can be malformed, so the
+//! consumer parses it and reports what it refuses.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,9 +13,9 @@ use serde::{Deserialize, Serialize};
 
 /// One unit of a source.
 ///
-/// Records arrive in the order of these variants, except that the items of a node follow that node directly.
-/// The messages of one archive are adjacent and in the old server's order, and so are an account's offline
-/// messages. The same source always gives the same sequence.
+/// Records arrive in the order of these variants, except that the items of a node follow that node
+/// directly. The messages of one archive are adjacent and in the old server's order, and so are an
+/// account's offline messages. The same source always gives the same sequence.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Record {
     /// Something that is left out. Unlike other records, it can arrive at any position.
@@ -29,9 +30,11 @@ pub enum Record {
     Node(Box<Node>),
     /// An item of the last [`Record::Node`]. The oldest item comes first.
     Item(Item),
-    /// A message in the archive of an account or a room. The owner may have no record in the source.
+    /// A message in the archive of an account or a room. The owner may have no
+    /// record in the source.
     Archived(Archived),
-    /// A message that waits for an account. It may also be in the archive, which its `<stanza-id/>` shows.
+    /// A message that waits for an account. It may also be in the archive, which its
+    /// `<stanza-id/>` shows.
     Offline(Offline),
     /// An uploaded file.
     Upload(Upload),
@@ -89,8 +92,8 @@ pub struct Skipped {
 pub struct Account {
     /// The address.
     pub address: Address,
-    /// `None` if the source has data for this address but no usable login. Then the old server checked
-    /// passwords elsewhere, as with LDAP, or the data remains from a deleted account.
+    /// `None` if the source has data for this address but no usable login. Then the old server
+    /// checked passwords elsewhere, as with LDAP, or the data remains from a deleted account.
     pub credentials: Option<Credentials>,
     /// An administrator has disabled the account.
     pub is_disabled: bool,
@@ -106,7 +109,8 @@ pub struct Account {
     pub blocked: Vec<String>,
     /// Archive preferences (XEP-0441).
     pub archive_preferences: Option<ArchivePreferences>,
-    /// `<vCard xmlns='vcard-temp'/>`. Prosody often has the profile only in PEP, as vCard4 and avatar.
+    /// `<vCard xmlns='vcard-temp'/>`. Prosody often has the profile only in PEP, as
+    /// vCard4 and avatar.
     pub vcard: Option<String>,
     /// Elements in private XML storage (XEP-0049). Bookmarks can be here, in PEP or in both.
     pub private: Vec<String>,
@@ -214,7 +218,8 @@ pub struct Group {
     pub has_all_users: bool,
     /// The bare addresses of the members.
     pub members: Vec<String>,
-    /// The groups that members see, as `id` or `id@domain`. Members see each other only if it has this group.
+    /// The groups that members see, as `id` or `id@domain`. Members see each other only if
+    /// it has this group.
     pub displayed: Vec<String>,
 }
 
@@ -226,9 +231,9 @@ pub type Form = BTreeMap<String, Vec<String>>;
 pub struct Room {
     /// The address.
     pub address: Address,
-    /// Fields such as `muc#roomconfig_roomname`. These always exist: `persistentroom`, `publicroom`,
-    /// `membersonly`, `moderatedroom`, `whois`, `changesubject` and `passwordprotectedroom`.
-    /// `roomsecret` exists only if the room asks for it.
+    /// Fields such as `muc#roomconfig_roomname`. These always exist: `persistentroom`,
+    /// `publicroom`, `membersonly`, `moderatedroom`, `whois`, `changesubject` and
+    /// `passwordprotectedroom`. `roomsecret` exists only if the room asks for it.
     pub config: Form,
     /// The subject.
     pub subject: Option<Subject>,
@@ -271,8 +276,8 @@ pub struct Node {
     pub owner: Address,
     /// The name of the node.
     pub name: String,
-    /// Fields such as `pubsub#max_items`, which is a number or `max`. `pubsub#access_model` always exists.
-    /// It is `whitelist` if the source has lost the configuration.
+    /// Fields such as `pubsub#max_items`, which is a number or `max`. `pubsub#access_model` always
+    /// exists. It is `whitelist` if the source has lost the configuration.
     pub config: Form,
     /// The affiliations. The account of a PEP node may be absent.
     pub affiliations: Vec<Affiliation>,
@@ -302,12 +307,14 @@ pub struct Archived {
     pub is_room: bool,
     /// The id that clients know. ejabberd's ids are `time` as a decimal number.
     pub id: String,
-    /// The time. Prosody's times can be whole seconds, equal, and lower than that of the previous message.
+    /// The time. Prosody's times can be whole seconds, equal, and lower than that of
+    /// the previous message.
     pub time: i64,
-    /// For an account: the other party, if the source names it. For a room: the real address of the sender,
-    /// if the source has it. An anonymous room must not show it.
+    /// For an account: the other party, if the source names it. For a room: the real address of the
+    /// sender, if the source has it. An anonymous room must not show it.
     pub peer: Option<String>,
-    /// The `<message/>`. In a room it is from `room@service/nickname`, without `to` and the real address.
+    /// The `<message/>`. In a room it is from `room@service/nickname`, without `to`
+    /// and the real address.
     pub xml: String,
 }
 

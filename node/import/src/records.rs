@@ -10,7 +10,8 @@ use crate::model::{Address, Group, Node, Record, Room};
 use crate::sorter::{self, Sorted};
 use crate::{Error, Progress};
 
-/// The size of all parts of one account, group, room or node, in bytes. Messages and items do not count.
+/// The size of all parts of one account, group, room or node, in bytes. Messages and
+/// items do not count.
 const PARTS_BYTES_MAX: usize = 32 << 20;
 
 /// The records of a source. An error means that a temporary file failed, and it ends the sequence.
@@ -158,7 +159,8 @@ impl Records {
         Ok(facts)
     }
 
-    /// ejabberd names the directory of a user's uploads by the SHA-1 of the address, or by the local part.
+    /// ejabberd names the directory of a user's uploads by the SHA-1 of the address, or
+    /// by the local part.
     fn note_uploader(&mut self, address: &Address) {
         if self.uploaders.is_empty() {
             return;
@@ -241,7 +243,8 @@ impl Records {
     }
 }
 
-/// A node may be private, unless its specification makes it public (XEP-0384 §5.3, XEP-0084, XEP-0172).
+/// A node may be private, unless its specification makes it public (XEP-0384 §5.3,
+/// XEP-0084, XEP-0172).
 fn access_without_configuration(node: &str) -> &'static str {
     let begins = |prefixes: [&str; 2]| prefixes.iter().any(|prefix| node.starts_with(prefix));
     if begins(["eu.siacs.conversations.axolotl.", "urn:xmpp:omemo:"]) {

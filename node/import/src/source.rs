@@ -82,7 +82,8 @@ impl Source {
     /// Reads the whole source and calls `progress` from time to time.
     ///
     /// # Errors
-    /// The source or a temporary file fails as a whole. A bad record becomes a [`crate::Skipped`] instead.
+    /// The source or a temporary file fails as a whole. A bad record becomes a
+    /// [`crate::Skipped`] instead.
     pub fn read(self, progress: &mut dyn FnMut(Progress)) -> Result<Records, Error> {
         let Self {
             format,
@@ -261,7 +262,8 @@ fn several(first: impl fmt::Display, second: impl fmt::Display) -> Error {
     ))
 }
 
-/// Finds the domain of each database of ejabberd: the operator's word, then the data, then the name.
+/// Finds the domain of each database of ejabberd: the operator's word, then the
+/// data, then the name.
 fn with_domains(
     schemas: Vec<(Database, Schema)>,
     options: &Options,

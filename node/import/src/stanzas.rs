@@ -31,7 +31,8 @@ pub fn set(form: &mut Form, prefix: &str, name: &str, value: impl ToString) {
     form.insert(format!("{prefix}{name}"), vec![value.to_string()]);
 }
 
-/// A message of a room's archive, without the real address of its sender. `nick` replaces the stored sender.
+/// A message of a room's archive, without the real address of its sender. `nick` replaces
+/// the stored sender.
 pub fn in_room(mut archived: Archived, nick: Option<&str>) -> Parsed<Record> {
     let mut message = Element::parse(&archived.xml)?;
     if message.name != "message" {

@@ -1,4 +1,5 @@
-//! Finds uploaded files that no database lists: those of ejabberd, and those of Prosody's `mod_http_upload`.
+//! Finds uploaded files that no database lists: those of ejabberd, and those of Prosody's
+//! `mod_http_upload`.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -13,7 +14,8 @@ pub const DIRECTORIES: [&str; 3] = ["upload", "uploads", "http_upload"];
 /// The deepest file: `HOST/USER/RANDOM/NAME`.
 const DEPTH_MAX: usize = 4;
 
-/// Reads a directory. `parts` is the number of names in a URL after its prefix: 3 for ejabberd, 2 for Prosody.
+/// Reads a directory. `parts` is the number of names in a URL after its prefix: 3 for
+/// ejabberd, 2 for Prosody.
 pub fn read(directory: &Path, parts: usize, out: &mut Collector<'_>) -> Result<(), Error> {
     walk(directory, &mut Vec::new(), parts, out)
 }

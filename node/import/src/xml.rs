@@ -1,4 +1,5 @@
-//! A small XML parser for exports. It expands no entities, and a caller can continue after a bad element.
+//! A small XML parser for exports. It expands no entities, and a caller can continue
+//! after a bad element.
 //!
 //! The stream parser of XMPP does not fit: it refuses comments and stops at the first error.
 

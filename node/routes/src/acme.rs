@@ -1,4 +1,5 @@
-//! The service `acme`: answers to the HTTP challenges of a certificate authority (RFC 8555 §8.3), and redirects to HTTPS.
+//! The service `acme`: answers to the HTTP challenges of a certificate authority (RFC 8555 §8.3),
+//! and redirects to HTTPS.
 
 use actix_web::http::header::LOCATION;
 use actix_web::web::{self, Data, Path, ServiceConfig};

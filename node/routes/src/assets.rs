@@ -1,4 +1,5 @@
-//! The files that the HTTP listeners serve. The binary embeds them, so an edit to a document does not rebuild this library.
+//! The files that the HTTP listeners serve. The binary embeds them, so an edit to a document does
+//! not rebuild this library.
 
 use std::sync::OnceLock;
 

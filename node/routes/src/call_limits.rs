@@ -1,4 +1,5 @@
-//! Limits for the calls of other sites. Each class has its own, so a flood of logins cannot delay an administrator.
+//! Limits for the calls of other sites. Each class has its own, so a flood of logins cannot
+//! delay an administrator.
 
 use muster_actors::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};
 
@@ -8,9 +9,11 @@ use muster_admin::site_calls::{Call, HttpCall};
 
 /// The number of calls of authenticated callers that this node handles at once.
 const API_CALLS_MAX: usize = 256;
-/// The same for logins and pages. With as many waiting ones, they take a quarter of a calling node's open requests.
+/// The same for logins and pages. With as many waiting ones, they take a quarter of a calling
+/// node's open requests.
 const LOGINS_MAX: usize = 128;
-/// The same for checks of the dashboard's cookies. Anybody can cause them, but they are not delayed like logins.
+/// The same for checks of the dashboard's cookies. Anybody can cause them, but they are not
+/// delayed like logins.
 const SESSION_CHECKS_MAX: usize = 128;
 /// The share of one domain in the logins. Its directory can be slow. All pages count as one domain.
 const LOGINS_PER_DOMAIN_MAX: usize = LOGINS_MAX / 2;

@@ -18,7 +18,8 @@ use crate::assets::Assets;
 use muster_config::{Config, Kind, Listener, Service};
 use muster_http::HttpListener;
 
-/// The library for OMEMO and its licence. The licence is the GPL, so these files are not part of the program.
+/// The library for OMEMO and its licence. The licence is the GPL, so these files are not
+/// part of the program.
 const OMEMO_FILES: [&str; 3] = [
     "libomemo.esm.min.js",
     "curve25519_compiled.wasm",
@@ -52,7 +53,8 @@ pub(super) struct Settings {
     websockets: Vec<String>,
     /// The origins of uploaded files.
     files: Vec<String>,
-    /// The origin of uploaded files, if it is on this machine. The page then uses it without TLS, and needs no certificate.
+    /// The origin of uploaded files, if it is on this machine. The page then uses it without TLS,
+    /// and needs no certificate.
     local_files: Option<String>,
     omemo: bool,
     /// Whether the cluster is a site, so that a message can wait for another one.
@@ -61,7 +63,8 @@ pub(super) struct Settings {
     language: &'static str,
     /// The texts that the page adds to Converse.js in that language, by their English texts.
     texts: BTreeMap<String, String>,
-    /// The sentences of errors in the same form. The page translates the refusal of a login with them.
+    /// The sentences of errors in the same form. The page translates the refusal of
+    /// a login with them.
     errors: BTreeMap<String, String>,
 }
 
@@ -99,7 +102,8 @@ impl Settings {
         }
     }
 
-    /// The content security policy: the page reaches this listener, the other nodes and the uploaded files, and no other host.
+    /// The content security policy: the page reaches this listener, the other nodes and the
+    /// uploaded files, and no other host.
     fn policy(&self) -> String {
         let (files, nodes) = (self.files.join(" "), self.websockets.join(" "));
         format!(

@@ -1,6 +1,7 @@
 //! The credentials of the web chat after single sign-on: a device password that expires.
 //!
-//! The page must log in at another node when its own node dies. An access token would have expired by then.
+//! The page must log in at another node when its own node dies. An access token would
+//! have expired by then.
 
 use std::time::Duration;
 
@@ -74,7 +75,8 @@ impl HomePage for LoggedOut {
     }
 }
 
-/// `/chat/logout`: revokes the device password of a page. The answer does not show whether the password was right.
+/// `/chat/logout`: revokes the device password of a page. The answer does not show whether the
+/// password was right.
 pub(super) async fn log_out(
     request: HttpRequest,
     shared: Data<Shared>,

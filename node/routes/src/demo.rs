@@ -1,4 +1,5 @@
-//! `/chat/demo/NAME`: the passwords of romeo and juliet, so that the start page of `muster up` can open them logged in.
+//! `/chat/demo/NAME`: the passwords of romeo and juliet, so that the start page of `muster up` can
+//! open them logged in.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -14,7 +15,8 @@ use super::state::Shared;
 use muster_admin::users;
 use muster_http::listener::{self, HttpListener};
 
-/// The directory of the development cluster, if this node belongs to one and the request comes from this machine.
+/// The directory of the development cluster, if this node belongs to one and the request comes
+/// from this machine.
 pub(super) fn directory<'a>(
     request: &HttpRequest,
     listener: &HttpListener,
@@ -28,7 +30,8 @@ pub(super) fn directory<'a>(
         .filter(|_| is_local)
 }
 
-/// The name of a domain is not enough: another host can control where that name leads (DNS rebinding).
+/// The name of a domain is not enough: another host can control where that name
+/// leads (DNS rebinding).
 fn is_from_this_machine(request: &HttpRequest) -> bool {
     let is_loopback =
         |name: String| name == "localhost" || name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
@@ -46,7 +49,8 @@ fn is_proxy_header(name: &str) -> bool {
     name == "via" || name.contains("forwarded") || name.ends_with("-ip")
 }
 
-/// Whether a page of this listener has sent the request. A page on another port of this machine is another web site.
+/// Whether a page of this listener has sent the request. A page on another port of this machine
+/// is another web site.
 fn is_from_own_page(request: &HttpRequest) -> bool {
     let origin = listener::header_text(request.headers(), ORIGIN)
         .and_then(|origin| origin.strip_prefix("http://"));

@@ -14,7 +14,8 @@ fn links(request: &HttpRequest, listener: &HttpListener) -> Vec<(&'static str, S
     let Some(host) = listener::host(request.head()) else {
         return vec![];
     };
-    // §2.2 requires TLS. If this listener has none, a proxy is assumed to provide it, unless the host is local.
+    // §2.2 requires TLS. If this listener has none, a proxy is assumed to provide it, unless
+    // the host is local.
     let is_local = listener::host_name(Some(host)).is_none_or(|name| listener::is_local(&name));
     let secure = if listener.is_secure || !is_local {
         "s"
@@ -64,7 +65,8 @@ pub(super) async fn jrd(request: HttpRequest, listener: Data<HttpListener>) -> H
     answer("application/json", json!({ "links": links }).to_string())
 }
 
-/// A response that any origin may read, because web clients on other sites can serve users of this domain.
+/// A response that any origin may read, because web clients on other sites can serve
+/// users of this domain.
 fn answer(kind: &str, body: String) -> HttpResponse {
     HttpResponse::Ok()
         .insert_header((CONTENT_TYPE, kind))

@@ -123,7 +123,8 @@ pub(super) fn call(request: &HttpRequest, body: String, caller: Option<KnownCall
     )
 }
 
-/// Sends a call whose result is an HTTP response. Fails with status 503 if the site cannot be reached.
+/// Sends a call whose result is an HTTP response. Fails with status 503 if the site
+/// cannot be reached.
 pub(super) async fn send(
     system: &System,
     site: SiteId,
@@ -134,7 +135,8 @@ pub(super) async fn send(
         .map_err(ApiError::unavailable)
 }
 
-/// The data of a page. The home of an account computes it, and the site that the browser has asked renders it.
+/// The data of a page. The home of an account computes it, and the site that the browser
+/// has asked renders it.
 pub(super) trait HomePage: Serialize + DeserializeOwned + 'static {
     /// The account of a request with this body.
     fn account(request: &HttpRequest, system: &System, body: &str) -> Option<BareJid>;

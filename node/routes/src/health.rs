@@ -29,7 +29,8 @@ pub(crate) async fn live(shared: Data<Shared>) -> HttpResponse {
     respond(liveness(&shared))
 }
 
-/// The readiness probe: whether the node accepts clients. A failure is no reason to restart the process.
+/// The readiness probe: whether the node accepts clients. A failure is no reason to
+/// restart the process.
 pub(crate) async fn ready(shared: Data<Shared>) -> HttpResponse {
     respond(readiness(&shared))
 }
@@ -42,7 +43,8 @@ pub(super) fn liveness(shared: &Shared) -> (u16, String) {
     }
 }
 
-/// The status and text of `/ready`. An overloaded node stays ready, because its clients would overload the other nodes.
+/// The status and text of `/ready`. An overloaded node stays ready, because its clients would
+/// overload the other nodes.
 pub(super) fn readiness(shared: &Shared) -> (u16, String) {
     match shared.is_ready() {
         Ok(()) => (

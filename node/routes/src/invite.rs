@@ -1,5 +1,5 @@
-//! `/invite/TOKEN`: the landing page of an invitation (XEP-0379 §3.3, XEP-0401 §4.1.2). A new user registers here, or opens the
-//! invitation in an app.
+//! `/invite/TOKEN`: the landing page of an invitation (XEP-0379 §3.3, XEP-0401 §4.1.2). A new user
+//! registers here, or opens the invitation in an app.
 
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Form, Path};
@@ -130,7 +130,8 @@ fn show(
     translated(language, &language.text("Invitation"), &body)
 }
 
-/// The form for a new account. `domain` is HTML, and `reserved` is the address that the invitation prescribes.
+/// The form for a new account. `domain` is HTML, and `reserved` is the address that the
+/// invitation prescribes.
 fn registration_form(language: Language, domain: &str, reserved: Option<&str>) -> String {
     let example = format!("<i>{}</i>@{domain}", language.text("name"));
     let username = match reserved {

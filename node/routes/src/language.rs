@@ -1,7 +1,9 @@
-//! The language of the pages for users: its choice by `Accept-Language` (RFC 9110 §12.5.4), and its texts.
+//! The language of the pages for users: its choice by `Accept-Language`
+//! (RFC 9110 §12.5.4), and its texts.
 //!
-//! The code has the English texts. Each other language has a gettext catalogue in `node/web/locales`, with three kinds of entries:
-//! texts of pages, sentences of errors, and texts of the chat. `tests/tidy/translations.rs` compares the catalogues with the code.
+//! The code has the English texts. Each other language has a gettext catalogue in
+//! `node/web/locales`, with three kinds of entries: texts of pages, sentences of errors, and texts
+//! of the chat. `tests/tidy/translations.rs` compares the catalogues with the code.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -22,7 +24,8 @@ const TRANSLATIONS: &[(&str, &str)] = &[
 ];
 /// The number of language ranges of a request that count, beginning with the most preferred.
 const RANGES_MAX: usize = 32;
-/// The number of sentences of an error that are translated. Another site can send an error of any length.
+/// The number of sentences of an error that are translated. Another site can send an
+/// error of any length.
 const SENTENCES_MAX: usize = 8;
 
 /// All languages. The first is English, whose catalogue is empty.
@@ -89,7 +92,8 @@ impl Catalogue {
 pub(crate) struct Language(&'static Catalogue);
 
 impl Language {
-    /// The language that the browser prefers among those of the pages. It is English if the browser accepts none of them.
+    /// The language that the browser prefers among those of the pages. It is English if the browser
+    /// accepts none of them.
     pub(crate) fn of(request: &HttpRequest) -> Self {
         let mut ranges = AcceptLanguage::parse(request)
             .map(|header| header.0)
@@ -97,7 +101,8 @@ impl Language {
         ranges.sort_by_key(|range| Reverse(range.quality));
         ranges.truncate(RANGES_MAX);
 
-        // The weight that the header gives to exactly this language. Zero means "not acceptable" (RFC 9110 §12.4.2).
+        // The weight that the header gives to exactly this language. Zero means "not acceptable"
+        // (RFC 9110 §12.4.2).
         let weight = |catalogue: &Catalogue| {
             let mut named = ranges
                 .iter()
@@ -138,7 +143,8 @@ impl Language {
         self.format(english, &[])
     }
 
-    /// A text with placeholders, as HTML. Each value has the name of its placeholder, and must be HTML already.
+    /// A text with placeholders, as HTML. Each value has the name of its placeholder, and
+    /// must be HTML already.
     pub(crate) fn format(self, english: &'static str, values: &[(&str, &str)]) -> String {
         let text = self.0.pages.get(english).map_or(english, String::as_str);
         fill(&escaped(text), values)
@@ -146,8 +152,9 @@ impl Language {
 
     /// The English text of an error in this language, as HTML.
     ///
-    /// Errors arrive as text from the other crates and from other sites, so they are translated here, sentence by sentence.
-    /// A sentence that the catalogue lacks, such as the report of a database, stays in English.
+    /// Errors arrive as text from the other crates and from other sites, so they are translated
+    /// here, sentence by sentence. A sentence that the catalogue lacks, such as the report of a
+    /// database, stays in English.
     pub(crate) fn error(self, error: &(impl Display + ?Sized)) -> String {
         let text = as_sentence(error);
         if self.0.errors.is_empty() {
@@ -193,7 +200,8 @@ impl Language {
     }
 }
 
-/// The text of an error as a sentence. The errors of the API begin in lower case, and have no full stop.
+/// The text of an error as a sentence. The errors of the API begin in lower case, and
+/// have no full stop.
 pub(crate) fn as_sentence(error: &(impl Display + ?Sized)) -> String {
     let text = error.to_string();
     if text.ends_with('.') {
@@ -223,7 +231,8 @@ fn fill(text: &str, values: &[(&str, &str)]) -> String {
     filled
 }
 
-/// The values that make this sentence out of a text with placeholders. A value is one word, such as an address or a number.
+/// The values that make this sentence out of a text with placeholders. A value is one word, such as
+/// an address or a number.
 fn values_in<'a>(sentence: &'a str, text: &'a str) -> Option<Vec<(&'a str, &'a str)>> {
     let (mut words, mut values) = (sentence.split(' '), Vec::new());
     for expected in text.split(' ') {

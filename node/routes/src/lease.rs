@@ -1,6 +1,8 @@
-//! A node without a lease confirms no change. Other nodes may not hear of the change, and its store may have been replaced.
+//! A node without a lease confirms no change. Other nodes may not hear of the change, and its store
+//! may have been replaced.
 //!
-//! The command line uses the API. Ad-hoc commands need no check, because an entity has no effects without a lease.
+//! The command line uses the API. Ad-hoc commands need no check, because an entity has no
+//! effects without a lease.
 
 use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
@@ -57,7 +59,8 @@ async fn check(
     Ok(response)
 }
 
-/// The error of the API, or a page for users, who cannot choose a node. Another site gets only the text of that page.
+/// The error of the API, or a page for users, who cannot choose a node. Another site gets only the
+/// text of that page.
 fn refusal(
     request: &HttpRequest,
     status: StatusCode,

@@ -210,8 +210,8 @@ fn routes(app: &mut ServiceConfig, listener: &HttpListener, shared: &Arc<Shared>
     }
 }
 
-/// Answers only requests that name this server in their `Host` header. Probes and challenges may use any name, because their answers
-/// are not secret.
+/// Answers only requests that name this server in their `Host` header. Probes and challenges may
+/// use any name, because their answers are not secret.
 async fn refuse_unknown_hosts(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,

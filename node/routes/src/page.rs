@@ -50,7 +50,8 @@ fn in_layout(language_tag: &str, title: &str, body: &str) -> HttpResponse {
         .body(layout.replace("{body}", body).replacen("{title}", title, 1))
 }
 
-/// A page whose content or URL is a secret. Browsers must neither store it nor tell other sites about it.
+/// A page whose content or URL is a secret. Browsers must neither store it nor tell
+/// other sites about it.
 pub(super) fn private(
     language: Language,
     title: &str,
@@ -206,7 +207,8 @@ pub(super) async fn start(
     translated(language, &title, &body)
 }
 
-/// A link for each user of the demonstration. A second click reuses the tab, because two tabs must not share one OMEMO device.
+/// A link for each user of the demonstration. A second click reuses the tab, because two tabs must
+/// not share one OMEMO device.
 fn demo_cards(language: Language, cluster_directory: &Path) -> String {
     let layout = Network::of_site(cluster_directory).and_then(|network| network.layout().ok());
     let card = |(number, name): (usize, &str)| {

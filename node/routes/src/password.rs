@@ -1,4 +1,5 @@
-//! `/password/TOKEN`: the page of a one-time link, at which a user chooses a password. Viewing the page does not use the link up.
+//! `/password/TOKEN`: the page of a one-time link, at which a user chooses a password. Viewing the
+//! page does not use the link up.
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderValue, REFERRER_POLICY};
@@ -126,7 +127,8 @@ pub(super) async fn set(
         return View::Refused(problem).respond(&request, &system);
     }
     let (users, from) = (Users::of_node(&system), calling_site(&request));
-    // The change has its own task. Otherwise a client that disconnects could stop it halfway, before the audit log.
+    // The change has its own task. Otherwise a client that disconnects could stop it halfway,
+    // before the audit log.
     let change = actix_rt::spawn(async move {
         let outcome = password_links::redeem(&users, &token, &filled.password).await;
         let (account, confirmed) = (&token.account, matches!(outcome, Ok(true)));

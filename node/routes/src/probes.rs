@@ -1,6 +1,8 @@
-//! Health probes on a dedicated thread. Other requests cannot crowd them out, and a busy node still answers.
+//! Health probes on a dedicated thread. Other requests cannot crowd them out, and a busy
+//! node still answers.
 //!
-//! This file implements only the HTTP/1.1 that probes need: one `GET` or `HEAD` request on each connection.
+//! This file implements only the HTTP/1.1 that probes need: one `GET` or `HEAD` request
+//! on each connection.
 
 use std::collections::VecDeque;
 use std::io;
@@ -22,7 +24,8 @@ use crate::state::Shared;
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(2);
 /// Largest request, in bytes.
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
-/// The maximum number of connections. A new one evicts the oldest connection of the address that has the most.
+/// The maximum number of connections. A new one evicts the oldest connection of the address
+/// that has the most.
 const CONNECTIONS_MAX: usize = 64;
 
 /// The thread that answers probes; it ends when this is dropped.

@@ -1,7 +1,9 @@
-//! `/sso`: login at the domain's OpenID provider, for the web chat, the dashboard and the account page.
+//! `/sso`: login at the domain's OpenID provider, for the web chat, the dashboard
+//! and the account page.
 //!
-//! A cookie holds the whole login in progress. State, nonce and code verifier are derived from that cookie with the secret of the
-//! cluster. So any node can finish the login, and only in the browser that began it.
+//! A cookie holds the whole login in progress. State, nonce and code verifier are derived from
+//! that cookie with the secret of the cluster. So any node can finish the login, and only in the
+//! browser that began it.
 
 use actix_web::cookie::{Cookie, SameSite, time};
 use actix_web::http::StatusCode;
@@ -29,11 +31,13 @@ use muster_admin::site_calls::{Call, Origin, other_home};
 use muster_config::Service;
 use muster_http::listener::{self, HttpListener};
 
-/// The path to which a provider sends the browser back. Each domain, and so each provider, has its own (RFC 9700 §4.4.2.2).
+/// The path to which a provider sends the browser back. Each domain, and so each provider, has its
+/// own (RFC 9700 §4.4.2.2).
 pub(super) const CALLBACK_PATH: &str = "/sso/callback/{domain}";
 /// The time that a user has for the login at the provider, in seconds.
 const FLOW_SECONDS: u32 = 600;
-/// The number of characters of the state that name its cookie. Logins in several tabs have separate cookies.
+/// The number of characters of the state that name its cookie. Logins in several tabs
+/// have separate cookies.
 const COOKIE_ID_CHARS: usize = 8;
 
 /// The page that a login opens. No request can name another one.
@@ -116,7 +120,8 @@ fn cookie(listener: &HttpListener, state: &str, value: String, seconds: u32) -> 
     host_cookie(listener, &format!("muster-sso-{id}"), value, seconds)
 }
 
-/// A cookie that the browser also sends when the provider redirects it. With TLS, no other host of the domain can set it.
+/// A cookie that the browser also sends when the provider redirects it. With TLS, no other host of
+/// the domain can set it.
 pub(super) fn host_cookie(
     listener: &HttpListener,
     name: &str,
@@ -135,7 +140,8 @@ pub(super) fn host_cookie(
     .finish()
 }
 
-/// The cookie with exactly this name. `HttpRequest::cookie` also accepts `%5F_Host-`, which another host can set.
+/// The cookie with exactly this name. `HttpRequest::cookie` also accepts `%5F_Host-`, which
+/// another host can set.
 pub(super) fn read_cookie<'a>(request: &'a HttpRequest, name: &str) -> Option<Cookie<'a>> {
     let headers = request
         .headers()
@@ -153,7 +159,8 @@ pub(super) struct DomainQuery {
     pub(super) domain: Option<String>,
 }
 
-/// The domains that a page serves: the one that its query or its host names, or else those of the configuration file.
+/// The domains that a page serves: the one that its query or its host names, or else those of the
+/// configuration file.
 pub(super) fn page_domains(
     request: &HttpRequest,
     system: &System,
@@ -176,7 +183,8 @@ pub(super) fn page_domains(
     }
 }
 
-/// The URL of a page for the users of a domain. It names an added domain, which the login form may not offer otherwise.
+/// The URL of a page for the users of a domain. It names an added domain, which the login form may
+/// not offer otherwise.
 pub(super) fn page_url(system: &System, path: &str, domain: &str) -> String {
     match system.options().domain(domain) {
         Some(domain) if domain.is_stored => format!("{path}?domain={}", domain.name),
@@ -310,7 +318,8 @@ pub(super) async fn callback(
         return problem(&request, StatusCode::BAD_REQUEST, text, "/");
     };
     let used = cookie(&listener, &query.state, String::new(), 0);
-    // The login has its own task. Otherwise a browser that leaves could stop the creation of its account halfway.
+    // The login has its own task. Otherwise a browser that leaves could stop the creation of
+    // its account halfway.
     let login = actix_rt::spawn(async move {
         finish(&request, (&shared, &listener, &system), &flow, &query)
             .await
@@ -401,7 +410,8 @@ async fn finish(
     opened.map_err(|error| refuse(error.status_code(), &error.to_string()))
 }
 
-/// Begins the session of a user whom the provider has identified, and returns its token or password. It runs at the user's home.
+/// Begins the session of a user whom the provider has identified, and returns its token or
+/// password. It runs at the user's home.
 pub(super) async fn begin_session(
     shared: &Shared,
     system: &System,

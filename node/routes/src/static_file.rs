@@ -8,7 +8,8 @@ use data_encoding::HEXLOWER;
 
 use muster_http::listener::header_text;
 
-/// Responds with a file, or with 304 if the browser has cached it. `policy` is the content security policy.
+/// Responds with a file, or with 304 if the browser has cached it. `policy` is the
+/// content security policy.
 pub(super) fn respond(
     request: &HttpRequest,
     name: &str,
@@ -29,7 +30,8 @@ pub(super) fn respond(
     response
         .insert_header((CONTENT_TYPE, media_type(name)))
         .insert_header((CONTENT_SECURITY_POLICY, policy))
-        // The browser revalidates each time, because its copy can come from another version of the server.
+        // The browser revalidates each time, because its copy can come from another
+        // version of the server.
         .insert_header((CACHE_CONTROL, "no-cache"))
         .insert_header((ETAG, tag));
     if is_compressed {

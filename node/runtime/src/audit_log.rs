@@ -1,6 +1,8 @@
-//! The stored copy of the audit log. The logger queues each line of `audit!`, and a task writes the queue to the store.
+//! The stored copy of the audit log. The logger queues each line of `audit!`, and a task writes the
+//! queue to the store.
 //!
-//! The node's own log stays the complete record: a killed node loses its queue, and the store keeps only recent entries.
+//! The node's own log stays the complete record: a killed node loses its queue, and the store keeps
+//! only recent entries.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::LazyLock;
@@ -31,7 +33,8 @@ table! {
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false, flags: [Paged]
 }
 
-/// Changes, accesses and reads: first of the cluster's administrators, then of all others. Branch sites have the last partition.
+/// Changes, accesses and reads: first of the cluster's administrators, then of all others. Branch
+/// sites have the last partition.
 const PARTITIONS: [&str; 7] = [
     "audit/cluster",
     "audit/access",
@@ -81,7 +84,8 @@ pub struct AuditPage {
     next: Option<String>,
 }
 
-/// The share of the author of an entry. A stranger chooses the name in a failed login, so its IP address counts.
+/// The share of the author of an entry. A stranger chooses the name in a failed login, so its
+/// IP address counts.
 fn author(fields: &BTreeMap<String, String>) -> ShareKey {
     let field = |name: &str| fields.get(name).map(String::as_str);
     if field("right") == Some("false") || field("error").is_some() {
@@ -134,7 +138,8 @@ impl AuditEntry {
         let is_of_other_site = field("site").is_some_and(|site| {
             site != options.site_name(None) && site != options.site_name(SiteId::PRIMARY)
         });
-        // Logins have the field `right`, and failed joins have `error`. Changes by users name no administrator.
+        // Logins have the field `right`, and failed joins have `error`. Changes by users
+        // name no administrator.
         let is_of_user = field("right").or(field("error")).is_some()
             || (field("account").is_some() && field("who").is_none());
         let is_access = is_of_user
@@ -273,7 +278,8 @@ pub fn start(system: &System) {
     );
 }
 
-/// Tries for a second to store the entries that wait on this node. The task reports a failure, and repeats the write.
+/// Tries for a second to store the entries that wait on this node. The task reports a failure, and
+/// repeats the write.
 pub async fn flush(system: &System) {
     let store = system.accounts();
     let _ = tokio::time::timeout(
@@ -315,7 +321,8 @@ async fn store_queue(
     }
 }
 
-/// Removes the entries above the limit: each time the oldest one of the largest share. Two nodes choose the same entries.
+/// Removes the entries above the limit: each time the oldest one of the largest share. Two nodes
+/// choose the same entries.
 async fn trim(store: &impl Store, partition: &str) -> Result<(), StoreError> {
     if AUDIT_LOG.count(partition).read(store).await? < ENTRIES_MAX + BATCH as u64 {
         return Ok(());

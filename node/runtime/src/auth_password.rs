@@ -1,4 +1,5 @@
-//! SCRAM keys as text (RFC 5803 §3), for importing accounts of another server without their passwords.
+//! SCRAM keys as text (RFC 5803 §3), for importing accounts of another server
+//! without their passwords.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use muster_proto::sasl::{Credentials, ITERATIONS_MAX, Keys};
@@ -6,7 +7,8 @@ use muster_proto::sasl::{Credentials, ITERATIONS_MAX, Keys};
 /// The maximum size of their salt, in bytes. Each node keeps salts in its cache of credentials.
 const SALT_BYTES_MAX: usize = 256;
 
-/// Whether a text looks like SCRAM keys or another common password hash. Such a text must never become a password.
+/// Whether a text looks like SCRAM keys or another common password hash. Such a text must never
+/// become a password.
 pub fn looks_like_keys(text: &str) -> bool {
     const PARTS: [&str; 5] = ["CRYPT}$", "SCRAM-SHA", "SCRAM_SHA", "{SCRAM", "SCRAM=="];
     const PREFIXES: [&str; 21] = [
@@ -39,7 +41,8 @@ pub fn looks_like_keys(text: &str) -> bool {
         || has_two_keys(&text)
 }
 
-/// Whether a text has two hashes in Base64. Other servers keep the stored key and the server key in this form.
+/// Whether a text has two hashes in Base64. Other servers keep the stored key and the
+/// server key in this form.
 fn has_two_keys(text: &str) -> bool {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"+/=".contains(c));
     words
@@ -48,8 +51,8 @@ fn has_two_keys(text: &str) -> bool {
         >= 2
 }
 
-/// Reads sets of keys such as `SCRAM-SHA-1$ROUNDS:SALT$STORED:SERVER`, for SHA-1, SHA-256 and SHA-512 in any order.
-/// `None`: there is no set, a set is malformed, or a hash occurs twice.
+/// Reads sets of keys such as `SCRAM-SHA-1$ROUNDS:SALT$STORED:SERVER`, for SHA-1, SHA-256 and
+/// SHA-512 in any order. `None`: there is no set, a set is malformed, or a hash occurs twice.
 pub fn read(text: &str) -> Option<Credentials> {
     let mut credentials = Credentials::default();
     for set in text.split_ascii_whitespace() {

@@ -10,7 +10,8 @@ pub(crate) const COMMAND_LINE: &str = "command line";
 pub const USER_HEADER: &str = "x-muster-user";
 const USER_CHARS_MAX: usize = 32;
 
-/// Replaces the characters with which a name could imitate an account, a token or a line of the log.
+/// Replaces the characters with which a name could imitate an account, a token or
+/// a line of the log.
 fn sanitize(user: &str) -> String {
     let safe = |char: char| {
         if char.is_ascii_alphanumeric() || ".-".contains(char) {

@@ -22,7 +22,8 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Creates and locks the directory, and writes a new admin token. Generates the node's secret if none exists.
+    /// Creates and locks the directory, and writes a new admin token. Generates the node's
+    /// secret if none exists.
     pub fn open(config: &Config) -> Result<Self, StartError> {
         Self::prepare(config).map_err(|error| StartError::Data {
             directory: config.node.data.clone(),
@@ -64,12 +65,14 @@ impl DataDir {
 
 impl Drop for DataDir {
     fn drop(&mut self) {
-        // A child process shares the descriptor between fork and exec, so closing alone may keep the lock.
+        // A child process shares the descriptor between fork and exec, so closing alone
+        // may keep the lock.
         let _ = self.directory.unlock();
     }
 }
 
-/// Tests the lock of the directory, for a command that starts no node. The lock is released at once.
+/// Tests the lock of the directory, for a command that starts no node. The lock
+/// is released at once.
 pub fn inspect_lock(config: &Config) -> Option<ProcessLock> {
     let is_held = File::open(&config.node.data).ok()?.try_lock().is_ok();
     Some(ProcessLock {
@@ -78,7 +81,8 @@ pub fn inspect_lock(config: &Config) -> Option<ProcessLock> {
     })
 }
 
-/// Whether a node runs in the directory, and may have this port. Its configuration can have changed since its start.
+/// Whether a node runs in the directory, and may have this port. Its configuration can have
+/// changed since its start.
 pub fn is_port_of_running_node(config: &Config, port: u16) -> bool {
     let is_listed = |ports: String| ports.lines().any(|line| line.parse() == Ok(port));
     inspect_lock(config).is_some_and(|lock| !lock.is_held)
@@ -111,7 +115,8 @@ fn write_random(path: &Path) -> io::Result<()> {
 
 /// Creates or replaces a file that only this user can read.
 pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
-    // The file is written under another name and renamed, so that neither a reader nor a restart finds half of it.
+    // The file is written under another name and renamed, so that neither a reader nor a
+    // restart finds half of it.
     let fresh = path.with_extension("new");
     let _ = std::fs::remove_file(&fresh);
     let mut file = OpenOptions::new()

@@ -1,6 +1,7 @@
 //! Runs the synchronisation of each domain that has an LDAP directory ([`muster_sync`]).
 //!
-//! The owner of the domain's name on the ring runs the passes, on a thread of their own. After its death the next owner continues.
+//! The owner of the domain's name on the ring runs the passes, on a thread of their own. After its
+//! death the next owner continues.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +31,8 @@ const TASK: Singleton = Singleton {
     interval: Duration::from_secs(1),
     takes_turns: false,
 };
-/// The pause after a pass is so many times its duration, so a large directory takes a small share of one core.
+/// The pause after a pass is so many times its duration, so a large directory takes a small
+/// share of one core.
 const PAUSE_FACTOR: u32 = 10;
 /// The limit of that pause. With it a user of a large directory still loses access within a minute.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -147,7 +149,8 @@ impl Directories {
         muster_directory_removals_held().set(sum(|report| report.hold.iter().len()));
     }
 
-    /// The progress of one domain. For an empty name, that of all domains without their skipped entries.
+    /// The progress of one domain. For an empty name, that of all domains without
+    /// their skipped entries.
     pub fn progress(&self, domain: &str) -> BTreeMap<String, Progress> {
         let tasks = self.0.lock();
         let wanted = tasks
@@ -161,7 +164,8 @@ impl Directories {
         wanted.map(read).collect()
     }
 
-    /// Requests a pass, if this node is responsible. Returns the number of the request: see [`Progress::handled_requests`].
+    /// Requests a pass, if this node is responsible. Returns the number of the request: see
+    /// [`Progress::handled_requests`].
     pub fn request_pass(&self, domain: &str, is_full: bool) -> Option<u64> {
         let task = self.0.lock().get(domain)?.clone();
         task.work
@@ -297,7 +301,8 @@ impl Task {
         }
     }
 
-    /// Publishes the report of a pass that began after so many requests. Returns the pause before the next pass.
+    /// Publishes the report of a pass that began after so many requests. Returns the pause
+    /// before the next pass.
     fn finish_pass(&self, report: Report, requests: u64, duration: Duration) -> Duration {
         muster_directory_passes_total().increment(1);
         let (mut progress, domain) = (self.progress.lock(), self.domain.as_str());

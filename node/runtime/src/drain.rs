@@ -1,4 +1,5 @@
-//! The graceful shutdown of a node, with timeouts: its slots move to other nodes or to the store, and then it leaves the cluster.
+//! The graceful shutdown of a node, with timeouts: its slots move to other nodes or to the store,
+//! and then it leaves the cluster.
 
 use std::future::Future;
 use std::time::Duration;
@@ -7,7 +8,8 @@ use muster_actors::{IncompleteStop, System};
 
 use muster_config::Node;
 
-/// Moves all slots to other nodes, after the delay for load balancers. Returns whether the node is empty.
+/// Moves all slots to other nodes, after the delay for load balancers. Returns whether
+/// the node is empty.
 pub async fn drain(system: &System, node: &Node) -> bool {
     system
         .announce_drain(Duration::from_secs(node.drain_delay_seconds))
@@ -17,8 +19,8 @@ pub async fn drain(system: &System, node: &Node) -> bool {
         .await
 }
 
-/// Drains the node, leaves the cluster and closes the store. `last_writes` runs between the drain and the stop.
-/// `abort` cuts the waits short, except those for the store.
+/// Drains the node, leaves the cluster and closes the store. `last_writes` runs between the drain
+/// and the stop. `abort` cuts the waits short, except those for the store.
 ///
 /// # Errors
 /// The node has ended without saving all its sessions and rooms.

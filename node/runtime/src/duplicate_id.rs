@@ -1,7 +1,8 @@
 //! Handles two processes with the same node id: the one that started later stays.
 //!
-//! A supervisor may restart the replaced process, which must not replace its successor in turn. So the process keeps its original
-//! start time in a file in its data directory. In a container that directory lives as long as the pod.
+//! A supervisor may restart the replaced process, which must not replace its successor in turn. So
+//! the process keeps its original start time in a file in its data directory. In a container that
+//! directory lives as long as the pod.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! Makes foreign text harmless in a log, on a terminal or in HTML. Except in HTML, all escapes are those of JSON, so escaped JSON keeps its meaning.
+//! Makes foreign text harmless in a log, on a terminal or in HTML. Except in HTML, all escapes are
+//! those of JSON, so escaped JSON keeps its meaning.
 
 /// Whether a character can end a line, control a terminal, or reorder the text around it.
 pub(super) fn is_control(c: char) -> bool {

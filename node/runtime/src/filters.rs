@@ -1,7 +1,8 @@
 //! Sends the questions of delivery rules to their filters.
 //!
-//! Each filter has a circuit breaker on each node. Only a slow failure of a probe opens it, because a sender could provoke
-//! the failure of a message. While the breaker is open, messages get the result of `on_failure` at once, and a task sends probes.
+//! Each filter has a circuit breaker on each node. Only a slow failure of a probe opens it, because
+//! a sender could provoke the failure of a message. While the breaker is open, messages get the
+//! result of `on_failure` at once, and a task sends probes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +30,8 @@ use muster_config::{Filter, OnFailure, signing_key};
 
 /// The number of open requests from one node to one filter. Each needs a thread.
 const REQUESTS_MAX: usize = 256;
-/// A message that waits longer for its request is refused. It never passes, or a flood would switch the filter off.
+/// A message that waits longer for its request is refused. It never passes, or a flood would
+/// switch the filter off.
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(10);
 /// The size of an answer, in bytes.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
@@ -63,7 +65,8 @@ struct Service {
 
 /// The permits for the requests to one filter.
 struct Permits {
-    /// The senders of another server or of a room have one share. This limit makes them take turns in it.
+    /// The senders of another server or of a room have one share. This limit makes
+    /// them take turns in it.
     senders: FairSemaphore,
     shares: FairSemaphore,
 }
@@ -327,7 +330,8 @@ impl Service {
     }
 }
 
-/// The text of all bodies, so that a sender cannot hide words in a second language (RFC 6121 §5.2.3).
+/// The text of all bodies, so that a sender cannot hide words in a second language
+/// (RFC 6121 §5.2.3).
 fn text_of(message: &Stanza) -> String {
     let bodies = message
         .children()

@@ -1,4 +1,5 @@
-//! The runtime provides what the actors of a node need: sockets, certificates, files, logs, metrics and the delivery of events.
+//! The runtime provides what the actors of a node need: sockets, certificates, files, logs, metrics
+//! and the delivery of events.
 
 pub mod accounts;
 pub mod acme;

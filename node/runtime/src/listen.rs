@@ -1,5 +1,6 @@
-//! Listening sockets. They are bound before anything else starts, and accept connections also when file descriptors run
-//! out. A port for streams listens only while the node can serve, because programs try another address only after a refusal.
+//! Listening sockets. They are bound before anything else starts, and accept connections also when
+//! file descriptors run out. A port for streams listens only while the node can serve, because
+//! programs try another address only after a refusal.
 
 use std::fs::Permissions;
 use std::io;
@@ -22,7 +23,8 @@ use crate::proxy_protocol::PendingHeaders;
 
 /// The number of connections that the kernel queues until they are accepted.
 const BACKLOG: u32 = 4096;
-/// File descriptors that clients cannot use: for HTTP connections and for links to up to a hundred nodes.
+/// File descriptors that clients cannot use: for HTTP connections and for links to up
+/// to a hundred nodes.
 const RESERVED_DESCRIPTORS: usize = 896;
 /// The pause after `accept` has failed for lack of file descriptors.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -32,14 +34,16 @@ const OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const CLOSED_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// The time for which a closing port waits for the TCP handshakes that have begun.
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_millis(250);
-/// A BPF program that drops each segment with SYN. The peer repeats that segment after a second, and is refused then.
+/// A BPF program that drops each segment with SYN. The peer repeats that segment after a second,
+/// and is refused then.
 const DROP_SYN: [SockFilter; 4] = [
     SockFilter::new(0x30, 0, 0, 13), // ldb [13]: the flags of the TCP header
     SockFilter::new(0x45, 0, 1, 0x02), // jset SYN
     SockFilter::new(0x06, 0, 0, 0),  // ret: drop
     SockFilter::new(0x06, 0, 0, u32::MAX), // ret: keep
 ];
-/// The size of the kernel's send buffer for each client, in bytes. It takes about twice as much memory.
+/// The size of the kernel's send buffer for each client, in bytes. It takes about
+/// twice as much memory.
 const SEND_BUFFER_BYTES: usize = 128 * 1024;
 /// The shortest idle time before the first TCP keep-alive probe.
 const KEEP_ALIVE_IDLE_MIN: Duration = Duration::from_secs(120);
@@ -47,7 +51,8 @@ const KEEP_ALIVE_IDLE_MIN: Duration = Duration::from_secs(120);
 const KEEP_ALIVE_IDLE_MAX: Duration = Duration::from_secs(8 * 3600);
 /// The interval between two keep-alive probes.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
-/// The maximum jitter of both keep-alive times, in seconds. The port of the peer determines the jitter.
+/// The maximum jitter of both keep-alive times, in seconds. The port of the peer
+/// determines the jitter.
 const KEEP_ALIVE_JITTER_SECONDS: u16 = 31;
 /// The number of unanswered probes after which the connection is closed.
 const KEEP_ALIVE_COUNT: u32 = 4;
@@ -58,7 +63,8 @@ muster_metrics::declare! {
     Counter muster_accept_errors_total(): "Failures to accept a connection, mostly for lack of file descriptors.";
 }
 
-/// Raises the soft limit of open files to the hard limit, because each connection needs a file descriptor.
+/// Raises the soft limit of open files to the hard limit, because each connection needs
+/// a file descriptor.
 pub fn raise_descriptor_limit() {
     let limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {
@@ -102,7 +108,8 @@ fn reserve(address: SocketAddr, send_buffer_bytes: Option<usize>) -> io::Result<
     };
     // A restarted node takes its port back while old connections linger in TIME_WAIT.
     socket.set_reuseaddr(true)?;
-    // Accepted connections inherit the buffer size. If it cannot be set, the kernel's default applies.
+    // Accepted connections inherit the buffer size. If it cannot be set, the
+    // kernel's default applies.
     let _ = send_buffer_bytes.map(|bytes| sockopt::set_socket_send_buffer_size(&socket, bytes));
     socket.bind(address)?;
     Ok(socket)
@@ -113,7 +120,8 @@ pub struct Port {
     address: SocketAddr,
     /// `None`: the kernel chooses the size.
     send_buffer_bytes: Option<usize>,
-    /// While the port is closed, this socket keeps the kernel from giving it to an outgoing connection.
+    /// While the port is closed, this socket keeps the kernel from giving it to an
+    /// outgoing connection.
     reserved: Option<TcpSocket>,
 }
 
@@ -125,7 +133,8 @@ impl Port {
         Self::new(address, Some(SEND_BUFFER_BYTES))
     }
 
-    /// As [`Self::reserve`], without the small send buffer, which would limit a link with a long delay.
+    /// As [`Self::reserve`], without the small send buffer, which would limit a link
+    /// with a long delay.
     pub(crate) fn reserve_for_links(address: SocketAddr) -> io::Result<Self> {
         Self::new(address, None)
     }
@@ -173,7 +182,8 @@ pub fn bind_unix(path: &Path) -> Result<UnixListener, StartError> {
     Ok(listener)
 }
 
-/// The maximum number of clients. Each needs a file descriptor, and some are reserved for probes, links and the store.
+/// The maximum number of clients. Each needs a file descriptor, and some are reserved for probes,
+/// links and the store.
 pub fn connections_max() -> usize {
     let limit = getrlimit(Resource::Nofile)
         .current
@@ -193,7 +203,8 @@ pub trait AdmissionPolicy: 'static {
     /// Whether the node can serve new connections. Otherwise the port closes.
     fn takes_connections(&self) -> bool;
 
-    /// The port has followed [`Self::takes_connections`]. After `false`, [`Self::accept`] has got all its connections.
+    /// The port has followed [`Self::takes_connections`]. After `false`, [`Self::accept`] has got
+    /// all its connections.
     fn report_open(&self, _is_open: bool) {}
 
     /// Whether no connection can be accepted. Then the port closes too.
@@ -216,7 +227,8 @@ pub trait AdmissionPolicy: 'static {
     fn accept(&self, socket: TcpStream, permit: Self::Permit);
 }
 
-/// Opens and closes the port as the policy demands, and accepts its connections. Runs until the future is dropped.
+/// Opens and closes the port as the policy demands, and accepts its connections. Runs until the
+/// future is dropped.
 pub async fn accept_all<A: AdmissionPolicy>(port: &mut Port, admission: A) {
     let mut acceptor = Acceptor {
         admission,
@@ -272,13 +284,15 @@ impl<A: AdmissionPolicy> Acceptor<A> {
         !is_full && self.admission.takes_connections()
     }
 
-    /// Accepts connections while they are wanted. The kernel would reset those in its queue, so these are accepted too.
+    /// Accepts connections while they are wanted. The kernel would reset those in its queue, so
+    /// these are accepted too.
     async fn serve(&mut self, listener: TcpListener) {
         while self.wants_connections() {
             let _ = timeout(OPEN_CHECK_INTERVAL, self.accept(Some(&listener))).await;
         }
-        // Newer kernels refuse the filter to an unprivileged process. New connections would then prolong the wait for
-        // handshakes, so the port closes when its queue is empty. That resets the handshakes of the last moment.
+        // Newer kernels refuse the filter to an unprivileged process. New connections would then
+        // prolong the wait for handshakes, so the port closes when its queue is empty. That resets
+        // the handshakes of the last moment.
         let has_filter = SockRef::from(&listener).attach_filter(&DROP_SYN).is_ok();
         let wait = if has_filter {
             HANDSHAKE_TIME_MAX
@@ -292,7 +306,8 @@ impl<A: AdmissionPolicy> Acceptor<A> {
         }
     }
 
-    /// Passes on the next connection. Returns `false` if the process lacks the resources. The future can be cancelled.
+    /// Passes on the next connection. Returns `false` if the process lacks the resources. The
+    /// future can be cancelled.
     async fn accept(&mut self, listener: Option<&TcpListener>) -> bool {
         let accepted = async {
             match listener {
@@ -343,11 +358,13 @@ impl<A: AdmissionPolicy> Acceptor<A> {
     }
 }
 
-/// Turns on TCP keep-alive, which detects vanished peers within three to five and a half minutes by default.
-/// A probe wakes the radio of an idle phone, so probes become rarer with the server's pings.
+/// Turns on TCP keep-alive, which detects vanished peers within three to five and a half
+/// minutes by default. A probe wakes the radio of an idle phone, so probes become rarer with
+/// the server's pings.
 ///
-/// The kernel coalesces distant timers, and would probe thousands of clients at the same moment. That overflows the packet queue,
-/// and the dropped probes would be repeated together. So each connection has its own interval.
+/// The kernel coalesces distant timers, and would probe thousands of clients at the same moment.
+/// That overflows the packet queue, and the dropped probes would be repeated together. So each
+/// connection has its own interval.
 fn keep_alive(
     socket: &TcpStream,
     peer: SocketAddr,

@@ -1,6 +1,7 @@
 //! Log lines: text for people or JSON for programs, each with the node's name, on standard error.
 //!
-//! Any value can contain foreign text. So the formatter quotes, escapes and shortens values, and no caller needs to.
+//! Any value can contain foreign text. So the formatter quotes, escapes and shortens values, and
+//! no caller needs to.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt;
@@ -24,7 +25,8 @@ use muster_config::{Log, LogFormat};
 
 /// The length at which a value is cut.
 const VALUE_CHARS_MAX: usize = 2_048;
-/// The same for the audit log. One value there lists up to 100 addresses, and a long address must not hide the others.
+/// The same for the audit log. One value there lists up to 100 addresses, and a long address must
+/// not hide the others.
 const AUDIT_VALUE_CHARS_MAX: usize = 256 * 1024;
 
 static LEVEL: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
@@ -57,7 +59,8 @@ fn subscriber(
     format: LineFormat,
     writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static,
 ) -> impl Subscriber + Send + Sync {
-    // A log on a full disk loses lines. If the layer reported that error, it would write to the same disk and panic.
+    // A log on a full disk loses lines. If the layer reported that error, it would write to the
+    // same disk and panic.
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(writer)
         .log_internal_errors(false);
@@ -68,11 +71,13 @@ fn subscriber(
         .with(lines)
 }
 
-/// Below the level of warnings, libraries log requests and queries with their passwords. No setting enables those levels.
+/// Below the level of warnings, libraries log requests and queries with their passwords. No setting
+/// enables those levels.
 fn is_permitted(metadata: &Metadata<'_>) -> bool {
     match metadata.target().split([':', '_']).next() {
         Some("muster") => true,
-        // Their warnings quote answers and repeat at each attempt. `muster_ldap` and `muster_storage` report an outage once.
+        // Their warnings quote answers and repeat at each attempt. `muster_ldap` and
+        // `muster_storage` report an outage once.
         Some("ldap3" | "redis") => false,
         _ => *metadata.level() <= Level::WARN,
     }

@@ -1,4 +1,5 @@
-//! `cluster.members_file`: removes members that are down and that the operator no longer lists, such as pods after a scale-down.
+//! `cluster.members_file`: removes members that are down and that the operator no longer lists,
+//! such as pods after a scale-down.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -9,7 +10,8 @@ use muster_actors::tasks::Next;
 use muster_cluster::{Incarnation, NodeId, TransitionError};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The time for which a member must be down. It lets an unlisted node restart, and a new version of the file arrive.
+/// The time for which a member must be down. It lets an unlisted node restart, and a new version
+/// of the file arrive.
 const DOWN_TIME_MIN: Duration = Duration::from_secs(30);
 
 /// Checks the members as long as the node runs. The file is read only while a member is down.
@@ -41,7 +43,8 @@ pub fn remove_unlisted(system: System, file: PathBuf) {
 struct DownMembers(HashMap<(NodeId, Incarnation), Instant>);
 
 impl DownMembers {
-    /// Records the members that are down now. Returns those that have been down for [`DOWN_TIME_MIN`].
+    /// Records the members that are down now. Returns those that have been down for
+    /// [`DOWN_TIME_MIN`].
     fn update(
         &mut self,
         down: impl Iterator<Item = (NodeId, Incarnation)>,
@@ -57,7 +60,8 @@ impl DownMembers {
     }
 }
 
-/// The nodes that the text does not list. An empty text selects no node, because the file may be in the middle of a rewrite.
+/// The nodes that the text does not list. An empty text selects no node, because the file may be in
+/// the middle of a rewrite.
 fn unlisted(text: &str, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
     nodes.retain(|node| {
         !text.trim().is_empty() && !text.split_whitespace().any(|id| id == node.as_str())

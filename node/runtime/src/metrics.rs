@@ -81,7 +81,8 @@ pub fn upkeep(tasks: &Tasks) {
 #[allow(clippy::cast_precision_loss)] // metrics are floating point
 fn process() -> Option<(f64, u64, u64)> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The name in parentheses may hold spaces; fields are counted from its end (proc(5): utime is field 14).
+    // The name in parentheses may hold spaces; fields are counted from its end (proc(5):
+    // utime is field 14).
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let number = |index: usize| fields.get(index)?.parse::<u64>().ok();
     let ticks = number(11)? + number(12)?;
@@ -100,7 +101,8 @@ pub fn descriptors() -> (u64, u64) {
     (open_files().unwrap_or(0), limit.unwrap_or(0))
 }
 
-/// Since 6.2, Linux reports the number as the size of the directory. Listing the directory costs 1 KiB of kernel memory per file.
+/// Since 6.2, Linux reports the number as the size of the directory. Listing the directory costs 1
+/// KiB of kernel memory per file.
 fn open_files() -> Option<u64> {
     let directory = std::path::Path::new("/proc/self/fd");
     match directory.metadata().ok()?.len() {

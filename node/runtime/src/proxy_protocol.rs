@@ -1,6 +1,8 @@
-//! The PROXY protocol, versions 1 and 2: a load balancer names the client in a header before the first byte of a connection.
+//! The PROXY protocol, versions 1 and 2: a load balancer names the client in a header before the
+//! first byte of a connection.
 //!
-//! The crate `ppp` parses the header. This file reads exactly its bytes, so the bytes of the client stay in the socket.
+//! The crate `ppp` parses the header. This file reads exactly its bytes, so the bytes of the client
+//! stay in the socket.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,7 +23,8 @@ const V1_BYTES_MAX: usize = 107;
 const V2_FIXED_BYTES: usize = 16;
 /// The size of the longest header of version 2, with its extensions (TLVs).
 const V2_BYTES_MAX: usize = 4096;
-/// The number of connections of one listener that wait for their headers. A further one closes the oldest.
+/// The number of connections of one listener that wait for their headers. A further one
+/// closes the oldest.
 const PENDING_MAX: usize = 1024;
 /// The interval at which refused headers are logged.
 const LOG_EVERY: Duration = Duration::from_secs(10);
@@ -42,8 +45,9 @@ pub fn report(proxy: SocketAddr, error: &dyn std::fmt::Display) {
     }
 }
 
-/// Reads the header of a connection from `proxy`, and returns the address of the client. That is `proxy` itself if the header
-/// names no IP address, as in a health check. `None`: the caller must close the connection.
+/// Reads the header of a connection from `proxy`, and returns the address of the client. That is
+/// `proxy` itself if the header names no IP address, as in a health check. `None`: the caller must
+/// close the connection.
 pub async fn client(tcp: &mut TcpStream, proxy: SocketAddr) -> Option<SocketAddr> {
     let header = async {
         // A health check may connect and close without a byte. That is no error.
@@ -133,7 +137,8 @@ async fn read_v2(tcp: &mut TcpStream, mut bytes: Vec<u8>) -> io::Result<Option<S
     })
 }
 
-/// The connections of a listener that wait for their headers. Each has its own task, so none delays another.
+/// The connections of a listener that wait for their headers. Each has its own task, so
+/// none delays another.
 #[derive(Default)]
 pub struct PendingHeaders {
     tasks: JoinSet<Option<(TcpStream, SocketAddr)>>,
@@ -163,7 +168,8 @@ impl PendingHeaders {
         self.tasks.is_empty()
     }
 
-    /// The next connection with a valid header, and its client. `None`: no connection waits. The future can be cancelled.
+    /// The next connection with a valid header, and its client. `None`: no connection waits. The
+    /// future can be cancelled.
     pub async fn next(&mut self) -> Option<(TcpStream, SocketAddr)> {
         loop {
             if let Ok(Some(connection)) = self.tasks.join_next().await? {
@@ -190,7 +196,8 @@ mod tests {
         (near, listener.accept().await.unwrap().0)
     }
 
-    /// Sends bytes in packets of a size. Returns the client, and the bytes that were left in the socket.
+    /// Sends bytes in packets of a size. Returns the client, and the bytes that were
+    /// left in the socket.
     async fn outcome(bytes: &[u8], packet_bytes: usize) -> Option<(String, Vec<u8>)> {
         let (mut near, mut far) =
             connection(&TcpListener::bind("127.0.0.1:0").await.unwrap()).await;

@@ -1,7 +1,8 @@
-//! The last warnings and errors of this process, for the support bundle. They are redacted before they are kept.
+//! The last warnings and errors of this process, for the support bundle. They are redacted
+//! before they are kept.
 //!
-//! Each statement of the program has its own entries, so a frequent warning does not displace a rare one. The number of
-//! statements bounds the memory.
+//! Each statement of the program has its own entries, so a frequent warning does not displace a
+//! rare one. The number of statements bounds the memory.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -21,7 +22,8 @@ use super::redaction::program_text;
 const STATEMENT_WARNINGS_MAX: usize = 10;
 /// The length at which a value is cut, in characters.
 const VALUE_CHARS_MAX: usize = 512;
-/// The fields that keep their values. They name nodes, sites, domains and parts of the server. `at` is the place of a panic.
+/// The fields that keep their values. They name nodes, sites, domains and parts of the server. `at`
+/// is the place of a panic.
 const NAMING_FIELDS: &[&str] = &[
     "at", "domain", "filter", "member", "missing", "nodes", "peer", "receiver", "site", "table",
     "task", "thread",

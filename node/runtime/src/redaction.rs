@@ -1,7 +1,8 @@
-//! Removes all text that could be a secret or the content of a message, for output that leaves the operator's machines.
+//! Removes all text that could be a secret or the content of a message, for output that leaves the
+//! operator's machines.
 //!
-//! Errors and panics can quote any input, and no pattern recognises every secret. So this module keeps only text that is
-//! compiled into the program, and replaces all other text.
+//! Errors and panics can quote any input, and no pattern recognises every secret. So this module
+//! keeps only text that is compiled into the program, and replaces all other text.
 
 use std::fmt::{self, Write};
 use std::ops::Range;
@@ -11,11 +12,12 @@ use muster_config::HIDDEN;
 
 /// The length at which [`program_text`] stops formatting, in bytes.
 const INPUT_BYTES_MAX: usize = 4_096;
-/// The length below which a constant with letters or digits is replaced, in bytes. An encoder can write its input as a
-/// series of short constants, such as `%D0`.
+/// The length below which a constant with letters or digits is replaced, in bytes. An encoder can
+/// write its input as a series of short constants, such as `%D0`.
 const CONSTANT_BYTES_MIN: usize = 4;
 
-/// The phrases that [`known_phrases`] keeps. They name the usual causes of errors and the warnings of Health.
+/// The phrases that [`known_phrases`] keeps. They name the usual causes of errors and the
+/// warnings of Health.
 const PHRASES: &[&str] = &[
     // The operating system and the network.
     "address already in use",
@@ -90,8 +92,8 @@ const PHRASES: &[&str] = &[
     "too many writes wait",
 ];
 
-/// The addresses of the program's string constants: the read-only mapping of its file that contains one of them.
-/// The range is empty if `/proc` cannot be read, so that all text is replaced.
+/// The addresses of the program's string constants: the read-only mapping of its file that contains
+/// one of them. The range is empty if `/proc` cannot be read, so that all text is replaced.
 static CONSTANTS: LazyLock<Range<usize>> = LazyLock::new(|| {
     let mappings = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
     let sample = HIDDEN.as_ptr().addr();
@@ -103,7 +105,8 @@ static CONSTANTS: LazyLock<Range<usize>> = LazyLock::new(|| {
         .unwrap_or_default()
 });
 
-/// The addresses in a line of `/proc/self/maps`, such as `55d0-55f0 r--p …`. `None`: the mapping is writable.
+/// The addresses in a line of `/proc/self/maps`, such as `55d0-55f0 r--p …`. `None`: the
+/// mapping is writable.
 fn read_only_range(line: &str) -> Option<Range<usize>> {
     let (range, _) = line
         .split_once(' ')
@@ -115,7 +118,8 @@ fn read_only_range(line: &str) -> Option<Range<usize>> {
 
 /// Reduces a text to the phrases of a fixed list, with `…` for the rest.
 ///
-/// `db.example: Connection refused (os error 111)` gives `… connection refused …`. A text without such a phrase gives `…`.
+/// `db.example: Connection refused (os error 111)` gives `… connection refused …`. A text without
+/// such a phrase gives `…`.
 pub fn known_phrases(text: &str) -> String {
     let text = text.to_lowercase();
     let mut found: Vec<_> = PHRASES
@@ -131,7 +135,8 @@ pub fn known_phrases(text: &str) -> String {
 
 /// Formats a value, and keeps only the parts that are string constants of the program.
 ///
-/// A format string and a `&'static str` are such constants. Each part that was built at run time is reduced by [`known_phrases`].
+/// A format string and a `&'static str` are such constants. Each part that was built at run time is
+/// reduced by [`known_phrases`].
 pub fn program_text(value: fmt::Arguments<'_>) -> String {
     let mut filter = ConstantFilter::default();
     if filter.write_fmt(value).is_err() {

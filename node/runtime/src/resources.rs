@@ -1,4 +1,5 @@
-//! Tests whether this process has file descriptors and disk space. A node without them hands its slots to its peers.
+//! Tests whether this process has file descriptors and disk space. A node without them hands its
+//! slots to its peers.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

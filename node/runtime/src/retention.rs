@@ -1,4 +1,5 @@
-//! Runs the daily passes of [`sweep`]. The owner of a domain's name on the ring keeps the position, and all nodes do the work.
+//! Runs the daily passes of [`sweep`]. The owner of a domain's name on the ring keeps the position,
+//! and all nodes do the work.
 
 use std::time::Duration;
 

@@ -1,6 +1,7 @@
 //! Encrypts private keys and other secrets before they are written to the store.
 //!
-//! Each kind of sealed record needs a line in `reseal` of `admin/rotation.rs`. Otherwise a rotation makes it unreadable.
+//! Each kind of sealed record needs a line in `reseal` of `admin/rotation.rs`. Otherwise a rotation
+//! makes it unreadable.
 
 use futures_util::future::try_join_all;
 use muster_actors::System;
@@ -36,7 +37,8 @@ impl SealingKey {
         }
     }
 
-    /// AES-256-GCM: the nonce, the tag, and the ciphertext. Only the same `label` decrypts the result.
+    /// AES-256-GCM: the nonce, the tag, and the ciphertext. Only the same `label`
+    /// decrypts the result.
     pub fn encrypt(&self, label: &str, clear: &[u8]) -> Result<Vec<u8>, StoreError> {
         let secret = self.secret.current();
         if secret.is_empty() {
@@ -55,7 +57,8 @@ impl SealingKey {
         .map_err(|error| StoreError::Failed(error.to_string()))
     }
 
-    /// Reads the result of [`SealingKey::encrypt`]. `None`: the key or the label differs, or the data is damaged.
+    /// Reads the result of [`SealingKey::encrypt`]. `None`: the key or the label differs, or
+    /// the data is damaged.
     pub fn decrypt(&self, label: &str, encrypted: &[u8]) -> Option<Vec<u8>> {
         self.open(label, encrypted).map(|(_, clear)| clear)
     }
@@ -82,7 +85,8 @@ impl SealingKey {
             })
     }
 
-    /// Encrypts a record with the key in use. `None`: the record has that key already, or no key decrypts it.
+    /// Encrypts a record with the key in use. `None`: the record has that key already, or
+    /// no key decrypts it.
     pub(crate) fn reseal(
         &self,
         label: &str,

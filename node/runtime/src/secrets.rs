@@ -1,4 +1,5 @@
-//! Loads and reloads the secrets that state machines use. All other code reads the file of a secret when it needs the secret.
+//! Loads and reloads the secrets that state machines use. All other code reads the file of a secret
+//! when it needs the secret.
 
 use muster_cluster::{Keyring, Secret};
 use muster_proto::options::Options;
@@ -15,7 +16,8 @@ pub(crate) fn load(config: &Config) -> Result<(), SetupError> {
     super::setup::bucket(config).map(drop)
 }
 
-/// Reads these secrets again. A secret whose file is unusable keeps its value, and the error is logged and returned.
+/// Reads these secrets again. A secret whose file is unusable keeps its value, and the error is
+/// logged and returned.
 pub fn reload(config: &Config, options: &Options) -> Vec<SetupError> {
     let mut results = vec![reload_server_secret(config).map(drop)];
     if let Some(bucket) = options
@@ -106,7 +108,8 @@ fn apply(options: &Options, secret: &ServerSecret) {
     }
 }
 
-/// The content that the file of the server secret needs for this result of [`auth_secret`]. Cluster keys in that file stay.
+/// The content that the file of the server secret needs for this result of [`auth_secret`]. Cluster
+/// keys in that file stay.
 pub fn file_content(config: &Config, secret: &[u8]) -> Result<Vec<u8>, CredentialError> {
     let path = config.secret_file();
     ServerSecret::parse(secret).map_err(|problem| invalid(config, &problem))?;

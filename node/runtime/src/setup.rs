@@ -18,7 +18,8 @@ use muster_config::{Config, KeyFile, Kind, Role, SecretError, read_secret, recei
 /// The time for which cached keys stay valid after the store has confirmed them.
 const CACHED_KEYS_TIME_MAX: Duration = Duration::from_secs(3_600);
 
-/// An error in the configuration, or in a file that has changed since the configuration was checked.
+/// An error in the configuration, or in a file that has changed since the
+/// configuration was checked.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
     /// `node.id` is invalid.
@@ -198,7 +199,8 @@ fn component(component: &muster_config::Component) -> Result<Component, SetupErr
     })
 }
 
-/// The options of uploads with their secrets: the key that signs slots, and the secret key of the bucket.
+/// The options of uploads with their secrets: the key that signs slots, and the secret
+/// key of the bucket.
 pub fn upload(config: &Config) -> Result<Option<Arc<Upload>>, SetupError> {
     secrets::load(config)?;
     Ok(config.options.upload.clone())
@@ -217,7 +219,8 @@ pub fn bucket(config: &Config) -> Result<Option<Bucket>, SetupError> {
     Ok(bucket)
 }
 
-/// The server secret as `auth.secret_file` would have it. A rotation of the cluster key does not change it.
+/// The server secret as `auth.secret_file` would have it. A rotation of the cluster key
+/// does not change it.
 pub fn auth_secret(config: &Config) -> Result<Vec<u8>, SetupError> {
     let file = config.secret_file();
     if config.cluster.key_file.as_ref() != Some(&file) {

@@ -22,7 +22,8 @@ use muster_config::{Config, SecretError, Tls, TlsVersion};
 const ALPN_CLIENT: &[u8] = b"\x0bxmpp-client";
 /// The ALPN protocol of other servers.
 const ALPN_SERVER: &[u8] = b"\x0bxmpp-server";
-/// The ALPN protocol of web clients. HTTP/2 is not offered, because its frames are hard to bound (RFC 9113 §10.5).
+/// The ALPN protocol of web clients. HTTP/2 is not offered, because its frames are hard to
+/// bound (RFC 9113 §10.5).
 const ALPN_HTTP1: &[u8] = b"\x08http/1.1";
 
 /// Why the certificate of clients cannot be used.
@@ -63,8 +64,8 @@ pub fn http_context(tls: &Tls, certificates: &Arc<Certificates>) -> Result<SslCo
     finish(acceptor(tls, ALPN_HTTP1, certificates))
 }
 
-/// The TLS context for connections with other servers, in both directions. It trusts the authorities of the system and
-/// of `federation.ca`.
+/// The TLS context for connections with other servers, in both directions. It trusts the
+/// authorities of the system and of `federation.ca`.
 ///
 /// # Errors As for [`context`].
 pub fn server_context(
@@ -105,7 +106,8 @@ fn acceptor(
     }))?;
     // Idle connections release their buffers, which saves about 34 KiB each.
     builder.set_mode(SslMode::RELEASE_BUFFERS | SslMode::ACCEPT_MOVING_WRITE_BUFFER);
-    // One read takes all received bytes, instead of one read for the head and one for the body of each record.
+    // One read takes all received bytes, instead of one read for the head and one for the
+    // body of each record.
     builder.set_read_ahead(true);
     // Without intermediate certificates, OpenSSL would try to build a chain in each handshake.
     builder.set_mode(SslMode::NO_AUTO_CHAIN);
@@ -126,7 +128,8 @@ fn acceptor(
             .select(name)
             .map_or(Ok(()), |certificate| certificate.present(ssl))
     })?;
-    // A client that offers only other protocols gets an alert (RFC 7301 §3.2). This also stops cross-protocol attacks.
+    // A client that offers only other protocols gets an alert (RFC 7301 §3.2). This also stops
+    // cross-protocol attacks.
     builder.set_alpn_select_callback(move |_, offered| {
         // A client that offers only HTTP/2 gets no protocol, so it can fall back to HTTP/1.1.
         let is_http2 = protocol == ALPN_HTTP1 && offered == b"\x02h2";
@@ -136,7 +139,8 @@ fn acceptor(
             AlpnError::ALERT_FATAL
         })
     });
-    // Only XMPP listeners request a client certificate, because a browser would prompt its user for one.
+    // Only XMPP listeners request a client certificate, because a browser would
+    // prompt its user for one.
     if let Some(ca) = tls.client_ca.as_ref().filter(|_| protocol == ALPN_CLIENT) {
         let authorities = chain_of(ca)?;
         let mut store = X509StoreBuilder::new()?;
@@ -147,15 +151,15 @@ fn acceptor(
         }
         builder.set_verify_cert_store(store.build())?;
         builder.set_client_ca_list(names);
-        // An invalid certificate does not end the handshake. The component is not offered EXTERNAL then, and may use a
-        // password.
+        // An invalid certificate does not end the handshake. The component is not offered EXTERNAL
+        // then, and may use a password.
         builder.set_verify_callback(SslVerifyMode::PEER, |_, _| true);
     }
     Ok(builder)
 }
 
-/// Asks other servers for their certificates. An invalid certificate does not end the handshake, because dialback may
-/// follow.
+/// Asks other servers for their certificates. An invalid certificate does not end the handshake,
+/// because dialback may follow.
 fn trust_servers(builder: &mut SslAcceptorBuilder, ca: Option<&Path>) -> Result<(), ErrorStack> {
     let mut store = X509StoreBuilder::new()?;
     store.set_default_paths()?;
@@ -163,7 +167,8 @@ fn trust_servers(builder: &mut SslAcceptorBuilder, ca: Option<&Path>) -> Result<
         store.add_cert(authority)?;
     }
     builder.set_verify_cert_store(store.build())?;
-    // Public authorities issue certificates for servers only, also to a server that connects to another one.
+    // Public authorities issue certificates for servers only, also to a server that
+    // connects to another one.
     builder
         .verify_param_mut()
         .set_purpose(X509PurposeId::SSL_SERVER)?;
@@ -176,9 +181,11 @@ pub fn chain_of(path: &Path) -> Result<Vec<X509>, ErrorStack> {
     X509::stack_from_pem(&std::fs::read(path).unwrap_or_default())
 }
 
-/// The digest and the permissions of each file of certificates, keys and authorities. `None`: the file is unreadable.
+/// The digest and the permissions of each file of certificates, keys and authorities. `None`: the
+/// file is unreadable.
 ///
-/// Modification times would miss changes, because copies and archives can keep them. Permissions decide whether a key is accepted.
+/// Modification times would miss changes, because copies and archives can keep them. Permissions
+/// decide whether a key is accepted.
 pub fn file_states(config: &Config) -> Vec<Option<([u8; 32], Permissions)>> {
     let tls = &config.tls;
     let cluster = &config.cluster;

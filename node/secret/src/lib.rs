@@ -1,4 +1,5 @@
-//! Reads secrets. A file that other users can read is refused, and a secret from the store stays in memory.
+//! Reads secrets. A file that other users can read is refused, and a secret from the
+//! store stays in memory.
 
 use std::fmt;
 use std::os::unix::fs::PermissionsExt;
@@ -6,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize, Serializer};
 
-/// The value of a key such as `secret_file` or `ca_file`. Its text and its serialised form never contain the secret.
+/// The value of a key such as `secret_file` or `ca_file`. Its text and its serialised form never
+/// contain the secret.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
 #[serde(untagged, expecting = "expected the path of a file")]
 pub enum SecretSource {

@@ -1,4 +1,5 @@
-//! Tests of certificates: reloading without a restart, keeping the old ones if the new ones are invalid, and client login.
+//! Tests of certificates: reloading without a restart, keeping the old ones if the new ones are
+//! invalid, and client login.
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};

@@ -1,4 +1,5 @@
-//! The answers of a node to the probes of an orchestrator, and to new connections while it is not ready.
+//! The answers of a node to the probes of an orchestrator, and to new connections
+//! while it is not ready.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -49,7 +50,8 @@ fn probes_are_answered_whatever_else_is_connected() {
     running.stop().unwrap();
 }
 
-/// Programs try the next address only after a refusal, so a node must not accept a connection and drop it.
+/// Programs try the next address only after a refusal, so a node must not accept a
+/// connection and drop it.
 #[test]
 #[ignore = "slow: make test-all"]
 fn a_drained_node_refuses_connections_until_its_drain_is_cancelled() {

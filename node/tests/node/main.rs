@@ -1,6 +1,7 @@
 //! Tests of whole nodes: the API, the command line and the listeners.
 //!
-//! The nodes of these tests share one process, and so their metrics and their log. A test of a metric's value starts `muster serve`.
+//! The nodes of these tests share one process, and so their metrics and their log. A test of a
+//! metric's value starts `muster serve`.
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 

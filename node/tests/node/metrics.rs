@@ -1,5 +1,5 @@
-//! docs/metrics.md lists every declared metric, with its kind, unit, labels and help. After a change:
-//! `MUSTER_BLESS=1 cargo test --workspace --test node metrics` writes the list again.
+//! docs/metrics.md lists every declared metric, with its kind, unit, labels and help. After a
+//! change: `MUSTER_BLESS=1 cargo test --workspace --test node metrics` writes the list again.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! A provider of accounts that another crate adds: it is read-only and can only verify passwords, like an LDAP directory.
+//! A provider of accounts that another crate adds: it is read-only and can only verify passwords,
+//! like an LDAP directory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

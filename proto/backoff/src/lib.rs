@@ -1,7 +1,8 @@
 //! Exponential backoff with jitter, for all retries of the server. `docs/queues.md` lists them.
 //!
-//! A pause lies between half of its limit and the limit, so requesters that have failed together do not return together.
-//! The caller supplies the random bits, from its step or from `muster_cluster::simulation::random`. So a simulation replays each pause.
+//! A pause lies between half of its limit and the limit, so requesters that have failed together do
+//! not return together. The caller supplies the random bits, from its step or from
+//! `muster_cluster::simulation::random`. So a simulation replays each pause.
 
 use std::time::Duration;
 
@@ -23,7 +24,8 @@ impl Backoff {
         }
     }
 
-    /// The longest pause that follows this number of earlier pauses. It has no jitter, so it suits timeouts.
+    /// The longest pause that follows this number of earlier pauses. It has no jitter, so
+    /// it suits timeouts.
     pub fn limit(self, earlier: u32) -> Duration {
         self.first
             .saturating_mul(2_u32.saturating_pow(earlier))

@@ -1,4 +1,5 @@
-//! Specifications that the state machines implement. Here each only has its name and its announcements.
+//! Specifications that the state machines implement. Here each only has its name and
+//! its announcements.
 
 use minidom::Element;
 use muster_proto::hooks::{AddressKind, Feature, Hooks, Spec};
@@ -32,8 +33,8 @@ impl Feature for StreamManagement {
     }
 }
 
-/// Limits for stanzas of clients: see [`muster_proto::xml::reader`]. Stanzas before login are small, so the limits are
-/// announced afterwards.
+/// Limits for stanzas of clients: see [`muster_proto::xml::reader`]. Stanzas before login are
+/// small, so the limits are announced afterwards.
 pub struct StreamLimits;
 
 impl Feature for StreamLimits {
@@ -138,9 +139,11 @@ elsewhere! {
     ChannelBindings "XEP-0440" "1.0.0" "SASL Channel-Binding Type Capability";
     /// Invitations pass from client to client, and are copied: see [`crate::account::carbons`].
     Invitations "XEP-0249" "1.2" "Direct MUC Invitations";
-    /// Calls ring at all clients, and are archived, as any message that asks to be stored: see [`crate::account::carbons`].
+    /// Calls ring at all clients, and are archived, as any message that asks to be stored: see
+    /// [`crate::account::carbons`].
     Calls "XEP-0353" "0.8.0" "Jingle Message Initiation";
-    /// Invitation links for new accounts: see [`crate::admin::adhoc`] and [`muster_proto::invitations`].
+    /// Invitation links for new accounts: see [`crate::admin::adhoc`] and
+    /// [`muster_proto::invitations`].
     AccountInvitations "XEP-0401" "0.6.0" "Ad-hoc Account Invitation Generation";
     /// An invitation opens registration: see [`muster_proto::stream`].
     InvitedRegistration "XEP-0445" "0.2.0" "Pre-Authenticated In-Band Registration";

@@ -1,7 +1,7 @@
 //! The features of the server: one file for each specification, built on [`muster_proto::hooks`].
 //!
-//! To add a feature, write its file and add one line to the list below. A specification that the state machines
-//! implement is one line in `core_specs.rs`.
+//! To add a feature, write its file and add one line to the list below. A specification that the
+//! state machines implement is one line in `core_specs.rs`.
 
 mod core_specs;
 #[cfg(test)]
@@ -12,7 +12,8 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use muster_proto::hooks::{Cx, Feature, Spec};
 use muster_proto::stanza::Stanza;
 
-/// Declares the modules and [`all`]. The line `file: Type, …;` names a file of the directory and its features.
+/// Declares the modules and [`all`]. The line `file: Type, …;` names a file of the
+/// directory and its features.
 ///
 /// `cargo fmt` does not see modules that a macro declares; `make fix` formats them.
 macro_rules! features {
@@ -89,7 +90,8 @@ features! {
     }
 }
 
-/// All specifications that the server implements: first the core RFCs, then the features, sorted by name.
+/// All specifications that the server implements: first the core RFCs, then the
+/// features, sorted by name.
 pub fn table() -> Vec<Spec> {
     let mut specs: Vec<_> = all().iter().map(|feature| feature.spec()).collect();
     specs.sort_by_key(|spec| spec.name);
@@ -109,7 +111,8 @@ fn is_own(cx: &Cx<'_, '_>, stanza: &Stanza) -> bool {
         .is_some_and(|from| cx.session.is_own(from))
 }
 
-/// Whether the sender may know that the account exists: it is the account itself, or gets its presence.
+/// Whether the sender may know that the account exists: it is the account itself, or
+/// gets its presence.
 fn is_trusted_sender(cx: &Cx<'_, '_>, stanza: &Stanza) -> bool {
     let subscribed = |stanza: &Stanza| {
         stanza

@@ -1,7 +1,9 @@
-//! Fuzzes the way of a stanza: parse, tree, write, and parse again. An allocation over the limit aborts the run.
+//! Fuzzes the way of a stanza: parse, tree, write, and parse again. An allocation over the
+//! limit aborts the run.
 //!
-//! The first byte of an input selects the kind of stream and the size of reads. The rest is XML, in which `{Ntext}` repeats
-//! the text 2^N times for a hexadecimal digit N. So short inputs reach the limits.
+//! The first byte of an input selects the kind of stream and the size of reads. The rest is
+//! XML, in which `{Ntext}` repeats the text 2^N times for a hexadecimal digit N. So short
+//! inputs reach the limits.
 
 #![no_main]
 
@@ -67,7 +69,8 @@ fn within<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// The allocation limit for a tree: twice the documented limit, because a growing vector reserves twice its length.
+/// The allocation limit for a tree: twice the documented limit, because a growing vector
+/// reserves twice its length.
 fn tree_bytes_max(bytes: usize) -> usize {
     2 * (32 * bytes + 2 * KIB * KIB)
 }

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 pub use slot::{Slot, hash64};
 
-/// One run of a node's process: microseconds since 1970 at its start, below 2^53, higher at each start.
-/// No node has the default value.
+/// One run of a node's process: microseconds since 1970 at its start, below 2^53, higher at each
+/// start. No node has the default value.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]

@@ -5,7 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The seed of the hash. It is part of the stored format: another seed moves every key to another slot.
+/// The seed of the hash. It is part of the stored format: another seed moves every
+/// key to another slot.
 const SEED: u64 = 0x6d75_7374_6572_2031;
 
 /// One of the 16,384 parts of the key space.

@@ -43,7 +43,8 @@ impl Jid {
         Self::join(local.as_deref(), &domain, resource.as_deref())
     }
 
-    /// Checks that this server could issue the address: to an account, a client, a room or an occupant.
+    /// Checks that this server could issue the address: to an account, a client, a
+    /// room or an occupant.
     ///
     /// # Errors
     /// A part has characters that only foreign addresses may have.
@@ -64,11 +65,12 @@ impl Jid {
         }
     }
 
-    /// Reads an address that this server has prepared before: from the store, or from another node. So addresses stay
-    /// readable when the rules change.
+    /// Reads an address that this server has prepared before: from the store, or from another node.
+    /// So addresses stay readable when the rules change.
     ///
     /// # Errors
-    /// A part is empty or too long. Inside [`crate::untrusted()`], the text is not a prepared address.
+    /// A part is empty or too long. Inside [`crate::untrusted()`], the text is not
+    /// a prepared address.
     pub fn stored(text: &str) -> Result<Self, Error> {
         if crate::is_untrusted() {
             return Some(Self::new(text)?)
@@ -276,8 +278,8 @@ impl BareJid {
         address.check_strict().map(|()| address)
     }
 
-    /// The address of a local account or room. The name and the domain are normalised separately, so neither can contain a
-    /// separator.
+    /// The address of a local account or room. The name and the domain are normalised separately,
+    /// so neither can contain a separator.
     ///
     /// # Errors
     /// One of them is not valid.
@@ -286,9 +288,11 @@ impl BareJid {
         Jid::join(Some(&name), &domain, None).map(Self)
     }
 
-    /// The address of a user whom another system names. `None`: the name is not valid, or normalisation would change it.
+    /// The address of a user whom another system names. `None`: the name is not valid, or
+    /// normalisation would change it.
     ///
-    /// That system can have two users whose names have the same normal form. They must not share an account.
+    /// That system can have two users whose names have the same normal form. They must
+    /// not share an account.
     pub fn of_exact(name: &str, domain: &str) -> Option<Self> {
         Self::of(name, domain)
             .ok()

@@ -74,7 +74,8 @@ fn is_normalized_ascii(text: &str) -> bool {
     is_plain && text.len() <= LABEL_BYTES_MAX && !matches!(previous, b'-' | b'.')
 }
 
-/// The letters, digits and hyphens of RFC 1123 §2.1, and the underscore, which many private networks use.
+/// The letters, digits and hyphens of RFC 1123 §2.1, and the underscore, which many
+/// private networks use.
 fn is_label(label: &str) -> bool {
     let bytes = label.as_bytes();
     (1..=LABEL_BYTES_MAX).contains(&bytes.len())
@@ -86,7 +87,8 @@ fn is_label(label: &str) -> bool {
         && bytes.get(2..4) != Some(b"--")
 }
 
-/// A name with characters beyond ASCII, or with labels that encode such characters (RFC 5890 §2.3.2.1).
+/// A name with characters beyond ASCII, or with labels that encode such characters
+/// (RFC 5890 §2.3.2.1).
 fn international(text: &str) -> Result<Cow<'_, str>, Error> {
     let (name, valid) =
         Uts46::new().to_unicode(text.as_bytes(), AsciiDenyList::URL, Hyphens::Check);

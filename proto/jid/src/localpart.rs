@@ -1,7 +1,9 @@
-//! The part before the `@`: UsernameCaseMapped (RFC 8265 §3.3) with the exclusions of RFC 7622 §3.3.1.
+//! The part before the `@`: UsernameCaseMapped (RFC 8265 §3.3) with the exclusions
+//! of RFC 7622 §3.3.1.
 //!
-//! Two rules are more tolerant than PRECIS. Text is mapped before it is checked, as RFC 7622 §4 encourages. Invisible
-//! characters are removed, because most SASL clients remove them too (RFC 4013) and people see no difference.
+//! Two rules are more tolerant than PRECIS. Text is mapped before it is checked, as RFC 7622 §4
+//! encourages. Invisible characters are removed, because most SASL clients remove them too
+//! (RFC 4013) and people see no difference.
 
 use std::borrow::Cow;
 
@@ -11,7 +13,8 @@ use icu_properties::props::{BidiClass, GeneralCategory, Script};
 use crate::error::{Error, JidPart};
 use crate::unicode::{self, NFC, NFKC};
 
-/// Prepares a localpart of any server. It can have symbols, as in RFC 6122, and both directions of writing.
+/// Prepares a localpart of any server. It can have symbols, as in RFC 6122, and both
+/// directions of writing.
 pub(crate) fn prepare_foreign(text: &str) -> Result<Cow<'_, str>, Error> {
     if is_prepared_ascii(text) {
         return Ok(text.into());
@@ -75,7 +78,8 @@ fn map(text: &str) -> Cow<'_, str> {
             c => narrow.push(c),
         }
     }
-    // Not `str::to_lowercase`: PRECIS has no special rule for a sigma at the end of a word (RFC 7622 §3.5, example 9).
+    // Not `str::to_lowercase`: PRECIS has no special rule for a sigma at the end of a word
+    // (RFC 7622 §3.5, example 9).
     let lower: String = NFC
         .normalize(&narrow)
         .chars()
@@ -89,7 +93,8 @@ fn is_wide(c: char) -> bool {
     matches!(c, '\u{FF00}'..='\u{FFEF}')
 }
 
-/// The ASCII characters of IdentifierClass (RFC 8264 §9.11), without those that separate the parts of an address.
+/// The ASCII characters of IdentifierClass (RFC 8264 §9.11), without those that separate the
+/// parts of an address.
 const fn is_allowed_ascii(byte: u8) -> bool {
     byte.is_ascii_graphic()
         && !matches!(byte, b'"' | b'&' | b'\'' | b'/' | b':' | b'<' | b'>' | b'@')

@@ -1,6 +1,7 @@
 //! Compares nicknames (RFC 8266 §2.4). Letter case, width and spaces make no difference.
 
-/// A nickname in the form in which it is compared. It equals those that people would confuse with it.
+/// A nickname in the form in which it is compared. It equals those that people
+/// would confuse with it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Nickname(String);
 
@@ -21,7 +22,8 @@ fn fold(nick: &str) -> String {
     let mut folded: String = nick.chars().filter(|c| !is_ignorable(*c)).collect();
     // The rules are applied until nothing changes, at most three times (RFC 8266 §2.1).
     for _ in 0..3 {
-        // Converting to upper case first merges letters that share a capital, such as the two small sigmas.
+        // Converting to upper case first merges letters that share a capital, such as
+        // the two small sigmas.
         let lower: String = folded
             .chars()
             .flat_map(char::to_uppercase)

@@ -1,8 +1,9 @@
 //! The part after the `/`, which is also a nickname in a room: OpaqueString (RFC 8265 §4.2).
 //!
-//! Strict PRECIS refuses emoji with joiners or selectors, many Persian names, and all characters that are newer than
-//! the server. This module accepts them unchanged. It removes invisible characters without effect, which often come
-//! with copied text. A space at the start is valid (RFC 7622, erratum 4560).
+//! Strict PRECIS refuses emoji with joiners or selectors, many Persian names, and all characters
+//! that are newer than the server. This module accepts them unchanged. It removes invisible
+//! characters without effect, which often come with copied text. A space at the start is valid
+//! (RFC 7622, erratum 4560).
 
 use std::borrow::Cow;
 

@@ -79,7 +79,8 @@ fn resources_and_nicknames_are_kept_as_people_write_them() {
         "👩🏽‍💻",
         "🇩🇪 🏴󠁧󠁢󠁳󠁣󠁴󠁿",
         "1️⃣",
-        // Joiners in Persian, also where they change nothing, and in Sinhala; a variant of a Japanese name.
+        // Joiners in Persian, also where they change nothing, and in Sinhala; a variant
+        // of a Japanese name.
         "علی‌رضا",
         "محمد‌رضا",
         "ශ්‍රී",

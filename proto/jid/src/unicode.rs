@@ -9,10 +9,12 @@ use icu_properties::{CodePointMapData, CodePointSetData};
 
 /// Canonical composition: the same letters always have the same bytes.
 pub(crate) const NFC: ComposingNormalizerBorrowed<'static> = ComposingNormalizer::new_nfc();
-/// Compatibility composition: also maps width variants, ligatures and superscripts to ordinary characters.
+/// Compatibility composition: also maps width variants, ligatures and superscripts to
+/// ordinary characters.
 pub(crate) const NFKC: ComposingNormalizerBorrowed<'static> = ComposingNormalizer::new_nfkc();
 
-/// Any text in a form that ignores case, compatibility variants and invisible characters (Unicode §3.13, D147).
+/// Any text in a form that ignores case, compatibility variants and invisible characters
+/// (Unicode §3.13, D147).
 pub fn fold_text(text: &str) -> String {
     // The marks of annotations are invisible, but Unicode does not list them as ignorable.
     let visible = text
@@ -44,7 +46,8 @@ pub(crate) fn direction(c: char) -> BidiClass {
     CodePointMapData::<BidiClass>::new().get(c)
 }
 
-/// Characters that show nothing of their own: joiners, selectors, marks of direction, soft hyphens, fillers.
+/// Characters that show nothing of their own: joiners, selectors, marks of direction,
+/// soft hyphens, fillers.
 pub(crate) fn is_ignorable(c: char) -> bool {
     CodePointSetData::new::<DefaultIgnorableCodePoint>().contains(c)
 }
@@ -60,8 +63,8 @@ pub(crate) fn shapes_neighbours(c: char) -> bool {
         || CodePointSetData::new::<VariationSelector>().contains(c)
 }
 
-/// Letters, marks, numbers, punctuation, symbols and emoji. Code points that Unicode reserves for emoji count already:
-/// phones know new ones before servers do.
+/// Letters, marks, numbers, punctuation, symbols and emoji. Code points that Unicode reserves for
+/// emoji count already: phones know new ones before servers do.
 pub(crate) fn is_visible(c: char) -> bool {
     let visible = GeneralCategoryGroup::Letter
         .union(GeneralCategoryGroup::Mark)
@@ -73,9 +76,11 @@ pub(crate) fn is_visible(c: char) -> bool {
             || CodePointSetData::new::<ExtendedPictographic>().contains(c))
 }
 
-/// Visible characters, private-use characters and visible format characters, such as the Arabic end of a verse.
+/// Visible characters, private-use characters and visible format characters, such as the
+/// Arabic end of a verse.
 ///
-/// Unassigned characters do not count. Their normal form can change, and a stored ban would then count as damaged.
+/// Unassigned characters do not count. Their normal form can change, and a stored ban would
+/// then count as damaged.
 pub(crate) fn is_printable(c: char) -> bool {
     is_visible(c)
         || !is_ignorable(c)

@@ -1,4 +1,5 @@
-//! Marks the decoding of data that another site has written. Serde passes no context, so the thread holds the mark.
+//! Marks the decoding of data that another site has written. Serde passes no context, so the
+//! thread holds the mark.
 
 use std::cell::Cell;
 

@@ -1,7 +1,8 @@
 //! Changes that revoke access: a new password, a revoked device, the revocation of all access.
 //!
-//! The batch that changes the credentials also records a [`Revocation`] as a [`PendingOrder`]. The session entity of the account
-//! ends the streams and the push registrations, and then confirms the order.
+//! The batch that changes the credentials also records a [`Revocation`] as a [`PendingOrder`].
+//! The session entity of the account ends the streams and the push registrations, and then
+//! confirms the order.
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
@@ -30,7 +31,8 @@ pub struct Revocation {
 }
 
 impl Revocation {
-    /// Whether the revocation applies to data that this resource has created. Older data names no resource.
+    /// Whether the revocation applies to data that this resource has created. Older data
+    /// names no resource.
     pub fn covers(&self, resource: Option<&str>) -> bool {
         self.device
             .as_ref()
@@ -38,7 +40,8 @@ impl Revocation {
             .is_none_or(|(device, name)| tokens::is_device(name, device))
     }
 
-    /// Whether this session ends. A session that began after `date` has its number from a wrong clock, and ends too.
+    /// Whether this session ends. A session that began after `date` has its number from a wrong
+    /// clock, and ends too.
     pub fn ends(&self, client: &Resource, date: Timestamp) -> bool {
         self.covers(Some(client.jid.resource().as_str()))
             && self.except != Some(client.sid)
@@ -47,7 +50,8 @@ impl Revocation {
             })
     }
 
-    /// Whether a record revokes the session that this revocation spares. That session's own record remains after a failover.
+    /// Whether a record revokes the session that this revocation spares. That session's own record
+    /// remains after a failover.
     async fn is_overruled(
         &self,
         host: &impl AccountEnvironment,
@@ -166,7 +170,8 @@ pub(super) async fn set_password(
         except: by,
         ..Revocation::default()
     };
-    // A session must not overwrite a change that revokes this session. So it gets one attempt, and only while no such record exists.
+    // A session must not overwrite a change that revokes this session. So it gets one attempt, and
+    // only while no such record exists.
     let is_revoked =
         async || Ok::<_, StoreError>(by.is_some() && revocation.is_overruled(host, address).await?);
     for _ in 0..if by.is_some() { 1 } else { ATTEMPTS_MAX } {
@@ -189,7 +194,8 @@ pub(super) async fn set_password(
     Err(AccountError::Busy)
 }
 
-/// Erases everything that lets a client in without the main login. The password, the subject and the TOTP secret stay.
+/// Erases everything that lets a client in without the main login. The password, the subject and
+/// the TOTP secret stay.
 pub(super) async fn revoke_all(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
     let revocation = Revocation::default();
 

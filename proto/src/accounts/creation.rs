@@ -88,7 +88,8 @@ pub async fn invitation(
     open.ok_or(AccountError::NoInvitation)
 }
 
-/// Creates an account with an invitation. Returns whether the owner of the invitation becomes a contact.
+/// Creates an account with an invitation. Returns whether the owner of the invitation
+/// becomes a contact.
 ///
 /// # Errors
 /// The invitation does not permit this account, or the creation failed.
@@ -112,7 +113,8 @@ pub async fn register(
     created
 }
 
-/// Creates an account with an open invitation, together with further writes. Returns whether the owner becomes a contact.
+/// Creates an account with an open invitation, together with further writes. Returns whether the
+/// owner becomes a contact.
 ///
 /// The invitation is not marked as used, because another site can store it.
 ///
@@ -137,7 +139,8 @@ pub async fn create_invited(
     }
     let is_contact = invitation.contact && token.owner.node().is_some();
     if is_contact {
-        // The newcomer requests the presence of the inviting user, and approves the opposite request.
+        // The newcomer requests the presence of the inviting user, and approves
+        // the opposite request.
         let item = Item {
             ask: true,
             approved: true,

@@ -11,7 +11,8 @@ use crate::sasl::tokens::TOKENS;
 /// Adds a device password. `seen` is the account as it was before its user was authenticated.
 ///
 /// # Errors
-/// [`AccountError::TooManyDevices`], or [`AccountError::Unknown`] if the account has lost its access since `seen`.
+/// [`AccountError::TooManyDevices`], or [`AccountError::Unknown`] if the account has lost its
+/// access since `seen`.
 pub async fn add(
     host: &impl AccountEnvironment,
     address: &BareJid,
@@ -51,7 +52,8 @@ pub async fn add(
     Err(AccountError::Busy)
 }
 
-/// Revokes a device password with its sessions, tokens, push registrations and invitations. An unknown id is no error.
+/// Revokes a device password with its sessions, tokens, push registrations and invitations. An
+/// unknown id is no error.
 ///
 /// # Errors
 /// See [`AccountError`].

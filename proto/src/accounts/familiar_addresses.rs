@@ -1,4 +1,5 @@
-//! The IP addresses from which an account has logged in. The limits for failed logins spare them, at each node.
+//! The IP addresses from which an account has logged in. The limits for failed logins spare
+//! them, at each node.
 //!
 //! The store has only a keyed hash of each address, so it does not reveal where a user was.
 

@@ -1,6 +1,8 @@
-//! The uploaded files of an account (XEP-0363): their index, and their deletion after the removal of the account.
+//! The uploaded files of an account (XEP-0363): their index, and their deletion after the
+//! removal of the account.
 //!
-//! The removal moves the index to a queue of the domain. So an unavailable file store does not block the name.
+//! The removal moves the index to a queue of the domain. So an unavailable file store does
+//! not block the name.
 
 use jid::BareJid;
 
@@ -12,7 +14,8 @@ table! {
     /// The paths of uploaded files. The removal of the account moves them to the queue.
     pub UPLOADS: Log<String> = "uploads", Codec::TEXT,
     owner: Account, removal: Keep, moved: No, readers: None, damaged: Skip;
-    /// The newest entry has the id of the last upload of any account that has moved to another site.
+    /// The newest entry has the id of the last upload of any account that has
+    /// moved to another site.
     pub LEFT_UPLOADS: Log<()> = "left-uploads", Codec::EMPTY,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
     /// The queue of files to delete. Each field is a due time and a path.
@@ -20,7 +23,8 @@ table! {
     owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
 }
 
-/// A bucket accepts an upload to an open slot after the deletion. So the deletion is repeated after this many milliseconds.
+/// A bucket accepts an upload to an open slot after the deletion. So the deletion is repeated after
+/// this many milliseconds.
 const REPEAT_AFTER: u64 = 3_600_000;
 /// One call deletes files for this many milliseconds at most.
 const WORK_TIME_MAX: u64 = 3_000;
@@ -36,7 +40,8 @@ pub fn is_first_attempt(entry: &str) -> bool {
     entry.split(' ').next().and_then(|due| due.parse().ok()) == Some(0_u64)
 }
 
-/// The writes that add a slot to the index, and remove the slots before `first_day`. `id` is in microseconds since 1970.
+/// The writes that add a slot to the index, and remove the slots before `first_day`. `id` is in
+/// microseconds since 1970.
 pub fn record(account: &BareJid, id: u64, location: &FileLocation, first_day: u64) -> Vec<Write> {
     let expired = (first_day * MICROSECONDS_PER_DAY).saturating_sub(1);
     vec![
@@ -98,8 +103,9 @@ pub(super) async fn discard(
     Ok(())
 }
 
-/// Deletes the queued files that are due. The first failure ends the call, and that file stays in the queue.
-/// During a legal hold all files stay there, because a held message can link to the file of any account.
+/// Deletes the queued files that are due. The first failure ends the call, and that file stays in
+/// the queue. During a legal hold all files stay there, because a held message can link to the
+/// file of any account.
 pub(super) async fn delete_due(
     host: &impl AccountEnvironment,
     domain: &str,

@@ -1,6 +1,8 @@
-//! The state of an account's access at its removal. A backup is older, so a restore compares the two.
+//! The state of an account's access at its removal. A backup is older, so a
+//! restore compares the two.
 //!
-//! The record has no address and no key. The digest of the password permits no guessing, because its salt is erased.
+//! The record has no address and no key. The digest of the password permits no guessing, because
+//! its salt is erased.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jid::BareJid;
@@ -46,7 +48,8 @@ impl FormerAccount {
         self.password == digest(&credentials.fingerprint())
     }
 
-    /// Whether the account was bound to the same user of a directory or a login service as these credentials, or to none.
+    /// Whether the account was bound to the same user of a directory or a login service as these
+    /// credentials, or to none.
     pub fn had_binding(&self, credentials: &Credentials) -> bool {
         self.binding == binding(credentials)
     }
@@ -69,7 +72,8 @@ fn binding(credentials: &Credentials) -> String {
     )
 }
 
-/// The write that records an account before its removal. `found` is the account as its provider has it.
+/// The write that records an account before its removal. `found` is the account as
+/// its provider has it.
 pub(super) async fn record(
     host: &impl AccountEnvironment,
     address: &BareJid,

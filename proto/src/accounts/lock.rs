@@ -1,9 +1,11 @@
 //! Locks in the store. They serialise operations on one name across nodes and processes.
 //!
-//! A lock holds while either clock says so. The cluster time excludes nodes with a wrong date. The date excludes the command line.
+//! A lock holds while either clock says so. The cluster time excludes nodes with a wrong date. The
+//! date excludes the command line.
 //!
-//! A paused holder can outlast its lock. So each of its batches has a [condition](Write::Require): the store still has this lock.
-//! Its messages to accounts and rooms have [the same condition](Message::Require).
+//! A paused holder can outlast its lock. So each of its batches has a [condition](Write::Require):
+//! the store still has this lock. Its messages to accounts and rooms have
+//! [the same condition](Message::Require).
 
 use std::time::Duration;
 
@@ -42,7 +44,8 @@ pub(crate) struct Lock {
 }
 
 impl Lock {
-    /// Takes the lock of this name. Waits for another holder, and then fails with [`AccountError::Busy`].
+    /// Takes the lock of this name. Waits for another holder, and then fails with
+    /// [`AccountError::Busy`].
     pub(crate) async fn take(
         host: &impl AccountEnvironment,
         name: &str,
@@ -102,7 +105,8 @@ impl Lock {
         }
     }
 
-    /// Fails after half of the lifetime, so that a step that begins now usually ends before the lock expires.
+    /// Fails after half of the lifetime, so that a step that begins now usually ends
+    /// before the lock expires.
     pub(crate) fn check(&self, host: &impl AccountEnvironment) -> Result<(), AccountError> {
         (host.clocks().now.0 + LIFETIME / 2 < self.expires.0)
             .then_some(())
@@ -120,7 +124,8 @@ impl Lock {
 
 /// Does some work while no other node or process holds the lock of this name.
 ///
-/// The work gets a condition, and must begin each of its batches with it. After a minute, another holder can make it fail.
+/// The work gets a condition, and must begin each of its batches with it. After a minute, another
+/// holder can make it fail.
 ///
 /// # Errors
 /// [`AccountError::Busy`]: the lock was not free for five seconds. Or the store failed.
@@ -135,7 +140,8 @@ pub async fn with_lock<T>(
     Ok(result)
 }
 
-/// Adds the condition of a lock to all writes. They fail with [`StoreError::Stale`] after another holder has taken the lock.
+/// Adds the condition of a lock to all writes. They fail with [`StoreError::Stale`] after another
+/// holder has taken the lock.
 struct FencedEnvironment<'a, H> {
     host: &'a H,
     condition: &'a Write,

@@ -1,7 +1,9 @@
-//! Accounts that another system manages. Each is a stored account without keys, whose credentials have an [`External`].
+//! Accounts that another system manages. Each is a stored account without keys, whose credentials
+//! have an [`External`].
 //!
-//! So messages and rosters never wait for the other system. An account without that marker is local, and no source can change it.
-//! Only an administrator changes the source of an account: see [`set_source`].
+//! So messages and rosters never wait for the other system. An account without that marker is
+//! local, and no source can change it. Only an administrator changes the source of an account:
+//! see [`set_source`].
 
 use jid::BareJid;
 
@@ -15,7 +17,8 @@ use crate::sasl::{Credentials, External, Source};
 use crate::store::{StoreError, Write, table};
 
 table! {
-    /// The state of a domain's synchronisation, and requests of administrators. Each field has JSON of its own type.
+    /// The state of a domain's synchronisation, and requests of administrators. Each field has
+    /// JSON of its own type.
     pub SYNC_STATE: Map<str, Vec<u8>> = "sync-state", Codec::BYTES,
     owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
     /// The accounts from a directory that have changed outside of the synchronisation.
@@ -25,12 +28,14 @@ table! {
 
 /// The number of attempts to change credentials that other operations change at the same time.
 const ATTEMPTS_MAX: usize = 8;
-/// An older version of an entry counts as a lagging replica for this many seconds. Then it counts as a restored backup.
+/// An older version of an entry counts as a lagging replica for this many seconds. Then it counts
+/// as a restored backup.
 pub const LAG_SECONDS_MAX: u64 = 900;
 /// The field of [`SYNC_STATE`] that exists while a mass removal waits for an administrator.
 pub const HOLD: &str = "hold";
 
-/// The write that makes the synchronisation read this account again, if the account is from a directory.
+/// The write that makes the synchronisation read this account again, if the account
+/// is from a directory.
 pub fn change_notice(address: &BareJid, external: Option<&External>) -> Option<Write> {
     let notice = || SYNC_CHANGES.set(address.domain().as_str(), address, &());
     external
@@ -38,12 +43,15 @@ pub fn change_notice(address: &BareJid, external: Option<&External>) -> Option<W
         .map(|_| notice())
 }
 
-/// Creates or updates the account of a user who logs in. Returns its credentials, which can be disabled.
+/// Creates or updates the account of a user who logs in. Returns its credentials,
+/// which can be disabled.
 ///
-/// Nothing is written if nothing has changed. The account of another id with this name is retired first: see [`apply`].
+/// Nothing is written if nothing has changed. The account of another id with this name is retired
+/// first: see [`apply`].
 ///
 /// # Errors
-/// As [`apply`]. [`AccountError::Busy`] also means that the replacement of the account waits for an administrator.
+/// As [`apply`]. [`AccountError::Busy`] also means that the replacement of the account waits
+/// for an administrator.
 pub async fn mirror(
     host: &impl AccountEnvironment,
     address: &BareJid,
@@ -67,10 +75,11 @@ pub async fn mirror(
     is_same_user.then_some(found).ok_or(AccountError::Busy)
 }
 
-/// Makes the account agree with its source, unless the store has a newer version of the entry. Returns its credentials.
+/// Makes the account agree with its source, unless the store has a newer version of the entry.
+/// Returns its credentials.
 ///
-/// The loss of access and a new password end all sessions and tokens. If the name belonged to another id, the data of that user
-/// moves to a disabled account, and the name is purged.
+/// The loss of access and a new password end all sessions and tokens. If the name belonged to
+/// another id, the data of that user moves to a disabled account, and the name is purged.
 ///
 /// # Errors
 /// [`AccountError::Exists`]: the account is local or belongs to another source.
@@ -85,7 +94,8 @@ pub async fn apply(
             create(host, address, external).await?;
             continue;
         };
-        // An import does not know the source of its accounts, and marks them as those of a directory.
+        // An import does not know the source of its accounts, and marks them as
+        // those of a directory.
         let is_imported = |known: &External| known.is_unclaimed() && known.source == Source::Ldap;
         let known = found
             .external
@@ -118,7 +128,8 @@ pub async fn apply(
     Err(AccountError::Busy)
 }
 
-/// Replaces the credentials `old` by those of another source or user. The data stays, and all sessions and tokens end.
+/// Replaces the credentials `old` by those of another source or user. The data stays, and all
+/// sessions and tokens end.
 ///
 /// # Errors
 /// [`AccountError::Busy`]: the account has changed meanwhile. After [`AccountError::Unconfirmed`] the sessions end later.
@@ -172,7 +183,8 @@ pub async fn is_unused(
         && removal::removed_at(host, address).await?.is_none())
 }
 
-/// Checks that a source may give this name to a user. Otherwise a user could choose the name, and so get its rights.
+/// Checks that a source may give this name to a user. Otherwise a user could choose the name, and
+/// so get its rights.
 ///
 /// # Errors
 /// [`AccountError::HasRole`].
@@ -230,7 +242,8 @@ pub(super) async fn update(
         writes.extend(records::login_removals(address));
     }
 
-    // A session entity that was loaded while the account was disabled sends no notifications until it learns of the change.
+    // A session entity that was loaded while the account was disabled sends no notifications until
+    // it learns of the change.
     let new = old.mirroring(external);
     let enabling = (old.disabled && !new.disabled)
         .then(|| PendingOrder::CheckState(StateChange(host.random())));

@@ -1,8 +1,9 @@
 //! Operations on accounts: creation, changes of access, and removal.
 //!
-//! Registration, ad-hoc commands, the API and the command line all use these operations. An operation takes several steps, and
-//! reaches the store, the provider of accounts and the cluster only through an [`AccountEnvironment`].
-//! The store records unfinished work, and [`resume`] completes it.
+//! Registration, ad-hoc commands, the API and the command line all use these operations. An
+//! operation takes several steps, and reaches the store, the provider of accounts and the
+//! cluster only through an [`AccountEnvironment`]. The store records unfinished work, and
+//! [`resume`] completes it.
 
 mod access;
 mod creation;
@@ -66,7 +67,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub trait AccountEnvironment: Store {
     /// The settings.
     fn options(&self) -> &Options;
-    /// The date and the cluster time. The command line has the monotonic clock of its machine instead.
+    /// The date and the cluster time. The command line has the monotonic clock of
+    /// its machine instead.
     fn clocks(&self) -> Clocks;
     /// The date.
     fn now(&self) -> Timestamp {
@@ -81,14 +83,16 @@ pub trait AccountEnvironment: Store {
         &self,
         address: &BareJid,
     ) -> impl Future<Output = Result<Option<Credentials>, StoreError>>;
-    /// Lets the provider make a change, and stores the `related` writes. The store as a provider does both in one batch.
+    /// Lets the provider make a change, and stores the `related` writes. The store as a provider
+    /// does both in one batch.
     fn change(
         &self,
         address: &BareJid,
         change: Change<'_>,
         related: Vec<Write>,
     ) -> impl Future<Output = Outcome>;
-    /// Makes this site the home of a name that has no account. [`AccountEnvironment::change`] does this for a new account.
+    /// Makes this site the home of a name that has no account. [`AccountEnvironment::change`] does
+    /// this for a new account.
     fn claim_name(&self, _address: &BareJid) -> impl Future<Output = Outcome> {
         async { Ok(()) }
     }
@@ -115,7 +119,8 @@ pub trait AccountEnvironment: Store {
             ))
         }
     }
-    /// Runs an operation at the site that has its data: see [`Operation::location`]. Only a node can.
+    /// Runs an operation at the site that has its data: see
+    /// [`Operation::location`]. Only a node can.
     fn operate(&self, _account: &BareJid, _operation: Operation) -> impl Future<Output = Outcome> {
         async { Err(AccountError::Unconfirmed) }
     }
@@ -123,7 +128,8 @@ pub trait AccountEnvironment: Store {
     fn delete_file(&self, place: FileLocation) -> impl Future<Output = bool>;
     /// Whether [`AccountEnvironment::deliver`] reaches a cluster.
     fn has_cluster(&self) -> bool;
-    /// Sends messages, and waits until their receivers have handled or refused them. Returns `false` after a timeout.
+    /// Sends messages, and waits until their receivers have handled or refused them. Returns
+    /// `false` after a timeout.
     fn deliver(&self, messages: Vec<Message>) -> impl Future<Output = bool>;
 }
 
@@ -141,12 +147,14 @@ pub enum Message {
     RemoveAdministrator(BareJid),
     /// All other sites must remove the rights of this account, which was removed at this time.
     Removed(BareJid, Timestamp),
-    /// Delays the following messages until all nodes know the changes of credentials that this node has written.
-    /// After a timeout they are sent nevertheless, and the delivery fails.
+    /// Delays the following messages until all nodes know the changes of credentials that this node
+    /// has written. After a timeout they are sent nevertheless, and the delivery fails.
     Barrier,
-    /// Orders and stanzas are sent only if this condition of a lock holds. They belong to that lock until they are handled.
+    /// Orders and stanzas are sent only if this condition of a lock holds. They belong to that lock
+    /// until they are handled.
     Require(Write),
-    /// The delivery fails unless all nodes report that no message belongs to the lock of this account any more.
+    /// The delivery fails unless all nodes report that no message belongs to the lock of
+    /// this account any more.
     AwaitLockMessages(BareJid),
 }
 
@@ -163,14 +171,17 @@ pub enum Operation {
         new: Box<Credentials>,
         /// The session in which the user has made the change. It continues.
         by: Option<SessionId>,
-        /// The operation fails with [`AccountError::Busy`] unless the account still has these credentials.
+        /// The operation fails with [`AccountError::Busy`] unless the account still has
+        /// these credentials.
         expected: Option<Box<Credentials>>,
     },
-    /// Ends the sessions, and refuses logins until [`Operation::Enable`]. The reason replaces an earlier one.
+    /// Ends the sessions, and refuses logins until [`Operation::Enable`]. The reason
+    /// replaces an earlier one.
     Disable(Option<SuspensionReason>),
     /// Lets a disabled account log in again, with the credentials that it had.
     Enable,
-    /// Ends the sessions, and erases the device passwords, the tokens, the push registrations and the open invitations.
+    /// Ends the sessions, and erases the device passwords, the tokens, the push registrations and
+    /// the open invitations.
     RevokeAccess,
     /// Revokes the access of one device (XEP-0494).
     RevokeDevice {
@@ -190,8 +201,8 @@ pub enum Operation {
     Purge,
     /// Closes and purges the account.
     Remove,
-    /// Sets a field of the [settings](crate::runtime_settings::Settings) of the address's domain to this JSON, or removes it.
-    /// The last value is the draft of the revision.
+    /// Sets a field of the [settings](crate::runtime_settings::Settings) of the address's domain to
+    /// this JSON, or removes it. The last value is the draft of the revision.
     Configure(String, Option<String>, Box<crate::revisions::Revision>),
     /// Removes a closed account of another site from its groups and from the administrators.
     RevokeRights,
@@ -302,7 +313,8 @@ impl From<AccountError> for StanzaError {
 pub type Outcome = Result<(), AccountError>;
 
 impl Operation {
-    /// An administrator's [`Operation::SetPassword`], which replaces any credentials and ends all sessions.
+    /// An administrator's [`Operation::SetPassword`], which replaces any credentials and
+    /// ends all sessions.
     pub fn reset_password(new: Box<Credentials>) -> Self {
         Self::SetPassword {
             new,
@@ -322,7 +334,8 @@ impl Operation {
             Self::Configure(..) | Self::RevokeRights if !options.sites.is_primary() => {
                 Location::At(SiteId::PRIMARY)
             }
-            // A new account lives where it is created. The session that has the data requests the other operations.
+            // A new account lives where it is created. The session that has the data requests
+            // the other operations.
             _ => Location::Here,
         }
     }
@@ -367,7 +380,8 @@ impl Operation {
                 access::revoke_device(host, account, client, device).await
             }
             Self::Redeem(token) => creation::redeem(host, account, &token).await,
-            // The next synchronisation would bring the account back. Only an administrator erases its data.
+            // The next synchronisation would bring the account back. Only an
+            // administrator erases its data.
             Self::Close
                 if host
                     .exists(account)
@@ -404,8 +418,8 @@ pub enum Unfinished {
     FileDeletion,
 }
 
-/// Continues the operations of a domain that a fault has interrupted, or that the command line began without a node.
-/// Returns one piece of work that has failed again, if there is any.
+/// Continues the operations of a domain that a fault has interrupted, or that the command line
+/// began without a node. Returns one piece of work that has failed again, if there is any.
 ///
 /// # Errors
 /// The store failed. The work stays recorded.

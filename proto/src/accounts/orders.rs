@@ -1,7 +1,8 @@
 //! Orders that nodes repeat until a session entity confirms them.
 //!
-//! An operation stores the record of its order together with its change. The entity removes the record when it has obeyed the order.
-//! Until then [`resume`] repeats the order, so each order must be harmless if it arrives late or twice.
+//! An operation stores the record of its order together with its change. The entity removes the
+//! record when it has obeyed the order. Until then [`resume`] repeats the order, so each order must
+//! be harmless if it arrives late or twice.
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
@@ -14,11 +15,13 @@ use crate::machine::Order;
 use crate::store::{FieldRange, Select, StoreError, Write, table};
 
 table! {
-    /// The orders that no session entity has confirmed. Nodes repeat them in the order of their fields:
+    /// The orders that no session entity has confirmed. Nodes repeat them in the
+    /// order of their fields:
     ///
     /// - `access/ACCOUNT/revoke` and `access/ACCOUNT/revoke/DEVICE`;
     /// - `access/ACCOUNT/state/NUMBER`;
-    /// - `contacts/ACCOUNT` for a restored account, and `contacts/ACCOUNT/CONTACT` for its item in another roster.
+    /// - `contacts/ACCOUNT` for a restored account, and `contacts/ACCOUNT/CONTACT` for its item
+    ///   in another roster.
     pub ORDERS: Map<str, PendingOrder> = "orders", Codec::JSON,
     owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Access];
 }
@@ -78,7 +81,8 @@ impl PendingOrder {
         Message::Order(receiver, order)
     }
 
-    /// Sends a recorded order for the first time, when all nodes know the new credentials. Without a cluster, a node sends it later.
+    /// Sends a recorded order for the first time, when all nodes know the new credentials. Without
+    /// a cluster, a node sends it later.
     pub(super) async fn send(self, host: &impl AccountEnvironment, receiver: &BareJid) -> Outcome {
         if !host.has_cluster() {
             return Ok(());
@@ -91,7 +95,8 @@ impl PendingOrder {
     }
 }
 
-/// The field of the order for a restored account itself. The fields of its contacts continue with a slash.
+/// The field of the order for a restored account itself. The fields of its contacts
+/// continue with a slash.
 pub(super) fn contacts_field(account: &BareJid) -> String {
     format!("contacts/{account}")
 }
@@ -123,7 +128,8 @@ pub(super) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Resu
                 continue;
             };
 
-            // The field stands in for a damaged value. A damaged revocation revokes all access of its device or account.
+            // The field stands in for a damaged value. A damaged revocation revokes all access of
+            // its device or account.
             let of_field = match parts[..] {
                 ["access", _, "revoke", ..] => {
                     let device = parts.get(3).map(|id| (*id).to_owned());

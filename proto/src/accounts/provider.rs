@@ -1,4 +1,5 @@
-//! The requests to the provider of a domain's accounts, as data. The trait `Accounts` of `muster-actors` carries them out.
+//! The requests to the provider of a domain's accounts, as data. The trait `Accounts` of
+//! `muster-actors` carries them out.
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
@@ -34,9 +35,11 @@ impl Default for Capabilities {
 }
 
 impl Capabilities {
-    /// Whether the provider checks the password of this account. Otherwise the server compares the password with the keys.
+    /// Whether the provider checks the password of this account. Otherwise the server compares the
+    /// password with the keys.
     ///
-    /// An unknown account is checked like the other accounts of its domain, so the duration does not reveal its absence.
+    /// An unknown account is checked like the other accounts of its domain, so the duration does
+    /// not reveal its absence.
     pub fn verifies(self, found: Option<&Credentials>) -> bool {
         found.map_or(self.has_sources || self.scram.is_empty(), |found| {
             !found.has_keys()
@@ -113,14 +116,15 @@ pub enum Change<'a> {
     SetPassword(&'a Credentials, &'a Credentials),
     /// Adds keys of the present password (XEP-0480).
     AddKeys(&'a NewKeys),
-    /// Sets the device passwords and the subject of the first credentials. The account must still have the second.
-    /// The store keeps these for the accounts of all providers.
+    /// Sets the device passwords and the subject of the first credentials. The account must still
+    /// have the second. The store keeps these for the accounts of all providers.
     SetLogins(&'a Credentials, &'a Credentials),
     /// Disables the account. The reason replaces an earlier one.
     Disable(Option<&'a SuspensionReason>),
     /// Enables the account again.
     Enable,
-    /// Replaces the second credentials of a mirrored account, or creates it. The store makes this change for every provider.
+    /// Replaces the second credentials of a mirrored account, or creates it. The store makes this
+    /// change for every provider.
     Mirror(&'a Credentials, Option<&'a Credentials>),
     /// Removes the account.
     Remove,

@@ -6,8 +6,9 @@ use super::{AccountEnvironment, AccountError, Outcome, with_lock};
 use crate::domains::DomainState;
 use crate::store::{StoreError, Write};
 
-/// Runs the creation of an account if its domain can have one more. A lock keeps simultaneous creations within the quota.
-/// `count` asks the provider for the number of accounts. It runs only under that lock. `creation` gets the lock's condition.
+/// Runs the creation of an account if its domain can have one more. A lock keeps simultaneous
+/// creations within the quota. `count` asks the provider for the number of accounts. It runs only
+/// under that lock. `creation` gets the lock's condition.
 ///
 /// # Errors
 /// [`AccountError::Domain`], or the error of the creation.

@@ -1,4 +1,5 @@
-//! The stored data of an account, apart from the credentials. [`crate::accounts`] has the operations that use the writes.
+//! The stored data of an account, apart from the credentials. [`crate::accounts`] has the
+//! operations that use the writes.
 
 use jid::BareJid;
 
@@ -13,10 +14,12 @@ use crate::store::catalogue::{self, RecordOwner, Removal};
 use crate::store::{Reply, StoreError, Write, table};
 
 table! {
-    /// The sessions of the dashboard, by a hash of the cookie. A new password, a change of state and the removal end them.
+    /// The sessions of the dashboard, by a hash of the cookie. A new password, a change of state
+    /// and the removal end them.
     pub DASHBOARD_SESSIONS: Map<str, Vec<u8>> = "dashboard-sessions", Codec::BYTES,
     owner: Account, removal: Erase, moved: Last, readers: None, damaged: Skip, flags: [Access];
-    /// The secret of an account for one-time codes, with the last used code. Only the node can unseal it.
+    /// The secret of an account for one-time codes, with the last used code. Only the
+    /// node can unseal it.
     pub TOTP: Document<Vec<u8>> = "totp", Codec::BYTES,
     owner: Account, removal: Erase, moved: Last, readers: None, damaged: Fail, flags: [Access];
 }
@@ -31,7 +34,8 @@ pub fn exists(reply: &Reply) -> bool {
     reply.document().is_some()
 }
 
-/// Reads the answer to [`super::AccountQuery::Exists`] or [`super::stored::look_up`]. `None`: the account does not exist.
+/// Reads the answer to [`super::AccountQuery::Exists`] or [`super::stored::look_up`]. `None`: the
+/// account does not exist.
 ///
 /// # Errors
 /// The stored credentials are damaged.
@@ -62,8 +66,8 @@ pub fn erasure_writes(address: &BareJid) -> impl Iterator<Item = Write> {
         .map(move |table| Write::Remove(table.key(address)))
 }
 
-/// Writes that accompany the removal of the credentials. [`crate::accounts::Operation::Purge`] must follow and
-/// removes the rest.
+/// Writes that accompany the removal of the credentials. [`crate::accounts::Operation::Purge`] must
+/// follow and removes the rest.
 pub(crate) fn closing_writes(address: &BareJid) -> Vec<Write> {
     let domain = address.domain().as_str();
     vec![

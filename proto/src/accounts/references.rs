@@ -1,9 +1,12 @@
-//! The index of the rooms and accounts that give an account a right. The removal of the account notifies these holders.
+//! The index of the rooms and accounts that give an account a right. The removal of the account
+//! notifies these holders.
 //!
-//! A holder adds a field for each reason: its address, a line feed, and the reason. The removal adds a field with the address alone.
-//! The holder removes that field to confirm the removal. Affiliations with persistent rooms have their own table.
+//! A holder adds a field for each reason: its address, a line feed, and the reason. The removal
+//! adds a field with the address alone. The holder removes that field to confirm the removal.
+//! Affiliations with persistent rooms have their own table.
 //!
-//! The index is in the store of the holder's home. A move builds it again at the new home, because the old one can be removed.
+//! The index is in the store of the holder's home. A move builds it again at the new home, because
+//! the old one can be removed.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +45,8 @@ pub fn write(account: &BareJid, holder: &BareJid, reason: &str, exists: bool) ->
     )
 }
 
-/// The write with which a holder confirms the removal of an account. It follows the other writes of the holder.
+/// The write with which a holder confirms the removal of an account. It follows the other
+/// writes of the holder.
 pub(crate) fn confirmation(account: &BareJid, holder: &BareJid) -> Write {
     REFERENCES.remove(account, holder.as_str())
 }

@@ -1,4 +1,5 @@
-//! Removal of an account. The name stays blocked until every holder of a right has confirmed the removal.
+//! Removal of an account. The name stays blocked until every holder of a right has
+//! confirmed the removal.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +28,8 @@ use crate::stanza::{PresenceType, Stanza};
 use crate::store::{Map, Store, StoreError, Write, table};
 
 table! {
-    /// The accounts whose removal is not complete. An account of another site has the version of its home record.
+    /// The accounts whose removal is not complete. An account of another site has the version
+    /// of its home record.
     pub REMOVALS: Map<str, u64> = "removals", Codec::JSON,
     owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Access];
     /// The time of a removal in milliseconds since 1970, by the hash of the address.
@@ -280,10 +282,11 @@ pub(super) async fn complete(
         .await?)
 }
 
-/// Removes the rights that an account of another site has here. `resume` notifies the holders that do not confirm now.
+/// Removes the rights that an account of another site has here. `resume` notifies the holders that
+/// do not confirm now.
 ///
-/// `version` is that of the account's record in the home registry. A higher version belongs to a new account.
-/// The store records the removal only if `condition` holds.
+/// `version` is that of the account's record in the home registry. A higher version belongs to a
+/// new account. The store records the removal only if `condition` holds.
 ///
 /// # Errors
 /// The store failed, and the removal is not recorded.
@@ -315,7 +318,8 @@ pub async fn forget_removed(
     Ok(())
 }
 
-/// As [`forget_removed`], for an account that was lost with its site. The primary site also removes its roles and groups.
+/// As [`forget_removed`], for an account that was lost with its site. The primary site also removes
+/// its roles and groups.
 ///
 /// # Errors
 /// The store failed, or the roles are not removed yet.
@@ -401,7 +405,8 @@ async fn notify_holders(
         is_complete &= notify_all(host, address, index.name_set(), lock).await?;
     }
 
-    // A notice of an earlier attempt can still be on its way. It must not reach the next account of this name.
+    // A notice of an earlier attempt can still be on its way. It must not reach the next
+    // account of this name.
     if is_complete && host.has_cluster() {
         is_complete = host
             .deliver(vec![Message::AwaitLockMessages(address.clone())])
@@ -435,7 +440,8 @@ async fn preparation_writes(
     Ok(writes)
 }
 
-/// Notifies the holders in an index, and removes the entries of those that confirm. Returns whether all have confirmed.
+/// Notifies the holders in an index, and removes the entries of those that confirm. Returns whether
+/// all have confirmed.
 async fn notify_all(
     host: &impl AccountEnvironment,
     address: &BareJid,
@@ -461,7 +467,8 @@ async fn notify_all(
     Ok(is_complete)
 }
 
-/// Notifies holders. Returns the holders that have not confirmed. For a holder at another site, the log confirms.
+/// Notifies holders. Returns the holders that have not confirmed. For a holder at another
+/// site, the log confirms.
 async fn notify(
     host: &impl AccountEnvironment,
     address: &BareJid,

@@ -1,10 +1,12 @@
 //! Connects an account that has returned from a backup with its contacts again.
 //!
-//! The removal of the account has ended its subscriptions, and has erased its item in each local roster. A restore records each
-//! item as a [`PendingOrder`] for the entity of its roster, which stays in service. The account itself gets its order last.
+//! The removal of the account has ended its subscriptions, and has erased its item in each local
+//! roster. A restore records each item as a [`PendingOrder`] for the entity of its roster, which
+//! stays in service. The account itself gets its order last.
 //!
-//! The restored account has only requests and pre-approvals (RFC 6121 §3.4). It gets a subscription when the contact agrees.
-//! So both sides have the same state, also if a contact declines its item or is on another server.
+//! The restored account has only requests and pre-approvals (RFC 6121 §3.4). It gets a subscription
+//! when the contact agrees. So both sides have the same state, also if a contact declines its item
+//! or is on another server.
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
@@ -16,18 +18,21 @@ use crate::maintenance::Mark;
 use crate::session::Item;
 use crate::store::{FieldRange, StoreError};
 
-/// The item of a restored account in one roster. The restored account itself gets an empty item, and then sends its requests.
+/// The item of a restored account in one roster. The restored account itself gets an empty item,
+/// and then sends its requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoredContact {
     /// The restored account.
     pub account: BareJid,
-    /// The generation of the receiver: see [`crate::sasl::Credentials::generation`]. A later holder of its name gets nothing.
+    /// The generation of the receiver: see [`crate::sasl::Credentials::generation`]. A later holder
+    /// of its name gets nothing.
     pub receiver_generation: Option<u64>,
     /// The item, as the backup has it.
     pub item: Item,
 }
 
-/// The subscription with which a restored account begins: it requests what it had, and approves what the contact had.
+/// The subscription with which a restored account begins: it requests what it had, and approves
+/// what the contact had.
 pub fn awaiting_contact(saved: Item) -> Item {
     Item {
         to: false,
@@ -38,7 +43,8 @@ pub fn awaiting_contact(saved: Item) -> Item {
     }
 }
 
-/// Sends the unconfirmed items of a restored account, unless another operation has the lock of its name.
+/// Sends the unconfirmed items of a restored account, unless another operation has
+/// the lock of its name.
 pub(super) async fn connect(
     host: &impl AccountEnvironment,
     account: &BareJid,
@@ -60,7 +66,8 @@ pub(super) async fn connect(
     Ok(())
 }
 
-/// Sends the items of one account, or discards them if the account was removed again. The caller holds the lock of its name.
+/// Sends the items of one account, or discards them if the account was removed again. The caller
+/// holds the lock of its name.
 async fn send_items(host: &impl AccountEnvironment, account: &BareJid, lock: &Lock) -> Outcome {
     if Mark::select(account).read(host).await?.is_some() {
         return Ok(());

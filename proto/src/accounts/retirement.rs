@@ -1,8 +1,9 @@
 //! Frees a name that its source has given to another user.
 //!
-//! The data of the previous user moves to a disabled account, where it stays until an administrator erases it. Then the name is
-//! purged like any removed account, so the new user inherits nothing. The name keeps its old id until the copy is complete.
-//! So the next attempt continues an interrupted move.
+//! The data of the previous user moves to a disabled account, where it stays until an
+//! administrator erases it. Then the name is purged like any removed account, so the new user
+//! inherits nothing. The name keeps its old id until the copy is complete. So the next attempt
+//! continues an interrupted move.
 
 use data_encoding::HEXLOWER;
 use jid::BareJid;
@@ -17,7 +18,8 @@ use crate::store::{Page, Store};
 /// The characters of a name that its retired address keeps.
 const NAME_CHARS_MAX: usize = 200;
 
-/// The address that keeps the data of a previous user of a name, such as `juliet~former-1a2b3c4d@capulet.lit`.
+/// The address that keeps the data of a previous user of a name, such as
+/// `juliet~former-1a2b3c4d@capulet.lit`.
 pub fn retired_address(address: &BareJid, previous: &Credentials) -> Option<BareJid> {
     let user = format!(
         "{} {:?}",

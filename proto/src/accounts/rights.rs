@@ -1,4 +1,5 @@
-//! Changes of the settings of a domain, and the removal of an account's groups and roles. They run only at the primary site.
+//! Changes of the settings of a domain, and the removal of an account's groups and roles. They run
+//! only at the primary site.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,8 @@ use crate::revisions::{Revision, Stored, Subject};
 use crate::runtime_settings::{NodeBroadcast, SETTINGS};
 use crate::store::{Codec, Store, StoreError, Write};
 
-/// Stores or removes a field of the settings of a domain, completes the draft of its revision, and tells the nodes of all sites.
+/// Stores or removes a field of the settings of a domain, completes the draft of its revision, and
+/// tells the nodes of all sites.
 pub async fn configure(
     host: &impl AccountEnvironment,
     domain: &str,
@@ -79,7 +81,8 @@ pub(super) async fn revoke_roles(
     address: &BareJid,
 ) -> Result<bool, AccountError> {
     let options = host.options();
-    // A node knows the administrators of the many domains that were added at run time. The command line reads them all.
+    // A node knows the administrators of the many domains that were added at run time. The command
+    // line reads them all.
     let read = options
         .domains
         .iter()

@@ -15,7 +15,8 @@ pub struct Identity {
     pub account: BareJid,
     /// The source that must manage the account.
     pub source: Source,
-    /// The id of the user in that source. It creates a missing account. `None`: the account must exist.
+    /// The id of the user in that source. It creates a missing account. `None`: the
+    /// account must exist.
     pub id: Option<String>,
     /// The subject of the token, if it differs from `id`. The first login binds the account to it.
     pub subject: Option<String>,
@@ -35,10 +36,12 @@ impl From<AccountError> for BearerError {
     }
 }
 
-/// The credentials of the user's account, which can be disabled. The first login creates or binds the account.
+/// The credentials of the user's account, which can be disabled. The first login creates or
+/// binds the account.
 ///
 /// # Errors
-/// The account is local, belongs to another source or another user, or does not exist. Or the store is unavailable.
+/// The account is local, belongs to another source or another user, or does not exist. Or the
+/// store is unavailable.
 pub async fn admit(
     host: &impl AccountEnvironment,
     user: &Identity,
@@ -80,7 +83,8 @@ pub async fn admit(
         if host.options().is_named_in_settings(&user.account) {
             return Err(AccountError::HasRole.into());
         }
-        // The users of a directory do not choose their names, so their roles from groups allow a first binding.
+        // The users of a directory do not choose their names, so their roles from groups
+        // allow a first binding.
         if host.options().has_role(&user.account)
             && (user.subject.is_none() || user.source != Source::Ldap)
         {

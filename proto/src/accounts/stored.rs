@@ -1,6 +1,8 @@
-//! The store as a provider of accounts: the queries and writes for credentials, and for the lists of accounts.
+//! The store as a provider of accounts: the queries and writes for credentials, and for the
+//! lists of accounts.
 //!
-//! Only that provider and test environments use this module. All other code asks the provider of the domain.
+//! Only that provider and test environments use this module. All other code asks the
+//! provider of the domain.
 
 use jid::BareJid;
 
@@ -34,7 +36,8 @@ pub fn look_up(address: &BareJid) -> Query {
     Query::Document(CREDENTIALS.key(address))
 }
 
-/// Reads the answer to [`look_up`]. An account with damaged credentials exists, is disabled and has no keys.
+/// Reads the answer to [`look_up`]. An account with damaged credentials exists, is
+/// disabled and has no keys.
 pub fn account(address: &BareJid, reply: &Reply) -> Option<Credentials> {
     reply.document().map(|json| decode(address, json))
 }
@@ -53,7 +56,8 @@ pub fn decode(address: &BareJid, json: &[u8]) -> Credentials {
 /// Makes a change by compare-and-set, in one batch with the `related` writes.
 ///
 /// # Errors
-/// The account exists or does not exist, or the store failed. [`AccountError::Busy`]: another change came before or after this one.
+/// The account exists or does not exist, or the store failed. [`AccountError::Busy`]: another
+/// change came before or after this one.
 pub async fn apply(
     store: &(impl Store + ?Sized),
     address: &BareJid,

@@ -1,7 +1,9 @@
-//! Disables an account, and enables it again. The credentials and the push registrations stay, so the user's apps work again afterwards.
+//! Disables an account, and enables it again. The credentials and the push registrations stay, so
+//! the user's apps work again afterwards.
 //!
-//! The batch that changes the credentials also records a [`StateChange`] as a [`PendingOrder`]. The session entity of the account
-//! then reads the credentials, and ends its sessions if the account is disabled. The order carries no state, so late and repeated orders are harmless.
+//! The batch that changes the credentials also records a [`StateChange`] as a [`PendingOrder`]. The
+//! session entity of the account then reads the credentials, and ends its sessions if the account
+//! is disabled. The order carries no state, so late and repeated orders are harmless.
 
 use std::fmt;
 
@@ -15,7 +17,8 @@ use super::{AccountEnvironment, AccountError, Change, Outcome, records};
 /// The maximum length of a [`SuspensionReason`], in characters.
 const REASON_CHARS_MAX: usize = 200;
 
-/// An administrator's explanation for the users of a disabled account or a suspended domain: one line of 1 to 200 characters.
+/// An administrator's explanation for the users of a disabled account or a suspended domain: one
+/// line of 1 to 200 characters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct SuspensionReason(Box<str>);
@@ -45,8 +48,8 @@ impl fmt::Display for SuspensionReason {
     }
 }
 
-/// The random number of a change that has disabled or enabled an account.
-/// Each change has its own record, so the confirmation of an earlier change cannot remove that of a later one.
+/// The random number of a change that has disabled or enabled an account. Each change has its own
+/// record, so the confirmation of an earlier change cannot remove that of a later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateChange(pub u64);
 
@@ -63,7 +66,8 @@ pub(super) async fn set_state(
             order.record(address),
             records::DASHBOARD_SESSIONS.clear(address),
         ];
-        // An invitation is refused while its owner is disabled. It does not name the administrator who has issued it for another owner.
+        // An invitation is refused while its owner is disabled. It does not name the administrator
+        // who has issued it for another owner.
         if matches!(change, Change::Disable(_)) {
             writes.extend(access::issued_invitation_removals(host, address).await?);
         }

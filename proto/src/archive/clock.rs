@@ -1,4 +1,5 @@
-//! The date by which old data is deleted. A deletion cannot be undone, so this date follows a jump forward only after a day.
+//! The date by which old data is deleted. A deletion cannot be undone, so this date follows a jump
+//! forward only after a day.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Full-text search in archives (XEP-0431): an entry matches if its body contains all words of the query.
+//! Full-text search in archives (XEP-0431): an entry matches if its body contains all
+//! words of the query.
 
 use crate::ns;
 use crate::stanza::{Condition, Facts, Stanza, StanzaError};
@@ -29,7 +30,8 @@ pub(super) fn search(query: &str) -> Result<Search, StanzaError> {
     })
 }
 
-/// The bodies of an archived message in lower case. An encrypted message has no text: its body is only a note for other clients.
+/// The bodies of an archived message in lower case. An encrypted message has no text: its body is
+/// only a note for other clients.
 ///
 /// Stores keep an index of these texts, so a message must never get more text than before.
 fn text_of(xml: &[u8]) -> String {

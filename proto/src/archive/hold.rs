@@ -30,7 +30,8 @@ impl Options {
         self.legal_hold.iter().any(is_part)
     }
 
-    /// Whether expired files and those of removed accounts stay. Any hold keeps all of them, because an encrypted message can link to any file.
+    /// Whether expired files and those of removed accounts stay. Any hold keeps all of them,
+    /// because an encrypted message can link to any file.
     pub fn holds_files(&self) -> bool {
         !self.legal_hold.is_empty()
     }

@@ -1,6 +1,7 @@
 //! Messages that came from another server keep the ids and times that clients know.
 //!
-//! Such an entry has its old id in its `<stanza-id/>`. [`ARCHIVE_IDS`] leads from that id to the entry.
+//! Such an entry has its old id in its `<stanza-id/>`. [`ARCHIVE_IDS`] leads from
+//! that id to the entry.
 
 use jid::BareJid;
 use minidom::Element;
@@ -41,7 +42,8 @@ pub fn mark(message: &mut Stanza, archive: &BareJid, id: u64, old_id: &str, time
     message.push(&element.with_some(STAMP, stamp));
 }
 
-/// The id and the time that clients know for the entry `id`. Removes the stored time from the message.
+/// The id and the time that clients know for the entry `id`. Removes the stored
+/// time from the message.
 pub fn identify(id: u64, message: Option<&mut Element>, archive: &str) -> (String, Timestamp) {
     let is_ours =
         |child: &&mut Element| child.is("stanza-id", ns::SID) && child.attr("by") == Some(archive);

@@ -23,7 +23,8 @@ pub fn metadata<M: Archiving>(machine: &mut M, iq: Stanza, step: &mut Step<'_, M
     });
 }
 
-/// Describes an archive by the ids of its first and last entry (§7.2). No time is later than `date`.
+/// Describes an archive by the ids of its first and last entry (§7.2). No time is
+/// later than `date`.
 pub fn metadata_element(ids: Option<(u64, u64)>, date: Timestamp) -> Element {
     element(
         ids.map(|(first, last)| [first, last].map(|id| (id.to_string(), time_of(id).min(date)))),

@@ -1,9 +1,11 @@
 //! Archives of accounts and rooms (XEP-0313): their entries and the ids of the entries.
 //!
-//! An archive is a log in the store. The owner of the account or room assigns the ids: strictly increasing microseconds
-//! since 1970. So an id contains the time, and the order of ids is the order of delivery.
+//! An archive is a log in the store. The owner of the account or room assigns the ids: strictly
+//! increasing microseconds since 1970. So an id contains the time, and the order of ids is the
+//! order of delivery.
 //!
-//! After a clock was set back, new ids are ahead of the date. Such entries carry their dates: see [`dated`].
+//! After a clock was set back, new ids are ahead of the date. Such entries carry their
+//! dates: see [`dated`].
 
 mod clock;
 mod full_text;
@@ -77,7 +79,8 @@ pub trait Archiving: Machine {
     /// Sends a result to the requester: a client of the account, or a user who can read the room.
     fn send_result(&mut self, result: Stanza, step: &mut Step<'_, Self>);
 
-    /// Reads entries of the archive and continues with `then`. An archive that is not in the store answers at once.
+    /// Reads entries of the archive and continues with `then`. An archive that is not in the
+    /// store answers at once.
     fn read<T: 'static, F>(&mut self, select: Select<T>, step: &mut Step<'_, Self>, then: F)
     where
         F: FnOnce(&mut Self, Result<T, StoreError>, &mut Step<'_, Self>) + Send + 'static,
@@ -104,7 +107,8 @@ pub trait Archiving: Machine {
     /// Whether a check of the archive's limits is in progress.
     fn retention_check_running(&mut self) -> &mut bool;
 
-    /// Charges the requester for reading entries of this total size. A search for rare messages may read the whole archive.
+    /// Charges the requester for reading entries of this total size. A search for rare messages may
+    /// read the whole archive.
     fn charge_reading(&mut self, requester: Option<&Jid>, bytes: usize, env: &Env<'_>);
 
     /// The long search of the requester. `None`: too many users are searching.
@@ -118,7 +122,8 @@ pub fn message_id<'a>(of_sender: Option<&'a str>, archive_id: &'a str) -> &'a st
         .unwrap_or(archive_id)
 }
 
-/// Whether programs get this id of a sender. It must not resemble the id of an entry, and must not change the path of a URL.
+/// Whether programs get this id of a sender. It must not resemble the id of an entry, and must not
+/// change the path of a URL.
 pub fn is_message_id(id: &str) -> bool {
     const ENTRY_DIGITS: usize = 16;
     (1..=imported::ID_BYTES_MAX).contains(&id.len())
@@ -132,7 +137,8 @@ pub fn next_id(last: u64, now: Timestamp) -> u64 {
     now.0.saturating_mul(1_000).max(last + 1)
 }
 
-/// Whether a node can have assigned this id: its time is after 2020 and at most a day ahead of this node's clock.
+/// Whether a node can have assigned this id: its time is after 2020 and at most a day ahead of
+/// this node's clock.
 fn is_possible_id(id: u64, now: Timestamp) -> bool {
     const YEAR_2020: u64 = 18_262 * DAY;
     (YEAR_2020..next_id(0, now) + DAY).contains(&id)
@@ -157,7 +163,8 @@ pub fn dated<'a>(
     entry
 }
 
-/// When the entry of this id was archived, unless the entry carries a date: see [`imported::date_of`].
+/// When the entry of this id was archived, unless the entry carries a date: see
+/// [`imported::date_of`].
 pub fn time_of(id: u64) -> Timestamp {
     Timestamp(id / 1_000)
 }
@@ -200,9 +207,11 @@ pub(crate) fn remove_forged(message: &mut Stanza, archive: &BareJid) {
     });
 }
 
-/// Whether all ids are those of the sender's own archive, in the form of [`stanza_id`], and that archive is not this one.
+/// Whether all ids are those of the sender's own archive, in the form of [`stanza_id`], and that
+/// archive is not this one.
 ///
-/// This holds for the messages of local rooms. So the accounts of the occupants need not parse them.
+/// This holds for the messages of local rooms. So the accounts of the occupants
+/// need not parse them.
 fn has_only_ids_of_sender(message: &Stanza, archive: &BareJid) -> bool {
     let sender = message
         .from
@@ -221,8 +230,8 @@ fn has_only_ids_of_sender(message: &Stanza, archive: &BareJid) -> bool {
     })
 }
 
-/// The element with the id of a message in an archive. It needs no escaping: neither a bare JID nor a number contains
-/// special characters (RFC 7622 §3.3.1).
+/// The element with the id of a message in an archive. It needs no escaping: neither a bare JID nor
+/// a number contains special characters (RFC 7622 §3.3.1).
 pub(crate) fn stanza_id(archive: &BareJid, id: u64) -> String {
     format!("<stanza-id xmlns='{}' by='{archive}' id='{id}'/>", ns::SID)
 }

@@ -1,7 +1,8 @@
 //! Keeps an archive within its limits: the age, the number and the bytes of its entries.
 //!
-//! The store keeps the size of each archive in a document. A check counts only the entries that are newer than the document, so each
-//! entry is counted once. About one of 64 messages causes a check, and the first one of a day. [`super::sweep`] reaches the other archives.
+//! The store keeps the size of each archive in a document. A check counts only the entries that are
+//! newer than the document, so each entry is counted once. About one of 64 messages causes a check,
+//! and the first one of a day. [`super::sweep`] reaches the other archives.
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
@@ -17,13 +18,15 @@ crate::store::table! {
     owner: Address, removal: Retire, moved: Yes, readers: None, damaged: Skip, flags: [WithArchives]
 }
 
-/// On average, one in this number of messages causes a check. So an archive can exceed its limits by some messages.
+/// On average, one in this number of messages causes a check. So an archive can exceed its
+/// limits by some messages.
 pub const CHECKED_EVERY: u64 = 64;
 /// Entries that the store counts at once.
 const COUNTED_MAX: usize = 4_096;
 /// Entries that the store removes at once.
 const REMOVED_MAX: u64 = 500;
-/// Steps of one check. A machine cannot move to another node during a check. The next check continues.
+/// Steps of one check. A machine cannot move to another node during a check. The
+/// next check continues.
 const STEPS_MAX: u32 = 100;
 
 /// The limits of each archive. `u64::MAX` means no limit.
@@ -131,7 +134,8 @@ impl StoredSize {
         self.bytes = self.bytes.saturating_sub(oldest.bytes);
         self.turnover += oldest.entries;
         self.removed += oldest.entries;
-        // Tombstones are smaller than the messages that they replace. Counting again from time to time corrects the size.
+        // Tombstones are smaller than the messages that they replace. Counting again from time to
+        // time corrects the size.
         if self.turnover > self.entries.max(CHECKED_EVERY) {
             self.reset();
         }
@@ -165,10 +169,11 @@ struct Excess {
     before: u64,
 }
 
-/// Removes the oldest entries of an archive that exceeds a limit. `id` is that of the newest message, and `last` that of the message
-/// before it.
+/// Removes the oldest entries of an archive that exceeds a limit. `id` is that of the newest
+/// message, and `last` that of the message before it.
 pub fn enforce_limits<M: Archiving>(machine: &mut M, last: u64, id: u64, step: &mut Step<'_, M>) {
-    // Ids follow the clock, so their last digits are not evenly distributed. The upper bits of this product are.
+    // Ids follow the clock, so their last digits are not evenly distributed. The upper bits
+    // of this product are.
     let is_chosen = id.wrapping_mul(0x9e37_79b9_7f4a_7c15) < u64::MAX / CHECKED_EVERY;
     if is_chosen || id / DAY != last / DAY {
         check_limits(machine, step);
@@ -275,7 +280,8 @@ impl Check {
         }
     }
 
-    /// Measures the entries to remove. If the oldest entries are larger than average, fewer of them are removed.
+    /// Measures the entries to remove. If the oldest entries are larger than average, fewer
+    /// of them are removed.
     fn measure<M: Archiving>(mut self, excess: Excess, step: &mut Step<'_, M>) {
         let limit = usize::try_from(excess.entries).unwrap_or(usize::MAX);
         let page = Page {

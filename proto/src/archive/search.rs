@@ -21,7 +21,8 @@ use crate::{codecs, datetime, ns};
 
 /// The maximum number of messages on one page.
 const PAGE_MAX: usize = 100;
-/// A page ends early when its messages reach this size in bytes, so that a client can read it at once.
+/// A page ends early when its messages reach this size in bytes, so that a client
+/// can read it at once.
 const PAGE_BYTES_MAX: usize = 256 * 1024;
 /// The maximum length of a `queryid` in bytes. Each result repeats it.
 const QUERY_ID_BYTES_MAX: usize = 256;
@@ -29,7 +30,8 @@ const QUERY_ID_BYTES_MAX: usize = 256;
 const RESULT_TAGS_BYTES: usize = 224;
 /// The maximum number of entries in one read from the store.
 const CHUNK: usize = 256;
-/// The number of entries in the first read of a search that may have to skip many. It doubles with each read of small messages.
+/// The number of entries in the first read of a search that may have to skip many. It doubles with
+/// each read of small messages.
 const FIRST_CHUNK: usize = 32;
 /// A search reads fewer messages at once if they are large, in bytes.
 const CHUNK_BYTES: usize = 1024 * 1024;
@@ -37,7 +39,8 @@ const CHUNK_BYTES: usize = 1024 * 1024;
 const SHORT_ENTRIES_MAX: usize = 4_096;
 const SHORT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// The form field for messages of rooms (§4.1.4). Archives of accounts do not contain them, whatever its value is.
+/// The form field for messages of rooms (§4.1.4). Archives of accounts do not contain them,
+/// whatever its value is.
 const GROUPCHAT: &str = "include-groupchat";
 /// The form field for words (XEP-0431 §3).
 const FULL_TEXT: &str = "{urn:xmpp:fulltext:0}fulltext";
@@ -58,7 +61,8 @@ pub struct ArchiveQuery {
     after: Option<u64>,
     /// Only entries with lower ids.
     before: Option<u64>,
-    /// Only entries with these dates, in milliseconds. Set while the ids of the archive are ahead of their dates.
+    /// Only entries with these dates, in milliseconds. Set while the ids of the archive are
+    /// ahead of their dates.
     dates: Option<Range<u64>>,
     /// Ids that this server has not assigned. An import may have brought them.
     old_ids: Vec<(IdUse, String)>,
@@ -90,8 +94,8 @@ enum IdUse {
     Entry,
 }
 
-/// A search that has read many entries. Each user can run one at a time, because long searches slow down the store for
-/// everybody.
+/// A search that has read many entries. Each user can run one at a time, because long searches slow
+/// down the store for everybody.
 #[derive(Clone, Debug, Default)]
 pub struct LongSearch(Weak<()>);
 
@@ -110,7 +114,8 @@ impl LongSearch {
     }
 }
 
-/// The fields of the search form (§4.1.5). Full-text search is only offered if the operator allows it.
+/// The fields of the search form (§4.1.5). Full-text search is only offered if the
+/// operator allows it.
 pub fn form(kind: AddressKind, env: &Env<'_>) -> Element {
     let open = el("validate", ns::VALIDATE)
         .with("datatype", "xs:string")
@@ -133,8 +138,8 @@ impl ArchiveQuery {
     /// Reads a query of the archive with this key.
     ///
     /// # Errors
-    /// `bad-request` for malformed queries, `item-not-found` for an id that cannot exist, `feature-not-implemented` for
-    /// an unknown field.
+    /// `bad-request` for malformed queries, `item-not-found` for an id that cannot exist,
+    /// `feature-not-implemented` for an unknown field.
     pub fn parse<M: Archiving>(
         iq: &Stanza,
         machine: &M,
@@ -209,7 +214,8 @@ impl ArchiveQuery {
                     self.sender_id = Some(field.first().to_owned())
                 }
                 "start" => start = Some(time(field)?.0),
-                // Some clients drop the fraction of a second. Without it the whole second is meant, so that they miss nothing.
+                // Some clients drop the fraction of a second. Without it the whole second is meant,
+                // so that they miss nothing.
                 "end" => {
                     let rest = if field.first().contains('.') {
                         1
@@ -236,7 +242,8 @@ impl ArchiveQuery {
                 }
             }
         }
-        // Without an end, only the ids decide. So a client that continues from a wrong date misses nothing.
+        // Without an end, only the ids decide. So a client that continues from a wrong
+        // date misses nothing.
         if let Some(start) = start {
             self.after(start.saturating_mul(1_000).saturating_sub(1));
         }
@@ -273,8 +280,9 @@ impl ArchiveQuery {
         Ok(())
     }
 
-    /// Reads an id of the query. A page can begin or end at an id that this server can have assigned, even without an entry.
-    /// Clients get ids before the store has the messages, and must be able to continue after a crash.
+    /// Reads an id of the query. A page can begin or end at an id that this server can have
+    /// assigned, even without an entry. Clients get ids before the store has the messages, and must
+    /// be able to continue after a crash.
     fn read_id(&mut self, purpose: IdUse, text: &str, env: &Env<'_>) -> Result<(), StanzaError> {
         match text.parse().ok().filter(|id| is_possible_id(*id, env.date)) {
             Some(id) => self.use_id(purpose, id),
@@ -301,7 +309,8 @@ impl ArchiveQuery {
         }
     }
 
-    /// Looks old ids up, and continues the query. An id that the index lacks must be the id of an entry.
+    /// Looks old ids up, and continues the query. An id that the index lacks must be
+    /// the id of an entry.
     fn resolve_old_ids<M: Archiving>(mut self, machine: &mut M, step: &mut Step<'_, M>) {
         let query =
             imported::ARCHIVE_IDS.get_many(&self.key.owner, self.old_ids.iter().map(|(_, id)| id));
@@ -372,7 +381,8 @@ impl ArchiveQuery {
         );
     }
 
-    /// Answers with those of the requested entries that match the other filters. Their page is limited like others.
+    /// Answers with those of the requested entries that match the other filters. Their page is
+    /// limited like others.
     fn finish_by_ids<M: Archiving>(mut self, machine: &mut M, step: &mut Step<'_, M>) {
         let mut found = std::mem::take(&mut self.found);
         found.retain(|(id, xml)| {
@@ -415,7 +425,8 @@ impl ArchiveQuery {
         Some(message)
     }
 
-    /// In a room, a real address matches only the messages whose author the requester may see (§4.1.1).
+    /// In a room, a real address matches only the messages whose author the
+    /// requester may see (§4.1.1).
     fn matches(&self, id: u64, xml: &[u8], machine: &impl Archiving, env: &Env<'_>) -> bool {
         let is_with =
             |with: &Jid| match self.is_of_room() && with.to_bare().as_str() != &*self.key.owner {
@@ -464,7 +475,8 @@ impl ArchiveQuery {
     }
 
     fn read<M: Archiving>(mut self, machine: &mut M, step: &mut Step<'_, M>) {
-        // If all entries match, one entry more than the page is read: it shows whether another page follows.
+        // If all entries match, one entry more than the page is read: it shows whether
+        // another page follows.
         let reads_many = self.is_sparse || self.max == 0;
         let limit = if reads_many {
             self.chunk

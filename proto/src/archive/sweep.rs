@@ -1,8 +1,9 @@
-//! The daily pass over the accounts and rooms of a domain. It applies the limits to archives that get no new message, and removes
-//! expired files from the index of uploads.
+//! The daily pass over the accounts and rooms of a domain. It applies the limits to archives that
+//! get no new message, and removes expired files from the index of uploads.
 //!
-//! A pass only reads the archives. If one can exceed a limit, its owner gets an order and checks it as after a message.
-//! The store has the position of the pass, so another node continues it. Every step can be repeated.
+//! A pass only reads the archives. If one can exceed a limit, its owner gets an order and checks it
+//! as after a message. The store has the position of the pass, so another node continues it. Every
+//! step can be repeated.
 
 use std::time::Duration;
 
@@ -28,7 +29,8 @@ crate::store::table! {
 pub const STEP: usize = 256;
 /// The number of archives that are checked at once.
 const AT_ONCE: usize = 16;
-/// The pause for each address. It limits the load of the store, and the number of entities that a pass has in memory.
+/// The pause for each address. It limits the load of the store, and the number of entities that a
+/// pass has in memory.
 const PAUSE: Duration = Duration::from_millis(4);
 /// The maximum number of checks of one archive in a pass. A check removes up to 49,000 entries.
 const CHECKS_MAX: usize = 100;
@@ -50,9 +52,11 @@ pub fn is_needed(options: &Options, domain: &str) -> bool {
     Limits::of_host(options, domain).is_any() || options.upload.is_some()
 }
 
-/// Examines the next addresses of a host, if a pass is in progress or due. Returns whether more addresses follow.
+/// Examines the next addresses of a host, if a pass is in progress or due. Returns whether
+/// more addresses follow.
 ///
-/// `visit_after` lets nodes [`list`] and [`visit`] the addresses after a position, and returns the next position.
+/// `visit_after` lets nodes [`list`] and [`visit`] the addresses after a position, and returns
+/// the next position.
 ///
 /// # Errors
 /// The store or the provider has failed. The next call repeats the step.
@@ -85,7 +89,8 @@ pub async fn step(
     Ok(progress.after.is_some())
 }
 
-/// One page of a host's addresses, and the position of the next page. `read` asks the store or the provider of accounts.
+/// One page of a host's addresses, and the position of the next page. `read` asks the store or the
+/// provider of accounts.
 ///
 /// # Errors
 /// The store or the provider has failed.
@@ -133,7 +138,8 @@ pub async fn visit(
     Ok(())
 }
 
-/// Orders checks of the archives of these addresses, as long as the checks are needed and make progress.
+/// Orders checks of the archives of these addresses, as long as the checks are needed
+/// and make progress.
 async fn examine(
     host: &impl AccountEnvironment,
     addresses: impl Iterator<Item = BareJid>,

@@ -15,8 +15,8 @@ fn matches(address: &str, with: &Jid) -> bool {
     }
 }
 
-/// Whether the message is from or to this address. For an account, its own address means messages to oneself. Messages of a
-/// room have no receiver, and all are from the room.
+/// Whether the message is from or to this address. For an account, its own address means messages
+/// to oneself. Messages of a room have no receiver, and all are from the room.
 pub(super) fn is_with(xml: &[u8], with: &Jid, archive: &Key) -> bool {
     let names = |name| {
         matches(

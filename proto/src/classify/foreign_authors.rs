@@ -1,4 +1,5 @@
-//! The authors that another server or a component names in a message. Local services use [`crate::author`] instead.
+//! The authors that another server or a component names in a message. Local services use
+//! [`crate::author`] instead.
 
 use jid::Jid;
 use minidom::Element;

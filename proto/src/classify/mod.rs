@@ -1,7 +1,8 @@
 //! The classification of stanzas for push, client state, archives, offline storage and carbons.
 //!
-//! [`classify`] looks at the content of a stanza. Ids, threads, hints, chat states and requests for receipts do not change
-//! the class of that content. Text, encrypted messages, receipts and typing are classified by their [`Facts`], without parsing.
+//! [`classify`] looks at the content of a stanza. Ids, threads, hints, chat states and requests for
+//! receipts do not change the class of that content. Text, encrypted messages, receipts and typing
+//! are classified by their [`Facts`], without parsing.
 
 pub(crate) mod foreign_authors;
 
@@ -15,16 +16,19 @@ use crate::stanza::{Facts, IqType, Kind, MessageType, PresenceType, Stanza};
 /// The namespace of encryption markers (XEP-0380), without its version.
 const EME: &str = "urn:xmpp:eme:";
 
-/// Payloads that some clients send with an empty body. Without one of them, an empty body counts as text.
+/// Payloads that some clients send with an empty body. Without one of them, an empty
+/// body counts as text.
 const SIGNALS: Facts = Facts::CHAT_STATE
     .union(Facts::RECEIPT)
     .union(Facts::MARKER)
     .union(Facts::KEY_TRANSPORT);
 
-/// The class of a stanza's content. A stanza with several payloads has the class of the most important one.
+/// The class of a stanza's content. A stanza with several payloads has the class of the
+/// most important one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content {
-    /// Content that a client shows: a body, an encrypted payload, a file or a mention. A correction has a body, too.
+    /// Content that a client shows: a body, an encrypted payload, a file or a mention. A
+    /// correction has a body, too.
     Text,
     /// The start of a call (XEP-0166, XEP-0353, XEP-0482).
     Call,
@@ -63,7 +67,8 @@ pub enum Content {
 }
 
 impl Content {
-    /// Whether the content belongs to a conversation between users, so that all devices of a user need it.
+    /// Whether the content belongs to a conversation between users, so that all devices
+    /// of a user need it.
     pub fn is_conversation(self) -> bool {
         let is_call = matches!(self, Self::Call | Self::CallUpdate);
         is_call
@@ -148,7 +153,8 @@ fn message_content(message: &Stanza, kind: MessageType) -> Content {
     }
 }
 
-/// The facts of a message without an empty body, and without an encryption marker (XEP-0380) that has no payload beside it.
+/// The facts of a message without an empty body, and without an encryption marker (XEP-0380) that
+/// has no payload beside it.
 fn payload_facts(message: &Stanza) -> Facts {
     let mut facts = message.facts;
     let may_have_void = match facts.contains(Facts::BODY) {
@@ -233,8 +239,8 @@ impl Class<'_> {
         }
     }
 
-    /// The push notification that the stanza needs at this account. A carbon copy counts as its original.
-    /// The user's own messages, headlines and the history of a room need none.
+    /// The push notification that the stanza needs at this account. A carbon copy counts as its
+    /// original. The user's own messages, headlines and the history of a room need none.
     pub fn wake(self, account: &Session) -> Wake {
         let wake = match self.content {
             Content::Text | Content::Call | Content::Invitation | Content::ContactRequest => {
@@ -256,12 +262,14 @@ impl Class<'_> {
         }
     }
 
-    /// When an inactive client of this account gets the stanza. The offline store takes no stanza that can wait.
+    /// When an inactive client of this account gets the stanza. The offline store takes no
+    /// stanza that can wait.
     pub fn urgency(self, account: &Session) -> Urgency {
         let can_wait = match (self.content, self.stanza.kind) {
             (Content::Typing, _) => return Urgency::Never,
             (Content::Presence, _) => !self.is_self_presence(),
-            // The user's own markers and events remove notifications from the phone (XEP-0333, XEP-0490).
+            // The user's own markers and events remove notifications from the phone
+            // (XEP-0333, XEP-0490).
             (Content::Event, Kind::Message(MessageType::Headline))
             | (Content::Receipt, Kind::Message(MessageType::Groupchat)) => !self.is_own(account),
             _ => false,
@@ -278,8 +286,8 @@ impl Class<'_> {
         self.is_normal_or_chat() && self.is_for_archive()
     }
 
-    /// Whether the history and the archive of a room take the stanza (XEP-0313 §6.1.2). Each occupant sends receipts for
-    /// each message, so a room keeps only those that ask for it.
+    /// Whether the history and the archive of a room take the stanza (XEP-0313 §6.1.2). Each
+    /// occupant sends receipts for each message, so a room keeps only those that ask for it.
     pub fn is_for_room_archive(self) -> bool {
         self.is_for_archive()
             && (self.content != Content::Receipt || self.stanza.facts.contains(Facts::STORE))
@@ -292,7 +300,8 @@ impl Class<'_> {
             && !self.stanza.facts.contains(Facts::NO_STORE)
     }
 
-    /// Whether the stanza tells a client that its message has failed. Errors for chat states and receipts do not count.
+    /// Whether the stanza tells a client that its message has failed. Errors for chat states and
+    /// receipts do not count.
     #[inline]
     pub fn is_bounce(self) -> bool {
         let (facts, signals) = (
@@ -328,7 +337,8 @@ impl Class<'_> {
             && self.stanza.facts.may_be_archived()
     }
 
-    /// Whether the user has sent the stanza: from any client, or under the nickname that any client has in a room.
+    /// Whether the user has sent the stanza: from any client, or under the nickname that any
+    /// client has in a room.
     pub fn is_own(self, account: &Session) -> bool {
         let Some(from) = &self.stanza.from else {
             return true;
@@ -344,7 +354,8 @@ impl Class<'_> {
                     .any(|client| client.directed.contains(from))
     }
 
-    /// Whether a room repeats the message for a new occupant (XEP-0045 §7.2.13). A time stamp of the author does not count.
+    /// Whether a room repeats the message for a new occupant (XEP-0045 §7.2.13). A time stamp of
+    /// the author does not count.
     fn is_room_history(self) -> bool {
         let Some(from) = &self.stanza.from else {
             return false;
@@ -375,7 +386,8 @@ impl Class<'_> {
         memchr::memmem::find(&self.stanza.inner, text.as_bytes()).is_some()
     }
 
-    /// The message in a carbon copy, sent or received. Only the account itself can make copies (XEP-0280 §11).
+    /// The message in a carbon copy, sent or received. Only the account itself can make
+    /// copies (XEP-0280 §11).
     pub fn carbon_original(self, account: &Session) -> Option<Stanza> {
         if self.content != Content::Carbon || *self.stanza.from.as_ref()? != account.address {
             return None;

@@ -1,5 +1,5 @@
-//! A domain that external components serve (XEP-0114): which connection gets a stanza, and what happens to stanzas when a
-//! connection is lost.
+//! A domain that external components serve (XEP-0114): which connection gets a stanza, and what
+//! happens to stanzas when a connection is lost.
 
 mod relay;
 mod requests;
@@ -16,11 +16,11 @@ use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use requests::Requests;
 pub use requests::{Request, RequestChange};
 
-/// The character between the name of a connection and the id of its request. The answer brings both back, whichever node owns
-/// the domain by then.
+/// The character between the name of a connection and the id of its request. The answer brings both
+/// back, whichever node owns the domain by then.
 const ID_SEPARATOR: char = '~';
-/// A new connection takes over some pairs of addresses. During this time, a pair stays with a connection that has its
-/// unconfirmed stanzas. This preserves the order.
+/// A new connection takes over some pairs of addresses. During this time, a pair stays with a
+/// connection that has its unconfirmed stanzas. This preserves the order.
 const REBALANCE_MILLIS: u64 = 60_000;
 
 /// The machine of a domain that external components serve.
@@ -67,7 +67,8 @@ impl Protocol for ComponentConnection {
             .iter()
             .find(|connection| connection.socket == socket);
         let lost = domain.connections.iter().find(|it| !it.queue.is_attached());
-        // Other partitions repeat their stanzas themselves, so a queue that can have such stanzas is not continued.
+        // Other partitions repeat their stanzas themselves, so a queue that can have such
+        // stanzas is not continued.
         let sid =
             match known.or(lost.filter(|it| it.holder.is_none() && domain.partitions(step) == 1)) {
                 Some(connection) => connection.sid,
@@ -120,9 +121,10 @@ impl Protocol for ComponentConnection {
 
     /// If the component has several connections, the answer to a request must find the right one.
     ///
-    /// Any stanza can be the reply to an unconfirmed one, and a component never repeats it. So it enters the replicated log
-    /// before the confirmation does. After a failover, either the reply continues or the component gets its stanza again.
-    /// The change must not depend on the queue. Otherwise a repetition could get another idempotency key than the first attempt.
+    /// Any stanza can be the reply to an unconfirmed one, and a component never repeats it. So it
+    /// enters the replicated log before the confirmation does. After a failover, either the reply
+    /// continues or the component gets its stanza again. The change must not depend on the queue.
+    /// Otherwise a repetition could get another idempotency key than the first attempt.
     fn admit(
         domain: &mut Component,
         sid: SessionId,
@@ -144,8 +146,9 @@ impl Protocol for ComponentConnection {
         true
     }
 
-    /// The unconfirmed stanzas go to another connection, wait for one, or are refused. A request that the component has read
-    /// and not answered is always refused: the component may have done what was requested.
+    /// The unconfirmed stanzas go to another connection, wait for one, or are refused. A request
+    /// that the component has read and not answered is always refused: the component may have done
+    /// what was requested.
     fn on_connection_lost(
         domain: &mut Component,
         sid: SessionId,
@@ -208,7 +211,8 @@ impl Protocol for ComponentConnection {
 }
 
 impl Component {
-    /// Sends a stanza on a connection. The partition with the socket records a request, because it reads the answer.
+    /// Sends a stanza on a connection. The partition with the socket records a request, because
+    /// it reads the answer.
     fn send_on(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
         if self.connection(sid).is_some_and(|it| it.holder.is_none())
             && let Some(request) = Request::of(&stanza)
@@ -229,8 +233,9 @@ impl Component {
         connection.queue.is_attached().then_some(connection.sid)
     }
 
-    /// The connection for a stanza: always the same one for two addresses. A lost connection gets stanzas only if there is no
-    /// other. A socket of this partition comes before those of other partitions.
+    /// The connection for a stanza: always the same one for two addresses. A lost connection
+    /// gets stanzas only if there is no other. A socket of this partition comes before those
+    /// of other partitions.
     fn connection_for(&self, stanza: &Stanza, env: &Env<'_>) -> Option<SessionId> {
         if let [only] = self.connections.as_slice() {
             return Some(only.sid);

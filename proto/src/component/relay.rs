@@ -1,7 +1,8 @@
 //! Lets all partitions of a component use each connection, because only the component can open one.
 //!
-//! A partition without a socket relays its stanzas through the *holder* of a socket. It keeps them in its own queue until
-//! the holder reports their confirmation. So the partition of the sender decides about order and repetition.
+//! A partition without a socket relays its stanzas through the *holder* of a socket. It keeps them
+//! in its own queue until the holder reports their confirmation. So the partition of the sender
+//! decides about order and repetition.
 
 use super::{Component, ComponentConnection, Requests};
 use crate::external::partition::PartitionMessage;
@@ -9,7 +10,8 @@ use crate::external::{Change, NO_SOCKET, Protocol};
 use crate::machine::{ClusterTime, Machine, SessionId, Step};
 use crate::sm_queue::Detached;
 
-/// How long stanzas wait in a partition that knows no connection. It covers a failover of the holder.
+/// How long stanzas wait in a partition that knows no connection. It covers a
+/// failover of the holder.
 const QUERY_MILLIS_MAX: u64 = 10_000;
 
 impl Component {
@@ -75,9 +77,11 @@ impl Component {
         }
     }
 
-    /// Asks the other partitions for connections, if there are others. Returns a queue in which stanzas wait meanwhile.
+    /// Asks the other partitions for connections, if there are others. Returns a queue in which
+    /// stanzas wait meanwhile.
     ///
-    /// A partition knows no connection if it is new, has lost both its copies, or a stanza has overtaken the announcement.
+    /// A partition knows no connection if it is new, has lost both its copies, or a stanza has
+    /// overtaken the announcement.
     pub(super) fn query_connections(&mut self, step: &mut Step<'_, Self>) -> Option<SessionId> {
         if self.partitions(step) == 1 {
             return None;

@@ -1,5 +1,5 @@
-//! Jabber Component Protocol (XEP-0114): the requests that a connection of a component has not answered. If the connection is
-//! lost, their senders get errors.
+//! Jabber Component Protocol (XEP-0114): the requests that a connection of a component has not
+//! answered. If the connection is lost, their senders get errors.
 
 use std::collections::VecDeque;
 

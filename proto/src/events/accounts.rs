@@ -87,7 +87,8 @@ pub(crate) fn on_stale_presence(cx: &mut Cx<'_, '_>, presence: &Stanza) {
     }
 }
 
-/// Writes the event of an arrived stanza. A feature calls this if it passes the content on in another form.
+/// Writes the event of an arrived stanza. A feature calls this if it passes the content
+/// on in another form.
 pub fn on_received(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
         return;
@@ -121,7 +122,8 @@ pub fn on_received(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
 }
 
 impl Receiver {
-    /// Whether this stanza of the account causes an event. The events of its reversal need no limit of their own.
+    /// Whether this stanza of the account causes an event. The events of its reversal need no
+    /// limit of their own.
     fn takes_sent(&self, stanza: &Stanza) -> bool {
         match stanza.kind {
             // Only a journal has a message to a room twice: for its author and for the room.
@@ -145,7 +147,8 @@ impl Receiver {
         }
     }
 
-    /// A journal has what an account gets from a room, unless the room writes to this journal itself.
+    /// A journal has what an account gets from a room, unless the room writes to
+    /// this journal itself.
     fn takes_received(&self, stanza: &Stanza, options: &Options) -> bool {
         let Some(from) = &stanza.from else {
             return false;
@@ -175,7 +178,8 @@ impl Receiver {
     }
 }
 
-/// Whether the queues can take the events of a new session. A sender whose share is only full can still log in and read.
+/// Whether the queues can take the events of a new session. A sender whose share is only full can
+/// still log in and read.
 pub(crate) fn admits_login(account: &BareJid, options: &Options) -> bool {
     let kinds = [EventKind::Connected, EventKind::Disconnected];
     let takes = |it: &Receiver| it.has_any(&kinds) && it.covers(account, options);
@@ -196,7 +200,8 @@ pub fn admit_sent(
     }
     let takes = |it: &Receiver| it.covers(&session.address, options) && it.takes_sent(stanza);
     let own = backlog::state_of(session.address.as_str(), Some(stanza), options, takes);
-    // A room of another server knows no shares. So the account stops a flood before the occupants must refuse its copies.
+    // A room of another server knows no shares. So the account stops a flood before the occupants
+    // must refuse its copies.
     let room = stanza.to.as_ref().filter(|to| {
         stanza.kind == Kind::Message(MessageType::Groupchat)
             && options.host(to.domain().as_str()).is_none()
@@ -221,7 +226,8 @@ pub fn admit_sent(
     }
 }
 
-/// As [`admit_sent`], for a stanza that arrives. Authors cannot repeat errors and the stanzas of rooms, so these fit into a full queue.
+/// As [`admit_sent`], for a stanza that arrives. Authors cannot repeat errors and the stanzas of
+/// rooms, so these fit into a full queue.
 pub(crate) fn admit_received(
     session: &Session,
     stanza: &Stanza,

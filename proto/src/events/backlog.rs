@@ -1,4 +1,5 @@
-//! Admits stanzas to the queues of events. Each waiting record counts for its *sender*, whatever chain it belongs to.
+//! Admits stanzas to the queues of events. Each waiting record counts for its *sender*, whatever
+//! chain it belongs to.
 //!
 //! The shares of a sender are nested. Its *path* names them, the outermost first:
 //!
@@ -8,7 +9,8 @@
 //! | a hosted room, a service or a component | host, bare address, nickname or resource |
 //! | at another server | all other servers, parent domain, host, bare address, nickname or resource |
 //!
-//! A hosted account can take many nicknames at another server. It is their *author*, and has one further share for all of them.
+//! A hosted account can take many nicknames at another server. It is their *author*, and has one
+//! further share for all of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,9 +28,11 @@ use crate::store::QueueState;
 
 /// A sender with a longer address counts as its host, because the store limits the names of fields.
 const SENDER_BYTES_MAX: usize = 256;
-/// Precedes the sender of an error or a receipt in the name of a field. No address begins with this character.
+/// Precedes the sender of an error or a receipt in the name of a field. No address begins
+/// with this character.
 const ANSWER_MARK: &str = "@";
-/// Precedes the sender in the name of a field, if that is a nickname of the account to which the record belongs.
+/// Precedes the sender in the name of a field, if that is a nickname of the account to which
+/// the record belongs.
 const AUTHOR_MARK: &str = "!";
 /// The member that marks such a record for [`field_suffix`], which removes it.
 pub(super) const IS_OWN: &str = "is_own";
@@ -62,7 +66,8 @@ fn sender_name(address: &str, content: &str, options: &Options) -> String {
     } else {
         bare
     };
-    // Anybody can provoke errors and receipts from an address, so they do not count against its messages.
+    // Anybody can provoke errors and receipts from an address, so they do not count
+    // against its messages.
     let mark = if matches!(content, "error" | "receipt") {
         ANSWER_MARK
     } else {
@@ -91,7 +96,8 @@ fn path<'a>(name: &'a str, options: &Options) -> Vec<&'a str> {
     path
 }
 
-/// The address for which the records of `owner` count. A room knows its users, so it ignores their resources.
+/// The address for which the records of `owner` count. A room knows its users, so it
+/// ignores their resources.
 pub(super) fn sender_at<'a>(owner: &BareJid, sender: &'a str, options: &Options) -> &'a str {
     let is_room = options.conference(owner.domain().as_str()).is_some();
     sender
@@ -100,7 +106,8 @@ pub(super) fn sender_at<'a>(owner: &BareJid, sender: &'a str, options: &Options)
         .map_or(sender, |(bare, _)| bare)
 }
 
-/// The end of the field of a record, which names its sender. The changes of the API count for their room.
+/// The end of the field of a record, which names its sender. The changes of the API
+/// count for their room.
 pub(super) fn field_suffix(address: &BareJid, record: &mut Members, options: &Options) -> String {
     let is_own = record.remove(IS_OWN).is_some_and(|it| it == true);
     let member = |name| record.get(name)?.as_str();
@@ -124,7 +131,8 @@ pub(super) fn field_suffix(address: &BareJid, record: &mut Members, options: &Op
     )
 }
 
-/// The hosted account whose nickname is the sender of the record in this field, if this record shows that.
+/// The hosted account whose nickname is the sender of the record in this field, if this
+/// record shows that.
 pub fn author_of_field(field: &str) -> Option<&str> {
     field
         .rsplit_once('&')
@@ -132,7 +140,8 @@ pub fn author_of_field(field: &str) -> Option<&str> {
     Some(parse_field(field)?.0)
 }
 
-/// Whether the nicknames of an account have filled its share at the server of `room`, in a queue that passes `filter`.
+/// Whether the nicknames of an account have filled its share at the server of `room`, in a queue
+/// that passes `filter`.
 pub(super) fn is_author_full(
     author: &BareJid,
     room: &str,
@@ -168,7 +177,8 @@ pub(super) fn has_full(options: &Options) -> bool {
             .any(|it| !it.full.is_empty())
 }
 
-/// The worst state of a sender's shares, in the queues of the receivers that pass `filter`. A login has no stanza.
+/// The worst state of a sender's shares, in the queues of the receivers that pass `filter`. A
+/// login has no stanza.
 pub(super) fn state_of(
     sender: &str,
     stanza: Option<&Stanza>,

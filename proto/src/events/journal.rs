@@ -1,8 +1,9 @@
 //! Journals: receivers whose events never expire, and whose full queue refuses messages.
 //!
-//! A *record* is an event with a number and the hash of the previous record. Each address has its own *chain* of records.
-//! The owner of the address replicates the *head* of the chain, and stores it in one batch with each record.
-//! Records and heads have different signatures, so an attacker with only the store cannot make a head from a record.
+//! A *record* is an event with a number and the hash of the previous record. Each address has its
+//! own *chain* of records. The owner of the address replicates the *head* of the chain, and stores
+//! it in one batch with each record. Records and heads have different signatures, so an attacker
+//! with only the store cannot make a head from a record.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,8 @@ use crate::stanza::{Condition, ErrorType, StanzaError};
 use crate::store::{Reply, StoreError, Write, table};
 
 table! {
-    /// The heads of an address, by the name of the journal. A later account or room with this address continues the chains.
+    /// The heads of an address, by the name of the journal. A later account or room with this
+    /// address continues the chains.
     pub JOURNAL_HEADS: Map<str, Head> = "journal-heads", Codec::JSON,
     owner: Address, removal: Keep, moved: Yes, readers: None, damaged: Skip;
 }
@@ -54,7 +56,8 @@ impl SigningKey {
 /// The last record of a chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
-    /// The time of the first record, in microseconds since 1970. An address without a stored head begins a new chain.
+    /// The time of the first record, in microseconds since 1970. An address without a stored head
+    /// begins a new chain.
     pub chain: u64,
     /// The number of the record. The first is 1.
     pub number: u64,
@@ -97,7 +100,8 @@ impl Head {
     }
 }
 
-/// The hash of a record without `hash` and `signature`. A record has only text, integers and null, so this JSON is that of RFC 8785.
+/// The hash of a record without `hash` and `signature`. A record has only text, integers and null,
+/// so this JSON is that of RFC 8785.
 pub(super) fn hash(record: &Members) -> String {
     digest(&serde_json::to_vec(record).expect("a record is plain data"))
 }
@@ -138,7 +142,8 @@ pub(crate) fn restore(states: &mut States, owner: &str, heads: Reply) -> Result<
     Ok(())
 }
 
-/// The writes of the heads after a failover. A new owner repeats only unfinished steps, and those can contain older heads.
+/// The writes of the heads after a failover. A new owner repeats only unfinished steps, and those
+/// can contain older heads.
 pub(crate) fn after_takeover(
     address: &BareJid,
     states: &States,

@@ -1,4 +1,5 @@
-//! The events of attempts that a rule has stopped. The deciding account or room writes them, for the journals of both parties.
+//! The events of attempts that a rule has stopped. The deciding account or room writes them, for
+//! the journals of both parties.
 
 use jid::{BareJid, Jid};
 

@@ -40,7 +40,8 @@ pub(crate) fn queue_state(room: &Room, stanza: &Stanza, env: &Env<'_>) -> QueueS
     })
 }
 
-/// The state of the queues for the events that occupants and members write about a message. They see `shown` as its sender.
+/// The state of the queues for the events that occupants and members write about a message. They
+/// see `shown` as its sender.
 pub(crate) fn copies_state(room: &Room, stanza: &Stanza, shown: &Jid, env: &Env<'_>) -> QueueState {
     if !backlog::has_full(env.options) {
         return QueueState::Normal;

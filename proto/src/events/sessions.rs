@@ -1,7 +1,9 @@
-//! The events of sessions. Each session gets its `unavailable` and `disconnected` once, also if it is lost with all its copies.
+//! The events of sessions. Each session gets its `unavailable` and `disconnected` once, also if it
+//! is lost with all its copies.
 //!
-//! An account stores the sessions that still owe such an event, in the batch of their events. After its load, it
-//! ends the stored sessions that it does not have. The owner of a slot finds the other accounts in [`ANNOUNCED`].
+//! An account stores the sessions that still owe such an event, in the batch of their events. After
+//! its load, it ends the stored sessions that it does not have. The owner of a slot finds the other
+//! accounts in [`ANNOUNCED`].
 
 use std::collections::BTreeMap;
 
@@ -17,7 +19,8 @@ use crate::store::Write;
 use crate::store::catalogue::Damaged;
 
 crate::store::table! {
-    /// The accounts with sessions that owe an event, with the records and fields of [`sleeping::SLEEPING`].
+    /// The accounts with sessions that owe an event, with the records and fields of
+    /// [`sleeping::SLEEPING`].
     pub ANNOUNCED: Map<str, ()> = "announced-by-slot", Codec::EMPTY,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Paged];
 }

@@ -1,4 +1,5 @@
-//! Finds missing and changed records of one [journal](super::journal). Records can come in any order, and more than once.
+//! Finds missing and changed records of one [journal](super::journal). Records can come in any
+//! order, and more than once.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,8 @@ struct Link {
     at: u64,
 }
 
-/// Collects records and heads. It keeps two hashes of each record in memory. The default checks no signature.
+/// Collects records and heads. It keeps two hashes of each record in memory. The default
+/// checks no signature.
 #[derive(Default)]
 pub struct Verifier {
     /// The name of the journal, and all keys that the server has ever used.
@@ -44,14 +46,16 @@ pub struct Report {
     pub records: usize,
     /// The number of chains.
     pub chains: usize,
-    /// One sentence for each chain with records that are newer than the heads. Its end can be missing.
+    /// One sentence for each chain with records that are newer than the heads. Its
+    /// end can be missing.
     pub uncovered: Vec<String>,
     /// One sentence for each missing range and each changed record.
     pub problems: Vec<String>,
 }
 
 impl Verifier {
-    /// A verifier that accepts only records of this journal, with the signature of one of these keys.
+    /// A verifier that accepts only records of this journal, with the signature of
+    /// one of these keys.
     pub fn new(journal: &str, keys: Vec<SigningKey>) -> Self {
         Self {
             signer: Some((journal.to_owned(), keys)),

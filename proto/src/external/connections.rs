@@ -13,7 +13,8 @@ use crate::stream::error::StreamError;
 
 /// How long stanzas wait for a connection, in milliseconds.
 const DETACHED_MILLIS_MAX: u64 = 30_000;
-/// One sender may hold this multiple of the free room in a queue: three quarters of what other senders leave.
+/// One sender may hold this multiple of the free room in a queue: three quarters of what
+/// other senders leave.
 const SHARE_FACTOR: usize = 3;
 /// The number of a sender's stanzas does not fill its share below this value.
 const SHARE_STANZAS_MIN: usize = 16;
@@ -31,10 +32,11 @@ impl<P: Protocol> ExternalDomain<P> {
         sid
     }
 
-    /// Tells a socket that it serves a connection, and sends it the waiting stanzas. Returns the number of the connection.
+    /// Tells a socket that it serves a connection, and sends it the waiting stanzas. Returns the
+    /// number of the connection.
     ///
-    /// A socket that replaces a lost one gets another number. The peer counts from the start on each socket, so its first
-    /// stanzas would otherwise look like repetitions.
+    /// A socket that replaces a lost one gets another number. The peer counts from the start on
+    /// each socket, so its first stanzas would otherwise look like repetitions.
     pub(crate) fn attach(
         &mut self,
         old: SessionId,
@@ -71,7 +73,8 @@ impl<P: Protocol> ExternalDomain<P> {
         self.commit(Change::Detached(sid, detached), step);
     }
 
-    /// Sends a new stanza, unless its sender has filled its share of a queue. An overflow would end the connection for all senders.
+    /// Sends a new stanza, unless its sender has filled its share of a queue. An overflow would end
+    /// the connection for all senders.
     pub(super) fn send_within_share(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
         let bytes_max = sm_queue::bytes_max(self.connections.len(), &step.options.limits);
         if !self
@@ -89,7 +92,8 @@ impl<P: Protocol> ExternalDomain<P> {
         refuse(&stanza, Condition::ResourceConstraint.text(text), step);
     }
 
-    /// Sends a stanza to the socket of a connection, if there is one, and queues it until the peer confirms it.
+    /// Sends a stanza to the socket of a connection, if there is one, and queues it until
+    /// the peer confirms it.
     pub(crate) fn write(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
         let Some(connection) = self.connection(sid) else {
             return;
@@ -109,7 +113,8 @@ impl<P: Protocol> ExternalDomain<P> {
             connection.queue.send(&stanza, connection.socket, step);
         }
         let is_presence = |stanza: &Stanza| matches!(stanza.kind, Kind::Presence(_));
-        // One login can send presence to thousands of contacts before there is a socket. So only its bytes have a limit.
+        // One login can send presence to thousands of contacts before there is a socket. So only
+        // its bytes have a limit.
         let presences = match connection.queue.missed() {
             Some(_) if is_presence(&stanza) => usize::MAX,
             Some(missed) if missed >= step.options.limits.resume_queue_max => connection
@@ -131,7 +136,8 @@ impl<P: Protocol> ExternalDomain<P> {
         }
     }
 
-    /// The stanzas of a connection that the peer has not confirmed, without those of other partitions.
+    /// The stanzas of a connection that the peer has not confirmed, without those
+    /// of other partitions.
     pub(crate) fn unconfirmed(&self, sid: SessionId) -> Vec<Stanza> {
         let Some(connection) = self.connection(sid) else {
             return vec![];
@@ -220,7 +226,8 @@ impl<P: Protocol> ExternalDomain<P> {
     }
 }
 
-/// Whether the sender of a stanza has filled its share of a queue. Only a queue that is three quarters full is searched.
+/// Whether the sender of a stanza has filled its share of a queue. Only a queue that is three
+/// quarters full is searched.
 fn is_share_full(queue: &SmQueue, bytes_max: usize, stanza: &Stanza, env: &Env<'_>) -> bool {
     let Some(from) = &stanza.from else {
         return false;
@@ -249,7 +256,8 @@ fn is_share_full(queue: &SmQueue, bytes_max: usize, stanza: &Stanza, env: &Env<'
             (own_count, own_bytes) = (own_count + counts, own_bytes + queued.bytes());
         }
     }
-    // One message of a room has a copy for each occupant. So rooms may use the further bytes of a connected peer.
+    // One message of a room has a copy for each occupant. So rooms may use the further bytes
+    // of a connected peer.
     let is_room = || env.options.conference(from.domain().as_str()).is_some();
     let has_more = queue.is_attached() && (queue.bytes > bytes_max || is_room());
     let bytes_max = bytes_max.saturating_mul(if has_more { ATTACHED_BYTES_FACTOR } else { 1 });
@@ -257,7 +265,8 @@ fn is_share_full(queue: &SmQueue, bytes_max: usize, stanza: &Stanza, env: &Env<'
         || fills(own_bytes, bytes, bytes_max)
 }
 
-/// Informs a sender that the domain cannot be reached. Unavailable presence and probes need no error.
+/// Informs a sender that the domain cannot be reached. Unavailable presence and
+/// probes need no error.
 pub(crate) fn refuse<M: Machine>(stanza: &Stanza, error: StanzaError, step: &mut Step<'_, M>) {
     if !matches!(
         stanza.kind,

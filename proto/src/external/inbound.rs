@@ -10,7 +10,8 @@ use crate::stream::error::StreamError;
 use crate::write_queue;
 
 impl<P: Protocol> ExternalDomain<P> {
-    /// Handles an event of a connection in the order of its stanzas. Late events of a lost socket are ignored.
+    /// Handles an event of a connection in the order of its stanzas. Late events of a lost
+    /// socket are ignored.
     pub(super) fn handle_sm_event(
         &mut self,
         sid: SessionId,
@@ -57,7 +58,8 @@ impl<P: Protocol> ExternalDomain<P> {
         }
     }
 
-    /// Counts the stanzas of a connection up to `number` as handled. All their effects must survive a failover by now.
+    /// Counts the stanzas of a connection up to `number` as handled. All their effects must survive
+    /// a failover by now.
     pub fn count(&mut self, sid: SessionId, number: u32, step: &mut Step<'_, Self>) {
         if self
             .connection(sid)

@@ -1,7 +1,9 @@
-//! The machine that remote domains and components share: a domain outside this server, and its connections.
+//! The machine that remote domains and components share: a domain outside this server,
+//! and its connections.
 //!
-//! Each connection has an [`SmQueue`]. So stanzas for the domain are delivered in order, survive the death of a node, and
-//! wait for a while when the connection is lost. Each stanza from or to the domain passes the machine of a [`partition`].
+//! Each connection has an [`SmQueue`]. So stanzas for the domain are delivered in order, survive
+//! the death of a node, and wait for a while when the connection is lost. Each stanza from or to
+//! the domain passes the machine of a [`partition`].
 
 mod connections;
 mod inbound;
@@ -29,7 +31,8 @@ pub(crate) const NO_SOCKET: SocketId = SocketId {
     number: 0,
 };
 
-/// The rules for one type of connection. The implementing type is the state that each such connection has.
+/// The rules for one type of connection. The implementing type is the state that each
+/// such connection has.
 pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// A change of that state.
     type Change: Clone + Serialize + DeserializeOwned + Send + 'static;
@@ -70,7 +73,8 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
         step: &mut Step<'_, ExternalDomain<Self>>,
     ) -> bool;
 
-    /// A connection has ended. `is_settled`: this server has closed it as planned, and has written none of the queued stanzas.
+    /// A connection has ended. `is_settled`: this server has closed it as planned, and has written
+    /// none of the queued stanzas.
     fn on_connection_lost(
         domain: &mut ExternalDomain<Self>,
         sid: SessionId,
@@ -78,7 +82,8 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
         step: &mut Step<'_, ExternalDomain<Self>>,
     );
 
-    /// No connection came in time, or too many stanzas wait. Removes the connection and refuses its stanzas.
+    /// No connection came in time, or too many stanzas wait. Removes the connection and
+    /// refuses its stanzas.
     fn give_up(
         domain: &mut ExternalDomain<Self>,
         sid: SessionId,
@@ -114,7 +119,8 @@ pub struct ExternalDomain<P: Protocol> {
     sid_last: SessionId,
     #[serde(skip)]
     pub(crate) transient: P::Transient,
-    /// The machine stays in memory until its budgets have recovered, so that a new connection gets no new budget.
+    /// The machine stays in memory until its budgets have recovered, so that a new connection
+    /// gets no new budget.
     #[serde(skip)]
     pub(crate) budgets: Budgets,
     /// Connections whose queue exceeds its limit. They end with this step.
@@ -156,7 +162,8 @@ impl<P> Connection<P> {
     }
 }
 
-/// Records of the log of an [`ExternalDomain`]. The first field is the number of a connection. Variants are only appended.
+/// Records of the log of an [`ExternalDomain`]. The first field is the number of a connection.
+/// Variants are only appended.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub enum Change<P: Protocol> {

@@ -1,8 +1,10 @@
-//! The partitions of an external domain. Each is an entity with a slot of its own, so a busy domain uses many nodes.
+//! The partitions of an external domain. Each is an entity with a slot of its own, so a busy
+//! domain uses many nodes.
 //!
-//! The bare address of a sender selects the partition, which keeps the order of that sender's stanzas. Each socket belongs
-//! to one partition. The number of partitions is a setting, because the peer must accept several connections.
-//! All limits of the domain apply to each partition, so the partitions of another server exchange no messages.
+//! The bare address of a sender selects the partition, which keeps the order of that sender's
+//! stanzas. Each socket belongs to one partition. The number of partitions is a setting, because
+//! the peer must accept several connections. All limits of the domain apply to each partition, so
+//! the partitions of another server exchange no messages.
 
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
@@ -12,12 +14,15 @@ use crate::machine::{ClusterTime, Effect, Env, Order, SessionId, SocketId, Step}
 use crate::options::Options;
 use crate::stanza::Stanza;
 
-/// The greatest number of partitions of one domain. A node dials at most so many connections to a domain at once.
+/// The greatest number of partitions of one domain. A node dials at most so many connections
+/// to a domain at once.
 pub const PARTITIONS_MAX: u8 = 32;
-/// A partition is busy if it sends and receives this number of stanzas within [`BUSY_MILLIS`]: 5,000 a second.
+/// A partition is busy if it sends and receives this number of stanzas within
+/// [`BUSY_MILLIS`]: 5,000 a second.
 const BUSY_STANZAS: u32 = 300_000;
 const BUSY_MILLIS: u64 = 60_000;
-/// The localpart of a partition's address, before its number. Partition 0 has the address of the domain.
+/// The localpart of a partition's address, before its number. Partition 0 has the
+/// address of the domain.
 const PREFIX: &str = "partition-";
 
 /// A message between two partitions of a component.
@@ -108,7 +113,8 @@ pub fn number(entity: &Jid) -> u8 {
         .unwrap_or(0)
 }
 
-/// The entity that takes a stanza for an external address. Without a stanza, `to` names the partition.
+/// The entity that takes a stanza for an external address. Without a stanza, `to`
+/// names the partition.
 pub fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> BareJid {
     let of_sender = |from: &Jid| select(from.as_bare_str().as_bytes(), count(to, options));
     address(

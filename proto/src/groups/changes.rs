@@ -1,7 +1,8 @@
 //! The operations that change groups. Each can be repeated, and writes nothing if nothing changes.
 //!
-//! An operation records itself, writes its data, gives the group a new revision, tells the nodes, and removes the record.
-//! [`resume`] does the last steps for an operation that a fault has interrupted.
+//! An operation records itself, writes its data, gives the group a new revision, tells the
+//! nodes, and removes the record. [`resume`] does the last steps for an operation that a
+//! fault has interrupted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +42,8 @@ struct Operation<'a, H> {
     id: &'a GroupId,
     /// The field of the record. `None`: nothing was written yet.
     record: Option<String>,
-    /// The bytes of the changed members before and after the operation. The copy of the node does not count them yet.
+    /// The bytes of the changed members before and after the operation. The copy of the node does
+    /// not count them yet.
     bytes: (usize, usize),
 }
 
@@ -64,7 +66,8 @@ impl<'a, H: AccountEnvironment> Operation<'a, H> {
         self.host.write(writes).await
     }
 
-    /// Publishes the changes of this operation. Without any, it publishes those of an interrupted attempt.
+    /// Publishes the changes of this operation. Without any, it publishes those of an
+    /// interrupted attempt.
     async fn finish(self) -> Result<(), StoreError> {
         let Some(record) = self.record else {
             let range = FieldRange {
@@ -202,8 +205,9 @@ fn member_event(
     events::of_operation(host, EventKind::GroupMember, account, details)
 }
 
-/// Gives the group and its domain new revisions, and waits until the nodes have read the group. A node that misses the message
-/// notices the revisions later, so the operation fails and keeps its record.
+/// Gives the group and its domain new revisions, and waits until the nodes have read the
+/// group. A node that misses the message notices the revisions later, so the operation fails
+/// and keeps its record.
 async fn publish(host: &impl AccountEnvironment, id: &GroupId) -> Result<(), StoreError> {
     let revision = format!("{:x}-{:x}", host.now().0, host.random()).into_bytes();
     let of_group = stored::get(host, id).await?.map(|_| &revision);
@@ -289,7 +293,8 @@ fn require_primary(host: &impl AccountEnvironment) -> Result<(), GroupError> {
         .ok_or_else(refusal)
 }
 
-/// The name of the lock that serialises changes of the settings of a group. No address has this form.
+/// The name of the lock that serialises changes of the settings of a group. No
+/// address has this form.
 fn lock_name(id: &GroupId) -> String {
     format!("{}/group/{}", id.domain, id.id)
 }
@@ -338,7 +343,8 @@ pub async fn remove(host: &impl AccountEnvironment, id: &GroupId) -> Result<bool
     replace(host, id, None).await
 }
 
-/// Removes a group from the further groups of all others. So a later group with this id inherits no contacts.
+/// Removes a group from the further groups of all others. So a later group with this id
+/// inherits no contacts.
 ///
 /// # Errors
 /// As [`remove`].
@@ -416,11 +422,13 @@ async fn replace(
 
 /// Adds and removes members. An address in both lists is a member afterwards. No account is loaded.
 ///
-/// Only existing accounts of the group's domain become members: see [`MemberChanges::unknown`]. A member without a name keeps its
-/// name, and a new one gets its name from the user search. An empty name removes the name.
+/// Only existing accounts of the group's domain become members: see [`MemberChanges::unknown`]. A
+/// member without a name keeps its name, and a new one gets its name from the user search. An empty
+/// name removes the name.
 ///
 /// # Errors
-/// [`GroupError::Unknown`], [`GroupError::Invalid`] at the quota, or the store failed. A part can have taken effect.
+/// [`GroupError::Unknown`], [`GroupError::Invalid`] at the quota, or the store failed. A part can
+/// have taken effect.
 pub async fn change_members(
     host: &impl AccountEnvironment,
     id: &GroupId,
@@ -477,7 +485,8 @@ pub async fn set_members(
     change_members(host, id, &add, &remove).await
 }
 
-/// Removes a closed account from its groups. At another site than the primary one this has no effect.
+/// Removes a closed account from its groups. At another site than the primary one
+/// this has no effect.
 pub(crate) async fn leave_all(
     host: &impl AccountEnvironment,
     account: &BareJid,

@@ -1,6 +1,7 @@
 //! Memberships that an invitation grants to a new account.
 //!
-//! The batch that creates the account also records its groups. So the account joins them even if its node dies in between.
+//! The batch that creates the account also records its groups. So the account joins them even if
+//! its node dies in between.
 
 use std::collections::BTreeSet;
 
@@ -11,13 +12,15 @@ use crate::accounts::AccountEnvironment;
 use crate::store::{Codec, StoreError, Write};
 
 impl Group {
-    /// Whether an invitation can add a user. Nobody may gain a role by a link, and a directory sets the members of its groups.
+    /// Whether an invitation can add a user. Nobody may gain a role by a link, and a directory sets
+    /// the members of its groups.
     pub fn takes_invited_users(&self) -> bool {
         self.role.is_none() && !self.is_from_directory
     }
 }
 
-/// The field of the record. The other records of this map begin with the id of a group, which is not empty.
+/// The field of the record. The other records of this map begin with the id of a group,
+/// which is not empty.
 fn field(account: &BareJid) -> String {
     format!("\n{account}")
 }

@@ -1,4 +1,5 @@
-//! The copy of all groups that a node keeps in memory. Logins, rosters and rights therefore never wait for the store.
+//! The copy of all groups that a node keeps in memory. Logins, rosters and rights therefore never
+//! wait for the store.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
@@ -69,7 +70,8 @@ pub struct Affected {
     lists: BTreeMap<u128, MemberList>,
     /// The rooms.
     pub rooms: BTreeSet<BareJid>,
-    /// The owners of the lists of [rules](crate::rules) that decide differently now. That concerns all their accounts and rooms.
+    /// The owners of the lists of [rules](crate::rules) that decide differently now. That concerns
+    /// all their accounts and rooms.
     pub rule_owners: BTreeSet<String>,
 }
 
@@ -246,7 +248,8 @@ impl LiveGroups {
 
     /// The groups whose members are contacts of an account, in the order of their ids.
     ///
-    /// An account has at most `limits.roster_items_max` shared contacts. Above that limit its largest groups are left out.
+    /// An account has at most `limits.roster_items_max` shared contacts. Above that limit its
+    /// largest groups are left out.
     pub fn visible(&self, account: &BareJid, options: &Options) -> Vec<MemberList> {
         let mut lists = self.candidates(account, options);
         lists.sort_by(|a, b| (a.members().len(), a.id()).cmp(&(b.members().len(), b.id())));
@@ -282,8 +285,8 @@ impl LiveGroups {
         lists
     }
 
-    /// Up to `limit` groups of a domain whose id or name contains `text` in any case, and whose id follows `after`.
-    /// Each is its id, its settings and its number of members.
+    /// Up to `limit` groups of a domain whose id or name contains `text` in any case, and whose id
+    /// follows `after`. Each is its id, its settings and its number of members.
     pub fn search(
         &self,
         domain: &str,
@@ -346,7 +349,8 @@ impl LiveGroups {
             .collect()
     }
 
-    /// Records that all groups of a domain were read at this revision. `None`: the domain has no groups any more.
+    /// Records that all groups of a domain were read at this revision. `None`: the domain has
+    /// no groups any more.
     pub(super) fn set_revision(&self, domain: &str, revision: Option<Vec<u8>>) {
         let domains = &mut self.0.table.write().domains;
         match revision {

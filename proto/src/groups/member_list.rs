@@ -1,4 +1,5 @@
-//! The members of a group at one moment. All sessions, replicas and rooms of a process share one copy of each list.
+//! The members of a group at one moment. All sessions, replicas and rooms of a process share one
+//! copy of each list.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -11,7 +12,8 @@ use sha2::{Digest, Sha256};
 
 use super::Member;
 
-/// The lists of this process by digest. The table is global, because a replica applies its changes without any context.
+/// The lists of this process by digest. The table is global, because a replica applies its changes
+/// without any context.
 static LISTS: Mutex<Lists> = Mutex::new(Lists {
     by_digest: BTreeMap::new(),
     len_max: 0,
@@ -23,7 +25,8 @@ struct Lists {
     len_max: usize,
 }
 
-/// An immutable list of members, with the id and the name of their group. Clones and equal lists share their memory.
+/// An immutable list of members, with the id and the name of their group. Clones and equal lists
+/// share their memory.
 #[derive(Clone, Debug)]
 pub struct MemberList(Arc<Content>);
 
@@ -34,7 +37,8 @@ struct Content {
     name: String,
     /// In the order of their addresses.
     members: Vec<Arc<Member>>,
-    /// The first result of [`MemberList::differences`], with the digest of the other list. All members ask the same.
+    /// The first result of [`MemberList::differences`], with the digest of the other list. All
+    /// members ask the same.
     differences: OnceLock<([u8; 16], Vec<BareJid>)>,
 }
 
@@ -164,7 +168,8 @@ impl MemberList {
         }
     }
 
-    /// The changes that turn `old` into this list. Both lists must have the same id and the same name.
+    /// The changes that turn `old` into this list. Both lists must have the same id
+    /// and the same name.
     pub fn patch_from(&self, old: &Self) -> Patch {
         let mut patch = Patch {
             digest: self.0.digest,

@@ -1,7 +1,8 @@
 //! Shared groups: their members are each other's contacts, members of rooms, and holders of a role.
 //!
-//! The store has each group, its members, and the groups of each account. The operations here change them, with or without a
-//! cluster. Each node keeps a copy of all groups ([`LiveGroups`]), from which sessions, rooms and [`Options::allows`] read.
+//! The store has each group, its members, and the groups of each account. The operations here
+//! change them, with or without a cluster. Each node keeps a copy of all groups ([`LiveGroups`]),
+//! from which sessions, rooms and [`Options::allows`] read.
 
 mod changes;
 pub(crate) mod invited;
@@ -65,9 +66,11 @@ crate::with_defaults! {
         pub is_from_directory: bool = false,
         /// The members are each other's contacts.
         pub members_see_each_other: bool = true,
-        /// The ids of further groups of the domain. Their members and the members of this group are contacts, in both directions.
+        /// The ids of further groups of the domain. Their members and the members of this group are
+        /// contacts, in both directions.
         pub sees: BTreeSet<String>,
-        /// The rooms in which the members have the affiliation `member`. Each member gets a bookmark for each room.
+        /// The rooms in which the members have the affiliation `member`. Each member gets a
+        /// bookmark for each room.
         pub rooms: BTreeSet<BareJid>,
         /// The role of the members.
         pub role: Option<Role>,
@@ -193,7 +196,8 @@ impl Group {
     }
 }
 
-/// A valid name or id from any text: without control characters and outer spaces, and cut at [`NAME_BYTES_MAX`].
+/// A valid name or id from any text: without control characters and outer spaces, and cut at
+/// [`NAME_BYTES_MAX`].
 pub fn clean_name(text: &str) -> String {
     let is_text =
         |letter: &char| !letter.is_control() && !matches!(letter, '\u{fffe}' | '\u{ffff}');
@@ -204,14 +208,17 @@ pub fn clean_name(text: &str) -> String {
 }
 
 impl Options {
-    /// Whether a group with this number of members is small enough to share contacts. A larger one grants only rooms and a role.
+    /// Whether a group with this number of members is small enough to share contacts. A larger one
+    /// grants only rooms and a role.
     pub fn shares_contacts(&self, members: usize) -> bool {
         members <= self.limits.roster_items_max
     }
 
-    /// Whether a principal may create, change or remove a group with these settings, change its members, or invite users to it.
+    /// Whether a principal may create, change or remove a group with these settings, change its
+    /// members, or invite users to it.
     ///
-    /// The principal must have everything that the group grants. For a change of settings, ask for the old and the new ones.
+    /// The principal must have everything that the group grants. For a change of settings, ask for
+    /// the old and the new ones.
     pub fn may_change_group(&self, principal: Principal<'_>, id: &GroupId, group: &Group) -> bool {
         let has_all = |target| {
             let is_needed =

@@ -31,8 +31,9 @@ pub(super) fn member_bytes(address: &str, name: &[u8]) -> usize {
     ENTRY_BYTES + 2 * address.len() + name.len()
 }
 
-/// Refuses a change that replaces `old` bytes by more, if the groups of the domain would then exceed their quota.
-/// The usage comes from the copy of this node, so a command without a node has no quota.
+/// Refuses a change that replaces `old` bytes by more, if the groups of the domain would then
+/// exceed their quota. The usage comes from the copy of this node, so a command without a
+/// node has no quota.
 pub(super) fn check(
     host: &impl AccountEnvironment,
     domain: &str,

@@ -1,6 +1,8 @@
-//! Reads groups from the store into the copy of a node. Only one task of a node may do this at a time.
+//! Reads groups from the store into the copy of a node. Only one task of a node may
+//! do this at a time.
 //!
-//! A revision is written after its data and read before it. So a read that overlaps a change is always followed by another read.
+//! A revision is written after its data and read before it. So a read that overlaps a change is
+//! always followed by another read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,7 +76,8 @@ fn set(host: &impl AccountEnvironment, id: &GroupId, new: Option<Loaded>, affect
     affected.rule_owners.extend(owner.map(str::to_owned));
 }
 
-/// Reads all groups and lists of rules whose revisions have changed. Without a change this takes two queries.
+/// Reads all groups and lists of rules whose revisions have changed. Without a change this
+/// takes two queries.
 ///
 /// # Errors
 /// The store failed. `affected` covers the groups that were read before.

@@ -22,7 +22,8 @@ table! {
     /// The same for each domain with groups.
     pub GROUP_DOMAINS: Map<str, Vec<u8>> = "group-domains", Codec::BYTES,
     owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Fail, flags: [Access];
-    /// Unfinished operations with their times in milliseconds. Each field is an id, a line feed and a random number.
+    /// Unfinished operations with their times in milliseconds. Each field is an id, a line feed
+    /// and a random number.
     pub GROUP_CHANGES: Map<str, u64> = "group-changes", Codec::JSON,
     owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Access];
 }
@@ -55,7 +56,8 @@ pub async fn get(
     Ok(stored.map(|json| read_group(id, json)))
 }
 
-/// Up to `limit` groups of a domain whose ids follow `after`, in the order of their ids. An empty `after` gives the first page.
+/// Up to `limit` groups of a domain whose ids follow `after`, in the order of their ids. An empty
+/// `after` gives the first page.
 ///
 /// # Errors
 /// The store failed.
@@ -80,7 +82,8 @@ pub async fn list(
     Ok(page.into_iter().flatten().map(read).collect())
 }
 
-/// Up to `limit` members whose addresses follow `after`, in the order of their addresses. An empty `after` gives the first page.
+/// Up to `limit` members whose addresses follow `after`, in the order of their addresses. An empty
+/// `after` gives the first page.
 ///
 /// # Errors
 /// The store failed.

@@ -1,4 +1,5 @@
-//! Rate limits that features keep for a domain. They are not replicated, so a new owner starts with full budgets.
+//! Rate limits that features keep for a domain. They are not replicated, so a new owner starts
+//! with full budgets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

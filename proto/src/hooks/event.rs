@@ -37,14 +37,15 @@ pub enum HookPoint {
 pub enum Event<'a> {
     /// A client's stanza has passed all filters and is being routed.
     Sent(&'a Stanza),
-    /// An incoming stanza was delivered to these clients. The list is empty if the stanza was stored, refused or answered.
+    /// An incoming stanza was delivered to these clients. The list is empty if the stanza was
+    /// stored, refused or answered.
     Delivered(&'a Stanza, &'a [SessionId]),
     /// An incoming message was stored offline under this id, because no client could take it.
     StoredOffline(&'a Stanza, u64),
     /// A client has bound a resource.
     Bound,
-    /// A client has sent its initial presence. The presence was broadcast, and the client was sent the presence of its
-    /// contacts.
+    /// A client has sent its initial presence. The presence was broadcast, and the client was sent
+    /// the presence of its contacts.
     Available(&'a Stanza),
     /// A client has become unavailable, with this presence.
     Unavailable(&'a Stanza),
@@ -64,13 +65,15 @@ pub enum Event<'a> {
     SubscriptionRequest(&'a Stanza),
     /// A client has become active (`true`) or inactive (XEP-0352).
     ClientState(bool),
-    /// Clients have lost their access. Their sessions end after this event, unless they have logged out themselves.
+    /// Clients have lost their access. Their sessions end after this event, unless they have
+    /// logged out themselves.
     Revoked(&'a Revocation),
     /// The shared groups of an account with clients may have changed, or a client is being bound.
     Groups,
     /// This other site may have lost its rooms, or stanzas of them: see [`crate::site::repair`].
     SiteRefresh(SiteId),
-    /// A timer has fired. It may belong to another feature, so the hook must check its own [`next_timer`](super::State::next_timer).
+    /// A timer has fired. It may belong to another feature, so the hook must check its own
+    /// [`next_timer`](super::State::next_timer).
     Timer,
 }
 

@@ -1,5 +1,5 @@
-//! The interface of features. A feature is one specification in one file. It declares its announcements, the requests
-//! that it answers, its hooks, and its replicated state.
+//! The interface of features. A feature is one specification in one file. It declares its
+//! announcements, the requests that it answers, its hooks, and its replicated state.
 
 mod budgets;
 mod event;
@@ -32,7 +32,8 @@ pub enum AddressKind {
     Host,
     /// The conference service of a hosted domain.
     Rooms,
-    /// The publish-subscribe service of a hosted domain. A request that names a node goes to that node instead.
+    /// The publish-subscribe service of a hosted domain. A request that names a node goes to
+    /// that node instead.
     PubSub,
     /// The file upload service of a hosted domain.
     Upload,
@@ -115,7 +116,8 @@ impl<E: Into<StanzaError>> From<Result<Self, E>> for IqAnswer {
     }
 }
 
-/// The facts about one message at an account. They pass from its filters to the hooks of [`Event::Sent`] or [`Event::Delivered`].
+/// The facts about one message at an account. They pass from its filters to the hooks of
+/// [`Event::Sent`] or [`Event::Delivered`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Delivery {
     /// The id of the message in the account's archive, if it was archived.
@@ -126,14 +128,16 @@ pub struct Delivery {
     pub is_later_copy: bool,
 }
 
-/// The context of a hook at an account. With another `M`, the context at a host or at a node of a service.
+/// The context of a hook at an account. With another `M`, the context at a host or at a
+/// node of a service.
 pub struct Cx<'a, 'e, M: Machine = Session> {
     /// The kind of address that the stanza was sent to.
     pub address_kind: AddressKind,
-    /// The machine that runs the hook. Stanzas from a client, and its requests to a host, run at the sender's session. Other
-    /// stanzas run at the receiver.
+    /// The machine that runs the hook. Stanzas from a client, and its requests to a host, run at
+    /// the sender's session. Other stanzas run at the receiver.
     pub session: &'a mut M,
-    /// The client of this account that sends or receives; `None` if the stanza comes from elsewhere.
+    /// The client of this account that sends or receives; `None` if the stanza
+    /// comes from elsewhere.
     pub sid: Option<SessionId>,
     /// The facts about the stanza that the hook handles.
     pub delivery: Delivery,
@@ -185,7 +189,8 @@ impl Cx<'_, '_> {
     /// Changes a feature's state of one client.
     pub fn change_client<S: State>(&mut self, sid: SessionId, change: &S::Change) {
         let change = FeatureChange::new::<S>(change);
-        // Clients repeat the same settings at each login. A setting that changes nothing is not replicated.
+        // Clients repeat the same settings at each login. A setting that changes nothing
+        // is not replicated.
         if self
             .session
             .resource(sid)
@@ -195,8 +200,8 @@ impl Cx<'_, '_> {
         }
     }
 
-    /// Changes a feature's state of this account, and continues when the change is durable. If the change cannot be
-    /// stored, it is undone, and an error asks the user to try again.
+    /// Changes a feature's state of this account, and continues when the change is durable. If the
+    /// change cannot be stored, it is undone, and an error asks the user to try again.
     pub fn save<S: State>(
         &mut self,
         change: &S::Change,
@@ -241,14 +246,16 @@ impl Cx<'_, '_> {
         });
     }
 
-    /// Changes and stores the state of a feature when no request waits for the result. See [`Step::persist`].
+    /// Changes and stores the state of a feature when no request waits for the result. See
+    /// [`Step::persist`].
     pub fn persist<S: State>(&mut self, change: &S::Change) {
         if let Some((write, _)) = self.change_stored::<S>(change) {
             self.step.persist(vec![write]);
         }
     }
 
-    /// Applies a change. Returns the write of the new state and its JSON, unless the account is anonymous.
+    /// Applies a change. Returns the write of the new state and its JSON, unless the
+    /// account is anonymous.
     fn change_stored<S: State>(&mut self, change: &S::Change) -> Option<(Write, Option<String>)> {
         self.change::<S>(change);
         let new = self.session.features.json(S::NAME);

@@ -1,6 +1,7 @@
 //! The hook points of accounts, and the hooks that features have registered for each.
 //!
-//! Each hook point has one list of hooks, in the order of the features. A hook point without hooks costs almost nothing.
+//! Each hook point has one list of hooks, in the order of the features. A hook point without hooks
+//! costs almost nothing.
 
 use jid::{BareJid, FullJid};
 use minidom::Element;
@@ -19,13 +20,15 @@ use crate::store::Write;
 /// Where a feature may change, drop or refuse a stanza at an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Filter {
-    /// A local client has sent the stanza. `from` is set, and [`Cx::address_kind`] is the kind of the receiver's address.
+    /// A local client has sent the stanza. `from` is set, and [`Cx::address_kind`] is the kind of
+    /// the receiver's address.
     FromClient,
     /// The stanza has arrived at a local account and is not delivered yet.
     ToAccount,
     /// The stanza leaves for one local client.
     ToClient,
-    /// The server probes the local contacts of a client that has come online. A feature can only add children.
+    /// The server probes the local contacts of a client that has come online. A feature can
+    /// only add children.
     Probe,
 }
 
@@ -56,7 +59,8 @@ type IndexItem = fn(&Session, &Element, &Env<'_>) -> Option<Write>;
 /// The hooks of one personal eventing node (XEP-0163), at every account.
 #[derive(Clone, Copy, Default)]
 pub struct NodeHooks {
-    /// Returns a write that is stored together with the newest item, if everybody may read the node.
+    /// Returns a write that is stored together with the newest item, if everybody
+    /// may read the node.
     pub index: Option<IndexItem>,
     /// Returns a write that is stored together with the deletion of the node of this account.
     pub deleted: Option<fn(&BareJid) -> Write>,
@@ -77,7 +81,8 @@ pub enum NodeChange {
     Configured,
 }
 
-/// The key of a request handler: the kind of address, the IQ type, and the namespace and name of the payload.
+/// The key of a request handler: the kind of address, the IQ type, and the namespace and
+/// name of the payload.
 pub(super) type RequestKey = (AddressKind, IqType, &'static str, &'static str);
 
 /// The registrations of all features.
@@ -116,7 +121,8 @@ impl Hooks {
         self.disco_forms.push(Box::new(form));
     }
 
-    /// Adds to the stream features that a logged-in client of a domain is offered (RFC 6120 §4.3.2).
+    /// Adds to the stream features that a logged-in client of a domain is offered
+    /// (RFC 6120 §4.3.2).
     pub fn stream_feature(
         &mut self,
         feature: impl Fn(&Domain, &Env<'_>) -> Option<Element> + Send + Sync + 'static,
@@ -124,9 +130,9 @@ impl Hooks {
         self.stream_features.push(Box::new(feature));
     }
 
-    /// Handles a request that comes together with the binding of a resource (XEP-0386 §3.2), and returns the answer for
-    /// the client. The request can be repeated if a node died before it answered. The hook must not deliver anything to
-    /// the client yet.
+    /// Handles a request that comes together with the binding of a resource (XEP-0386 §3.2), and
+    /// returns the answer for the client. The request can be repeated if a node died before it
+    /// answered. The hook must not deliver anything to the client yet.
     pub fn on_inline_bind(
         &mut self,
         ns: &'static str,
@@ -136,8 +142,8 @@ impl Hooks {
         self.inline_bind.push(((ns, name), Box::new(answer)));
     }
 
-    /// Answers a request of type `get` at a session. `iq.from` and `iq.to` are set. If `place` is a host, only local clients
-    /// get this answer; see [`Hooks::host_iq`].
+    /// Answers a request of type `get` at a session. `iq.from` and `iq.to` are set. If `place` is a
+    /// host, only local clients get this answer; see [`Hooks::host_iq`].
     pub fn iq_get<F>(
         &mut self,
         address_kind: AddressKind,
@@ -165,7 +171,8 @@ impl Hooks {
             .push(((address_kind, IqType::Set, ns, name), Box::new(answer)));
     }
 
-    /// Answers a request to one of [`AddressKind::HOSTS`] from any sender: a local client, another server or a component.
+    /// Answers a request to one of [`AddressKind::HOSTS`] from any sender: a local client, another
+    /// server or a component.
     pub fn host_iq(
         &mut self,
         address_kind: AddressKind,
@@ -180,7 +187,8 @@ impl Hooks {
             .push(((address_kind, kind, ns, name), answer.at_host));
     }
 
-    /// Registers a filter for messages and presence that arrive at a [`Host`]. It may change, drop or refuse them.
+    /// Registers a filter for messages and presence that arrive at a [`Host`]. It may change,
+    /// drop or refuse them.
     pub fn host_filter<F>(&mut self, hook: F)
     where
         F: Fn(&mut Cx<'_, '_, Host>, &mut Stanza) -> Verdict + Send + Sync + 'static,
@@ -196,8 +204,8 @@ impl Hooks {
         self.filters[filter as usize].push(Box::new(hook));
     }
 
-    /// Registers a filter for stanzas from other servers and components. `from` and `to` are set. The hook gets the budgets
-    /// of the sender's domain.
+    /// Registers a filter for stanzas from other servers and components. `from` and `to` are set.
+    /// The hook gets the budgets of the sender's domain.
     pub fn filter_external(&mut self, hook: OnExternal) {
         self.external_filters.push(hook);
     }
@@ -223,17 +231,20 @@ impl Hooks {
         self.hidden_resources = Some(resources);
     }
 
-    /// Registers a rule that withholds stanzas from all clients of the account. The rule also applies to queued stanzas.
+    /// Registers a rule that withholds stanzas from all clients of the account. The rule also
+    /// applies to queued stanzas.
     pub fn withhold(&mut self, withholds: fn(&Session, &Stanza, &Env<'_>) -> bool) {
         self.withholds.push(withholds);
     }
 
-    /// Registers a hook that sees each request before its handler. If the hook returns `None`, the request continues.
+    /// Registers a hook that sees each request before its handler. If the hook returns `None`, the
+    /// request continues.
     pub fn intercept_iq(&mut self, answer: Handler<Option<IqAnswer>>) {
         self.interceptors.push(answer);
     }
 
-    /// Registers a rule that marks clients as inactive. An account with only inactive clients counts as idle.
+    /// Registers a rule that marks clients as inactive. An account with only inactive
+    /// clients counts as idle.
     pub fn inactive_clients(&mut self, is_inactive: fn(&Resource) -> bool) {
         self.inactive.push(is_inactive);
     }
@@ -243,7 +254,8 @@ impl Hooks {
         self.sleeping = Some(hooks);
     }
 
-    /// Adds stanzas that each new connection of a component gets. The argument is the domain of the component.
+    /// Adds stanzas that each new connection of a component gets. The argument is the
+    /// domain of the component.
     pub fn greet_component(&mut self, stanzas: OnComponentOpened) {
         self.component_greetings.push(stanzas);
     }

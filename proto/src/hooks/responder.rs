@@ -1,6 +1,8 @@
-//! The two machines that answer requests to a host, and the requests that these machines send themselves.
+//! The two machines that answer requests to a host, and the requests that these
+//! machines send themselves.
 //!
-//! A local client gets its answer from its own [`Session`], so it passes no singleton. All other senders reach the [`Host`].
+//! A local client gets its answer from its own [`Session`], so it passes no singleton. All other
+//! senders reach the [`Host`].
 
 use std::fmt::{self, Debug, Formatter};
 
@@ -47,8 +49,8 @@ pub trait Responder: AccountOrService {
         step.route(iq);
     }
 
-    /// Sends a request from the address of the machine, and continues with the answer. `None`: no answer came in 30 s, or
-    /// 256 requests are open.
+    /// Sends a request from the address of the machine, and continues with the answer. `None`: no
+    /// answer came in 30 s, or 256 requests are open.
     fn request(
         &mut self,
         kind: IqType,
@@ -139,7 +141,8 @@ pub struct Handler<R> {
     pub at_host: fn(&mut Cx<'_, '_, Host>, &Stanza) -> R,
 }
 
-/// Builds a [`Handler`] from a function that is generic over [`Responder`], or from a closure that calls one.
+/// Builds a [`Handler`] from a function that is generic over [`Responder`], or from a
+/// closure that calls one.
 #[macro_export]
 macro_rules! handler {
     ($function:expr) => {
@@ -173,7 +176,8 @@ struct Request<M: Machine> {
     then: OnAnswer<M>,
 }
 
-/// Open requests. They are not replicated. If the owner dies, the next owner repeats them where it needs the answer.
+/// Open requests. They are not replicated. If the owner dies, the next owner repeats them where
+/// it needs the answer.
 pub struct Requests<M: Machine>(Vec<Request<M>>);
 
 impl<M: Machine> Requests<M> {

@@ -1,4 +1,5 @@
-//! The hooks of rooms: requests, filters, events, presence, the configuration form and service discovery.
+//! The hooks of rooms: requests, filters, events, presence, the configuration form and
+//! service discovery.
 
 use jid::BareJid;
 use minidom::Element;
@@ -48,11 +49,14 @@ pub enum RoomHookPoint {
 /// An event of a room.
 #[derive(Clone, Copy, Debug)]
 pub enum RoomEvent<'a> {
-    /// The room has admitted a client of this user, which sent this presence. No occupant has been told yet.
+    /// The room has admitted a client of this user, which sent this presence. No occupant
+    /// has been told yet.
     Joining(&'a BareJid, &'a Stanza),
-    /// A client of this occupant has entered, and has been sent the presences, the history and the subject.
+    /// A client of this occupant has entered, and has been sent the presences, the
+    /// history and the subject.
     Joined(&'a Occupant),
-    /// A client of this user has left or was removed. A room that is destroyed does not report this.
+    /// A client of this user has left or was removed. A room that is destroyed
+    /// does not report this.
     Left(&'a BareJid),
     /// The room has sent a message to all occupants. Changes of the subject are not reported.
     MessageSent {
@@ -71,7 +75,8 @@ pub enum RoomEvent<'a> {
     AccountRemoved(&'a BareJid),
     /// The room ends. Its state is cleared after this event.
     Destroying,
-    /// A timer has fired. It may belong to another feature, so the hook must check its own [`super::State::next_timer`].
+    /// A timer has fired. It may belong to another feature, so the hook must check its own
+    /// [`super::State::next_timer`].
     Timer,
 }
 
@@ -167,12 +172,14 @@ impl Hooks {
         self.room.events[point as usize].push(Box::new(hook));
     }
 
-    /// Sets the element, as XML, that identifies a user in messages and presence. The first registration wins.
+    /// Sets the element, as XML, that identifies a user in messages and presence. The first
+    /// registration wins.
     pub fn room_author(&mut self, element: fn(&Room, &BareJid) -> String) {
         self.room.author.get_or_insert(element);
     }
 
-    /// Reserves an element for the room, which removes it from the messages and the presence of occupants.
+    /// Reserves an element for the room, which removes it from the messages and the
+    /// presence of occupants.
     pub fn room_reserve(&mut self, ns: &'static str, name: &'static str) {
         self.room.reserved.push((name, ns));
         self.room.reserved_facts |= Facts::of(name, ns);
@@ -183,20 +190,23 @@ impl Hooks {
         self.room.relayed.push(((name, ns), rule));
     }
 
-    /// Changes each presence of an occupant that the room sends. A client that enters causes one call for each occupant.
+    /// Changes each presence of an occupant that the room sends. A client that enters causes one
+    /// call for each occupant.
     pub fn room_presence(&mut self, build: fn(&Room, &Occupant, &mut Stanza)) {
         self.room.presence.push(build);
     }
 
-    /// Adds a field with one value to the configuration form (XEP-0045 §10.2). The value of `field` is the default.
+    /// Adds a field with one value to the configuration form (XEP-0045 §10.2). The value of
+    /// `field` is the default.
     ///
-    /// The room checks booleans, options and the length of a submitted value; `is_valid` checks the rest. The room
-    /// replicates and stores the value, and [`Room::setting`] reads it.
+    /// The room checks booleans, options and the length of a submitted value; `is_valid` checks the
+    /// rest. The room replicates and stores the value, and [`Room::setting`] reads it.
     pub fn room_setting(&mut self, field: Field, is_valid: fn(&str) -> bool) {
         self.room.settings.push((field, is_valid));
     }
 
-    /// Adds a field to disco#info of a room (XEP-0045 §6.4). The flag says whether the requester may see the room's content.
+    /// Adds a field to disco#info of a room (XEP-0045 §6.4). The flag says whether the requester
+    /// may see the room's content.
     pub fn room_info(&mut self, field: fn(&Room, bool) -> Option<Field>) {
         self.room.info.push(field);
     }

@@ -1,7 +1,8 @@
 //! Replicated state that features own. The core does not interpret it.
 //!
-//! State and changes are JSON, on links and in the store. [`crate::wire`] says how a version adds a field.
-//! Only a change that is a stanza has the encoding of links. A node that does not know a feature keeps its state unchanged.
+//! State and changes are JSON, on links and in the store. [`crate::wire`] says how a version adds a
+//! field. Only a change that is a stanza has the encoding of links. A node that does not know a
+//! feature keeps its state unchanged.
 
 use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
@@ -25,8 +26,8 @@ crate::store::table! {
     owner: Address, removal: Retire, moved: Yes, readers: None, damaged: Fail
 }
 
-/// The state of a feature for an account, a client or a room. It does not exist before its first change, and costs
-/// nothing until then.
+/// The state of a feature for an account, a client or a room. It does not exist before its first
+/// change, and costs nothing until then.
 pub trait State:
     Clone + Debug + Default + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static
 {
@@ -36,39 +37,43 @@ pub trait State:
     /// The name of the state, on links and in the store. It never changes.
     const NAME: &'static str;
 
-    /// The effect of a damaged value of this state on the load of its owner. `Skip` suits a state whose loss grants nothing.
+    /// The effect of a damaged value of this state on the load of its owner. `Skip` suits a state
+    /// whose loss grants nothing.
     const DAMAGED: Damaged = Damaged::Fail;
 
-    /// Whether a load ignores a stored value. A room that becomes persistent stores all its states, so each state of a room
-    /// with a [`ClusterTime`] needs this.
+    /// Whether a load ignores a stored value. A room that becomes persistent stores all its states,
+    /// so each state of a room with a [`ClusterTime`] needs this.
     const IS_TRANSIENT: bool = false;
 
-    /// Whether the state returns with a single account or room from a backup. A state that describes sessions or devices must not.
+    /// Whether the state returns with a single account or room from a backup. A state that
+    /// describes sessions or devices must not.
     const IS_RESTORED: bool = false;
 
     /// Applies a change. No other code changes the state.
     fn apply(&mut self, change: Self::Change);
 
-    /// The time of the next [`HookPoint::Timer`](super::HookPoint::Timer), or of the same event of a room. An
-    /// account with such a time stays in memory.
+    /// The time of the next [`HookPoint::Timer`](super::HookPoint::Timer), or of the same event of
+    /// a room. An account with such a time stays in memory.
     fn next_timer(&self) -> Option<ClusterTime> {
         None
     }
 
-    /// The accounts to which the state gives a right, each with its reason in [`crate::accounts::references`].
-    /// The new home of a moved address builds that index from them.
+    /// The accounts to which the state gives a right, each with its reason in
+    /// [`crate::accounts::references`]. The new home of a moved address builds
+    /// that index from them.
     fn references(&self) -> Vec<(BareJid, String)> {
         Vec::new()
     }
 
-    /// The changes that end the rights of an account in [`State::references`]. A restore applies them for accounts that are gone.
+    /// The changes that end the rights of an account in [`State::references`]. A restore applies
+    /// them for accounts that are gone.
     fn revocations(&self, _account: &BareJid) -> Vec<Self::Change> {
         Vec::new()
     }
 
-    /// Builds the state from fields that the feature itself writes to
-    /// [`FEATURES`]. With such fields, a change of a large state writes
-    /// little. The stored name is [`State::NAME`], a line feed and the name given here. `None`: a field is damaged.
+    /// Builds the state from fields that the feature itself writes to [`FEATURES`]. With such
+    /// fields, a change of a large state writes little. The stored name is [`State::NAME`], a line
+    /// feed and the name given here. `None`: a field is damaged.
     fn from_fields(_fields: &[(&str, &str)]) -> Option<Self> {
         Some(Self::default())
     }
@@ -94,7 +99,8 @@ pub struct FeatureChange {
     decoded: Decoded,
 }
 
-/// The [`State::Change`] that the JSON of a change encodes, if that value is at hand. Then applying the change parses nothing.
+/// The [`State::Change`] that the JSON of a change encodes, if that value is at hand. Then applying
+/// the change parses nothing.
 ///
 /// It is only a cache: a clone is empty, and all values are equal.
 #[derive(Debug, Default)]
@@ -135,7 +141,8 @@ impl FeatureChange {
         }
     }
 
-    /// As [`FeatureChange::new`], for the change `Some(stanza)`. No node writes or parses JSON for it.
+    /// As [`FeatureChange::new`], for the change `Some(stanza)`. No node writes or
+    /// parses JSON for it.
     pub fn stanza<S: State<Change = Option<Stanza>>>(stanza: Stanza) -> Self {
         Self {
             name: S::NAME.into(),
@@ -288,7 +295,8 @@ impl States {
         })
     }
 
-    /// Reads the fields of [`FEATURES`]. After an error, the states that are not damaged are still present.
+    /// Reads the fields of [`FEATURES`]. After an error, the states that are not damaged
+    /// are still present.
     pub fn restore(
         &mut self,
         owner: &str,
@@ -342,7 +350,8 @@ impl States {
         FEATURES.set_or_remove(owner, name, self.json(name).as_ref())
     }
 
-    /// Builds states from names and JSON. The fields of a known state are merged; those of an unknown state stay unchanged.
+    /// Builds states from names and JSON. The fields of a known state are merged; those of an
+    /// unknown state stay unchanged.
     fn collect(all: &[(String, String)]) -> Self {
         let mut entries = vec![];
         let mut parts: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
@@ -382,7 +391,8 @@ impl Entry {
         known.map_or_else(|| Self::Unknown(name.into(), json.into()), Self::Known)
     }
 
-    /// Applies a change, which was validated when it was decoded. `None`: the result is the default state.
+    /// Applies a change, which was validated when it was decoded. `None`: the result is
+    /// the default state.
     fn changed(old: Option<Self>, name: &str, json: &str, decoded: Decoded) -> Option<Self> {
         let old = old.or_else(|| Some(Self::Known((kind(name)?.default)())))?;
         match old {
@@ -545,7 +555,8 @@ impl StateKind {
     }
 }
 
-/// The state types that this process knows, by name. The table is global because serde gives a decoder no context.
+/// The state types that this process knows, by name. The table is global because serde gives a
+/// decoder no context.
 static KINDS: LazyLock<RwLock<HashMap<&'static str, StateKind>>> = LazyLock::new(|| {
     let core = crate::session::state_kinds()
         .into_iter()
@@ -553,7 +564,8 @@ static KINDS: LazyLock<RwLock<HashMap<&'static str, StateKind>>> = LazyLock::new
     RwLock::new(core.map(|kind| (kind.name, kind)).collect())
 });
 
-/// Adds a state type to the table. A node does this for all its features before it decodes any state.
+/// Adds a state type to the table. A node does this for all its features before it
+/// decodes any state.
 pub(super) fn register<S: State>() {
     KINDS.write().insert(S::NAME, StateKind::of::<S>());
 }

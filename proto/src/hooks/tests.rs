@@ -1,4 +1,5 @@
-//! Each hook that a feature can declare is called, and state that this version does not know is carried along.
+//! Each hook that a feature can declare is called, and state that this version does not
+//! know is carried along.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! State of features that is neither replicated nor stored. It is lost when its entity moves or leaves memory.
+//! State of features that is neither replicated nor stored. It is lost when its entity
+//! moves or leaves memory.
 
 use std::any::Any;
 use std::fmt::Debug;

@@ -1,6 +1,7 @@
 //! The entries of the searchable lists, and their terms in the index.
 //!
-//! A field of the index is a term and an address. Each term ends with a line feed or a space, which no address contains.
+//! A field of the index is a term and an address. Each term ends with a line feed or a space, which
+//! no address contains.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,7 +69,8 @@ pub(super) fn user_words(member: &str, text: &str) -> Vec<String> {
         .collect()
 }
 
-/// The beginnings of the terms for a text of a room, in lower case. In scripts without spaces, each character is a word.
+/// The beginnings of the terms for a text of a room, in lower case. In scripts without spaces, each
+/// character is a word.
 pub(super) fn room_words(text: &str) -> Vec<String> {
     let is_word = |char: char| matches!(char, '\u{e00}'..='\u{109f}' | '\u{1780}'..='\u{17ff}' | '\u{2e80}'..);
     let words = text.split(|char: char| is_word(char) || !char.is_alphanumeric());
@@ -79,7 +81,8 @@ pub(super) fn room_words(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// The part of a text before the first `@`. All rooms of a list have the same domain, so the index leaves it out.
+/// The part of a text before the first `@`. All rooms of a list have the same domain, so the
+/// index leaves it out.
 pub(super) fn without_domain(text: &str) -> &str {
     text.split('@').next().unwrap_or_default()
 }
@@ -155,7 +158,8 @@ pub(super) async fn read_occupants(
         .collect())
 }
 
-/// Some entries of a list, or all, by address. With a time, rooms have their number of occupants at that time.
+/// Some entries of a list, or all, by address. With a time, rooms have their number of
+/// occupants at that time.
 pub(super) async fn read(
     store: &impl Store,
     list: &Key,

@@ -1,7 +1,8 @@
-//! Keeps the search index and the count of a long list equal to the list. Any number of nodes can do this at the same time.
+//! Keeps the search index and the count of a long list equal to the list. Any number of nodes can
+//! do this at the same time.
 //!
-//! A node calls [`update`] after it has written a list. [`check`] builds the index, and finds all other changes: those of an
-//! import and of a node that has died.
+//! A node calls [`update`] after it has written a list. [`check`] builds the index, and finds all
+//! other changes: those of an import and of a node that has died.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,8 @@ const CHECKED_AT_ONCE_MAX: u64 = 100_000;
 const PAGE_SIZE: usize = 256;
 /// A batch ends after the entry with which it reaches this number of writes.
 const BATCH_WRITES_MAX: usize = 512;
-/// An entry that keeps changing is written this many times. The writer of its last change updates it again.
+/// An entry that keeps changing is written this many times. The writer of its last
+/// change updates it again.
 const ROUNDS_MAX: usize = 8;
 /// The field of [`LIST_STATE`] with the [`IndexState`].
 const INDEX: &str = "index";
@@ -141,7 +143,8 @@ pub async fn recount(store: &impl ListWriter, list: &Key) -> Result<Recount, Sto
     })
 }
 
-/// Counts a list, and compares each of its entries with the index. Builds the index of a long list that has none.
+/// Counts a list, and compares each of its entries with the index. Builds the index of a long
+/// list that has none.
 ///
 /// # Errors
 /// The store failed. The next call continues the work.
@@ -193,8 +196,9 @@ pub async fn update(
     Ok(())
 }
 
-/// Writes the differences, and reads the entries again. If an entry has changed meanwhile, the write can have undone the work of
-/// another node. So the next round writes all terms of that entry.
+/// Writes the differences, and reads the entries again. If an entry has changed
+/// meanwhile, the write can have undone the work of another node. So the next round
+/// writes all terms of that entry.
 async fn update_page(
     store: &impl ListWriter,
     list: &Key,
@@ -237,7 +241,8 @@ async fn update_page(
     Ok(())
 }
 
-/// The writes that give an address the terms `new`. The index may have the terms `possible`, and has the terms `certain`.
+/// The writes that give an address the terms `new`. The index may have the terms `possible`, and
+/// has the terms `certain`.
 fn replacement(
     list: &Key,
     address: &str,

@@ -1,8 +1,8 @@
 //! Searches and counts in the lists of a domain, at a cost that does not depend on their length.
 //!
-//! Accounts and rooms write only the lists ([`crate::store::catalogue::Flag::Indexed`]).
-//! The nodes derive an index and a count from each long list
-//! ([`index`]). A short list has neither, and is read whole. The index only yields candidates: a [`Search`] checks each in the list.
+//! Accounts and rooms write only the lists ([`crate::store::catalogue::Flag::Indexed`]). The nodes
+//! derive an index and a count from each long list ([`index`]). A short list has neither, and is
+//! read whole. The index only yields candidates: a [`Search`] checks each in the list.
 
 mod entries;
 pub mod index;
@@ -38,7 +38,8 @@ const COUNTED_MAX: u64 = 10_000;
 pub enum ListQuery {
     /// A search. [`Search::matches`] reads the reply.
     Search(Box<Search>),
-    /// The number of fields of a list as [`Reply::Count`]. It can be outdated: see [`stored_count`].
+    /// The number of fields of a list as [`Reply::Count`]. It can be outdated:
+    /// see [`stored_count`].
     Count(Key),
 }
 
@@ -63,8 +64,9 @@ impl ListQuery {
     }
 }
 
-/// The number of fields of a long list at its last count: see [`index::recount`].
-/// `None`: the list is short, and the caller must count. A quota always counts, because other processes can have added any number.
+/// The number of fields of a long list at its last count: see [`index::recount`]. `None`: the
+/// list is short, and the caller must count. A quota always counts, because other processes can
+/// have added any number.
 ///
 /// # Errors
 /// The store failed.

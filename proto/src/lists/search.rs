@@ -1,7 +1,8 @@
 //! Searches in the list of users (XEP-0055) and in the list of rooms (XEP-0045 §6.3, XEP-0433).
 //!
-//! With an index, the rarest condition yields the candidates. If all conditions are frequent, the search reads the rooms in the
-//! requested order until its page is full. Users have no order, so the first candidates of one condition are enough.
+//! With an index, the rarest condition yields the candidates. If all conditions are frequent, the
+//! search reads the rooms in the requested order until its page is full. Users have no order, so
+//! the first candidates of one condition are enough.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +24,8 @@ const CANDIDATES_FIRST: usize = 256;
 const WORDS_MAX: usize = 4;
 /// The number of entries that are read at once, if the first candidates have not filled the page.
 const ENTRIES_AT_ONCE: usize = 500;
-/// The number of records for which a user pays at most, whatever other sites report. A search with an index reads fewer.
+/// The number of records for which a user pays at most, whatever other sites report. A search with
+/// an index reads fewer.
 const RECORDS_MAX: usize = 40_000;
 /// The beginning of the field of a reply that has a [`Summary`]. No sort key begins so.
 const SUMMARY: char = '\n';
@@ -46,7 +48,8 @@ pub struct Search {
 /// The list and the conditions of a [`Search`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Filter {
-    /// Users. Each pair names a member of their entries, and the beginning of one of its words in lower case.
+    /// Users. Each pair names a member of their entries, and the beginning of one of its
+    /// words in lower case.
     Users(Vec<(String, String)>),
     /// All public rooms by address, without their numbers of occupants.
     PublicRooms,
@@ -57,7 +60,8 @@ pub enum Filter {
 /// Conditions for public rooms.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomFilter {
-    /// Texts in lower case that must all occur. The index finds them only at the beginning of words.
+    /// Texts in lower case that must all occur. The index finds them only at the
+    /// beginning of words.
     pub words: Vec<String>,
     /// Whether the words may be in the name, in the description, and in the address.
     pub places: [bool; 3],
@@ -72,7 +76,8 @@ pub struct RoomFilter {
 /// The result of a [`Search`] at all sites.
 #[derive(Debug, Default)]
 pub struct Matches {
-    /// The entries with their sort keys, in ascending order. They include the requested page, and can have more.
+    /// The entries with their sort keys, in ascending order. They include the requested page,
+    /// and can have more.
     pub entries: Vec<(String, Entry)>,
     /// Whether these are all matches of the list, so that they can be counted.
     pub is_whole: bool,
@@ -82,7 +87,8 @@ pub struct Matches {
     pub records: usize,
 }
 
-/// How one site has searched. It is the name of a field of the reply, so that the replies of sites can be united.
+/// How one site has searched. It is the name of a field of the reply, so that the replies of
+/// sites can be united.
 #[derive(Default, Serialize, Deserialize)]
 struct Summary {
     is_whole: bool,
@@ -208,7 +214,8 @@ impl Search {
             })
     }
 
-    /// For each condition that the index has, the beginning of its terms. Long words come first, because they are rare.
+    /// For each condition that the index has, the beginning of its terms. Long words come first,
+    /// because they are rare.
     fn conditions(&self) -> Vec<String> {
         let mut words: Vec<_> = match &self.filter {
             Filter::Users(wanted) => wanted
@@ -289,7 +296,8 @@ impl<S: Store> Scan<'_, S> {
         Ok(entries)
     }
 
-    /// Reads a list without an index. Only rooms are counted, so a search for users ends when it has enough.
+    /// Reads a list without an index. Only rooms are counted, so a search for users ends
+    /// when it has enough.
     async fn read_all(&mut self) -> Result<(), StoreError> {
         self.summary.is_whole = !matches!(self.search.filter, Filter::Users(_));
         for entry in self.entries(None).await?.into_values() {
@@ -328,7 +336,8 @@ impl<S: Store> Scan<'_, S> {
         self.read_in_order().await
     }
 
-    /// The addresses in the first `limit` terms of a condition, and whether it has no further terms.
+    /// The addresses in the first `limit` terms of a condition, and whether it
+    /// has no further terms.
     async fn candidates(
         &mut self,
         condition: &str,
@@ -400,7 +409,8 @@ impl<S: Store> Scan<'_, S> {
         Ok(())
     }
 
-    /// Checks all indexed entries that follow the cursor, until the page is full or the limit of candidates is reached.
+    /// Checks all indexed entries that follow the cursor, until the page is full or the limit of
+    /// candidates is reached.
     async fn read_in_order(&mut self) -> Result<(), StoreError> {
         let (search, by_occupants) = (self.search, self.search.by_occupants().is_some());
         let (map, prefix) = if by_occupants {

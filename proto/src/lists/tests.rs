@@ -25,7 +25,8 @@ fn room(address: &str, name: &str, public: bool) -> Write {
     ROOMS.set("c", &address.parse().unwrap(), &listing)
 }
 
-/// A store with rooms of which every fifth is hidden, every third is occupied, and every hundredth has a rare name.
+/// A store with rooms of which every fifth is hidden, every third is occupied, and every
+/// hundredth has a rare name.
 fn store_with(numbers: impl Iterator<Item = usize>) -> MemoryStore {
     let mut store = MemoryStore::default();
     for number in numbers {

@@ -16,7 +16,8 @@ use crate::sasl::Credentials;
 use crate::site::reads::Gathered;
 use crate::store::{Query, StoreError};
 
-/// An operation waits five seconds for a lock. So many further attempts outlast the lock of a dead node.
+/// An operation waits five seconds for a lock. So many further attempts outlast the
+/// lock of a dead node.
 const LOCK_WAITS_MAX: u8 = 13;
 
 /// A query for the store or for the provider of accounts.
@@ -48,25 +49,30 @@ impl From<AccountQuery> for Read {
     }
 }
 
-/// Work for the node, with the type of its answer. Answers arrive in any order, and a new owner does not repeat the work.
+/// Work for the node, with the type of its answer. Answers arrive in any order, and a new owner
+/// does not repeat the work.
 pub enum Ask {
     /// Derive keys from a password, on a thread for slow work.
     DeriveKeys(Box<str>, ReplyTo<Credentials>),
     /// Run an operation on an account, at the site that has its data.
     Operate(BareJid, Operation, ReplyTo<Outcome>),
-    /// Broadcast a message to the nodes of all sites. The answer is the number of nodes that have not confirmed it in time.
+    /// Broadcast a message to the nodes of all sites. The answer is the number of nodes that have
+    /// not confirmed it in time.
     Broadcast(NodeBroadcast, ReplyTo<usize>),
     /// Pass a notification of a shared block list to the nodes that store the list.
     ChangeList(ListEvent, ReplyTo<()>),
     /// Count the accounts of a domain that are online, on all nodes.
     CountOnlineUsers(Box<str>, ReplyTo<OnlineUsers>),
-    /// Read from the stores of several sites. Only a failure of the own store, or of the one site that has the data, is an error.
+    /// Read from the stores of several sites. Only a failure of the own store, or of the one site
+    /// that has the data, is an error.
     Gather(Read, ReplyTo<Result<Gathered, StoreError>>),
-    /// Start to send a notification. The outcome arrives as a stanza, so a slow service does not keep the entity from moving.
+    /// Start to send a notification. The outcome arrives as a stanza, so a slow service does not
+    /// keep the entity from moving.
     Push(Box<DirectPush>, ReplyTo<()>),
 }
 
-/// The only source of an [`Answer`]. It makes the compiler check that an [`Ask`] gets a value of type `A`.
+/// The only source of an [`Answer`]. It makes the compiler check that an [`Ask`] gets a
+/// value of type `A`.
 pub struct ReplyTo<A>(PhantomData<A>);
 
 /// The value for the continuation of an [`Ask`].
@@ -113,8 +119,9 @@ impl<M: Machine> Step<'_, M> {
         }
     }
 
-    /// Repeats an operation of a former owner. That owner may have completed the operation, and may have died with its lock.
-    /// The caller of a creation or a closure has checked the account before. Other callers get the outcome unchanged.
+    /// Repeats an operation of a former owner. That owner may have completed the operation, and may
+    /// have died with its lock. The caller of a creation or a closure has checked the account
+    /// before. Other callers get the outcome unchanged.
     fn operate_again(
         &mut self,
         account: BareJid,
@@ -126,7 +133,8 @@ impl<M: Machine> Step<'_, M> {
         let ask = |to| Ask::Operate(address, attempt, to);
         self.ask(ask, move |machine, outcome: Outcome, step| {
             match (&operation, outcome) {
-                // A session gets one attempt. A later one could overwrite the change that has ended the session meanwhile.
+                // A session gets one attempt. A later one could overwrite the change that has ended
+                // the session meanwhile.
                 (Operation::SetPassword { by: Some(_), .. }, outcome) => {
                     then(machine, outcome, step)
                 }

@@ -35,7 +35,8 @@ impl Read {
         }
     }
 
-    /// The sites that may ask for this. A branch reads shared data and lists, but not the data of one account.
+    /// The sites that may ask for this. A branch reads shared data and lists, but not the
+    /// data of one account.
     pub fn senders(&self) -> Senders<'static> {
         match self {
             Self::Store(query) if readers(query) != Readers::All => Senders::Primary,
@@ -64,7 +65,8 @@ impl Read {
 }
 
 impl<M: Machine> Step<'_, M> {
-    /// Reads a list of all sites, or the data of an account at its home. Without sites this is [`Step::query`].
+    /// Reads a list of all sites, or the data of an account at its home. Without sites this
+    /// is [`Step::query`].
     pub fn gather<T: 'static, F>(&mut self, select: Select<T, impl Into<Read>>, then: F)
     where
         F: FnOnce(&mut M, Result<Gathered<T>, StoreError>, &mut Step<'_, M>) + Send + 'static,

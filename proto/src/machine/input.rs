@@ -1,4 +1,5 @@
-//! The inputs that the cluster brings to entities. Each kind of entity handles those that concern it.
+//! The inputs that the cluster brings to entities. Each kind of entity handles
+//! those that concern it.
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
@@ -11,7 +12,8 @@ use crate::site::link::Cursor;
 use crate::site::{Partition, SiteId};
 use crate::stanza::{Stanza, StanzaError};
 
-/// An input of an entity. A new variant goes before those that never cross links, because serde numbers these differently.
+/// An input of an entity. A new variant goes before those that never cross links, because serde
+/// numbers these differently.
 #[derive(Clone, Serialize, Deserialize)]
 pub enum Input {
     /// A socket has logged in and wants a session.
@@ -20,8 +22,9 @@ pub enum Input {
         socket: SocketId,
         /// The session.
         request: SessionRequest,
-        /// Another connection holds the requested session. The requesting connection was informed and has confirmed
-        /// that it still exists ([`ToSocket::HeldBy`](crate::machine::ToSocket::HeldBy)).
+        /// Another connection holds the requested session. The requesting connection was informed
+        /// and has confirmed that it still exists
+        /// ([`ToSocket::HeldBy`](crate::machine::ToSocket::HeldBy)).
         instead_of: Option<SocketId>,
     },
     /// A client of this account sent a stanza. `from` is not set yet.
@@ -40,7 +43,8 @@ pub enum Input {
         /// The event.
         event: SmEvent,
     },
-    /// The owner of this account has died, but the connection has not. It continues with the new owner.
+    /// The owner of this account has died, but the connection has not. It continues
+    /// with the new owner.
     Reattach {
         /// The session.
         sid: SessionId,
@@ -53,7 +57,8 @@ pub enum Input {
     Closed {
         /// The connection.
         socket: SocketId,
-        /// Whether the client may resume its session. For a server or a component: no planned close has settled its stream.
+        /// Whether the client may resume its session. For a server or a component: no planned close
+        /// has settled its stream.
         resumable: bool,
     },
     /// A stanza has arrived for this entity.
@@ -62,7 +67,8 @@ pub enum Input {
     Order(Order),
     /// An input for the outbox of a log to another site.
     Outbox(Box<crate::site::outbox::Input>),
-    /// The stanzas of one answer, from one account or room to one client of this account. The client gets all of them or none.
+    /// The stanzas of one answer, from one account or room to one client of this account. The
+    /// client gets all of them or none.
     Bundle(Vec<Stanza>),
     /// All connections of this node are lost.
     #[serde(skip)]
@@ -79,7 +85,8 @@ pub enum Input {
     /// A step of the repair after a cut from another site.
     #[serde(skip)]
     Repair(crate::site::repair::Repair),
-    /// This entity has accepted the stanza before a stop, and has lost the queue in which it waited.
+    /// This entity has accepted the stanza before a stop, and has lost the queue
+    /// in which it waited.
     #[serde(skip)]
     Undelivered(Stanza),
 }
@@ -103,7 +110,8 @@ pub enum SessionRequest {
         /// The client has handled our stanzas up to this number.
         h: u32,
     },
-    /// A request of another server's connection, to its [`RemoteDomain`](crate::remote_domain::RemoteDomain).
+    /// A request of another server's connection, to its
+    /// [`RemoteDomain`](crate::remote_domain::RemoteDomain).
     Server(Direction),
     /// A request of a component's connection, to its [`Component`](crate::component::Component).
     Component,
@@ -127,15 +135,18 @@ pub enum Order {
     Revoke(Revocation),
     /// This other account was removed: remove it from the roster and from all nodes.
     Forget(BareJid),
-    /// This device has invalidated its token to log out (XEP-0484 §3.6): end its push registrations.
+    /// This device has invalidated its token to log out (XEP-0484 §3.6): end its
+    /// push registrations.
     LogOut(String),
-    /// The account moves to another site, or the account or room is reloaded: end all sessions, so that the clients return.
+    /// The account moves to another site, or the account or room is reloaded: end all sessions, so
+    /// that the clients return.
     Relocate,
     /// The archive of the account or room can exceed a limit: remove its oldest messages.
     CheckArchive,
     /// A message of another partition of this external domain.
     Partition(Box<crate::external::partition::PartitionMessage>),
-    /// The account can have lost sessions: write their last events. See [`crate::events::sessions`].
+    /// The account can have lost sessions: write their last events. See
+    /// [`crate::events::sessions`].
     CheckSessions,
     /// The account was disabled or enabled: read its state, and confirm this change.
     CheckState(StateChange),
@@ -151,7 +162,8 @@ pub enum Order {
 pub struct Unreachable {
     /// The hosted domain that tried to connect.
     pub from: Box<str>,
-    /// The error for the senders of waiting stanzas. `resource-constraint` concerns only the [sender](super::Connect::sender) of the attempt.
+    /// The error for the senders of waiting stanzas. `resource-constraint` concerns only the
+    /// [sender](super::Connect::sender) of the attempt.
     pub error: StanzaError,
 }
 

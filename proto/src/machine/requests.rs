@@ -1,12 +1,15 @@
-//! Open requests: each request gets one true response (RFC 6120 §8.2.3), although its continuations die with the owner.
+//! Open requests: each request gets one true response (RFC 6120 §8.2.3), although its continuations
+//! die with the owner.
 //!
-//! A machine handles a request inside [`Step::serve`], and each continuation runs there too. The replica gets the request with its
-//! first change or write, and loses it with the step that responds. In between, the request is *open*.
+//! A machine handles a request inside [`Step::serve`], and each continuation runs there too. The
+//! replica gets the request with its first change or write, and loses it with the step that
+//! responds. In between, the request is *open*.
 //!
-//! A new owner reverts the changes of all open requests, and runs these requests again. So each one meets the same state, repeats
-//! its write, and has the same outcome. A request is *superseded* if a later change has replaced its change. Such a request
-//! changes nothing again, and responds when the new owner has replayed its write.
-//! If a repeated change is refused before it reaches that write, its response is an [`unknown_outcome`].
+//! A new owner reverts the changes of all open requests, and runs these requests again. So each one
+//! meets the same state, repeats its write, and has the same outcome. A request is *superseded* if
+//! a later change has replaced its change. Such a request changes nothing again, and responds when
+//! the new owner has replayed its write. If a repeated change is refused before it reaches that
+//! write, its response is an [`unknown_outcome`].
 
 use std::fmt::{self, Debug, Formatter};
 use std::sync::Arc;
@@ -26,7 +29,8 @@ use crate::stanza::{IqType, Kind, Stanza};
 pub struct OpenRequest {
     /// The request. A room also keeps a join or an invitation that waits for the store.
     pub stanza: Stanza,
-    /// The random bits of the step that began its first write. A repetition chooses the same ids with them.
+    /// The random bits of the step that began its first write. A repetition chooses the
+    /// same ids with them.
     pub first_write: Option<u64>,
     /// The changes that the machine has made ahead of the writes, oldest first.
     pub undo: Vec<Undo>,
@@ -35,7 +39,8 @@ pub struct OpenRequest {
 /// Reverts a change of an open request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Undo {
-    /// The inverse of a change of a publish-subscribe node. It applies only while the changed entries have the digest in it.
+    /// The inverse of a change of a publish-subscribe node. It applies only while the changed
+    /// entries have the digest in it.
     Nodes(FeatureChange),
     /// The former state of a feature. It applies only while the state has this digest.
     State(FeatureChange, Vec<u8>),
@@ -97,8 +102,8 @@ pub(crate) struct Suspension(Option<RunningRequest>);
 /// The request that a step works on.
 pub struct CurrentRequest {
     request: RunningRequest,
-    /// Whether new continuations belong to the request. Nothing shows the end of a join or an invitation, so the background work
-    /// of their later steps must not keep them open.
+    /// Whether new continuations belong to the request. Nothing shows the end of a join or an
+    /// invitation, so the background work of their later steps must not keep them open.
     owns_continuations: bool,
 }
 
@@ -118,8 +123,8 @@ impl RunningRequest {
         Self(Arc::new(Mutex::new(progress)))
     }
 
-    /// Decides what the replica needs after a step. `is_changed`: the step is replicated in any case, so the sender of the request
-    /// cannot repeat it any more.
+    /// Decides what the replica needs after a step. `is_changed`: the step is replicated in any
+    /// case, so the sender of the request cannot repeat it any more.
     pub fn update(&self, is_changed: bool) -> Option<ReplicaUpdate> {
         let mut progress = self.0.lock();
         let is_open = progress.is_open();
@@ -166,7 +171,8 @@ impl Progress {
         response.is_answer() && response.id == request.id
     }
 
-    /// A former owner has accepted this change and has begun its write, so a refusal could be false.
+    /// A former owner has accepted this change and has begun its write, so a
+    /// refusal could be false.
     fn replace_refusal<M: Machine>(&self, effect: &mut Effect<M>) {
         if self.record.stanza.kind == Kind::Iq(IqType::Set)
             && self.is_response(effect)
@@ -201,7 +207,8 @@ impl Drop for Progress {
 }
 
 impl<M: Machine> Step<'_, M> {
-    /// The handle of a stanza for [`Step::serve`]. It is new, unless this step works on that stanza already.
+    /// The handle of a stanza for [`Step::serve`]. It is new, unless this step works on
+    /// that stanza already.
     pub(crate) fn running(&self, stanza: &Stanza) -> RunningRequest {
         let is_same = |request: &&RunningRequest| {
             let progress = request.0.lock();
@@ -323,7 +330,8 @@ impl<M: Machine> Step<'_, M> {
         let mut effects = self.out.effects.iter().skip(outer.first_effect);
         progress.is_answered =
             progress.is_answered || effects.any(|effect| progress.is_response(effect));
-        // Another entity will answer this change. A repetition could choose another one, as for an instant node.
+        // Another entity will answer this change. A repetition could choose another one, as
+        // for an instant node.
         let is_passed_on =
             progress.waits == 0 && progress.record.stanza.kind == Kind::Iq(IqType::Set);
         progress.is_due = !progress.is_answered && (progress.is_due || is_passed_on);
@@ -333,14 +341,16 @@ impl<M: Machine> Step<'_, M> {
         }
     }
 
-    /// Replicates the current request, because it waits for something that its sender does not wait for.
+    /// Replicates the current request, because it waits for something that its sender
+    /// does not wait for.
     pub(crate) fn keep_request(&self) {
         if let Some(mut progress) = self.request().map(|request| request.0.lock()) {
             progress.is_due |= progress.entry.is_none();
         }
     }
 
-    /// The current request begins a write. Returns whether a former owner may have completed that write.
+    /// The current request begins a write. Returns whether a former owner may have
+    /// completed that write.
     pub(super) fn begin_write(&self) -> bool {
         let Some(mut progress) = self.request().map(|request| request.0.lock()) else {
             return false;
@@ -368,13 +378,15 @@ impl<M: Machine> Step<'_, M> {
             .is_some_and(|request| request.0.lock().run != Run::First)
     }
 
-    /// Whether a former owner has run this step of the current request, and has begun the write that follows.
+    /// Whether a former owner has run this step of the current request, and has begun the
+    /// write that follows.
     pub fn is_repeating(&self) -> bool {
         self.request()
             .is_some_and(|request| request.0.lock().run == Run::Repeating)
     }
 
-    /// Whether a later change has replaced the change that a former owner has made for the current request.
+    /// Whether a later change has replaced the change that a former owner has made for
+    /// the current request.
     pub(crate) fn is_superseded(&self) -> bool {
         self.is_repeating()
             && self
@@ -382,7 +394,8 @@ impl<M: Machine> Step<'_, M> {
                 .is_some_and(|request| request.0.lock().superseded > 0)
     }
 
-    /// The superseded changes of the current request. A request can change several nodes, and repeats the other changes.
+    /// The superseded changes of the current request. A request can change several nodes, and
+    /// repeats the other changes.
     pub(crate) fn superseded(&self) -> Vec<Undo> {
         let progress = self
             .request()
@@ -393,7 +406,8 @@ impl<M: Machine> Step<'_, M> {
             .unwrap_or_default()
     }
 
-    /// Runs the open requests of a former owner again, in their order. The result of `guard` lives while its request runs.
+    /// Runs the open requests of a former owner again, in their order. The result of `guard` lives
+    /// while its request runs.
     pub fn repeat_requests<G>(
         &mut self,
         machine: &mut M,

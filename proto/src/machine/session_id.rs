@@ -6,9 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::Timestamp;
 
-/// Identifies a session within its entity: the time of its start in microseconds, raised above all earlier ids.
+/// Identifies a session within its entity: the time of its start in microseconds, raised
+/// above all earlier ids.
 ///
-/// Clients get their ids from the date. Connections of components and servers get them from the cluster time.
+/// Clients get their ids from the date. Connections of components and servers get them
+/// from the cluster time.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]

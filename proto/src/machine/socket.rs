@@ -23,7 +23,8 @@ pub struct SocketId {
 pub struct Connect {
     /// The local domain.
     pub from: Box<str>,
-    /// The bare address of the sender of the oldest waiting stanza. The attempt counts for its share.
+    /// The bare address of the sender of the oldest waiting stanza. The attempt
+    /// counts for its share.
     pub sender: Box<str>,
     /// The [address](crate::external::partition::address) of the partition of the remote domain.
     pub to: BareJid,
@@ -42,7 +43,8 @@ pub enum ToSocket {
         sid: SessionId,
         /// The full JID.
         jid: jid::FullJid,
-        /// The result of the requests that the client sent with its login: `<bound/>` as text (XEP-0386).
+        /// The result of the requests that the client sent with its login: `<bound/>`
+        /// as text (XEP-0386).
         inline: Option<Box<str>>,
     },
     /// The resource could not be bound.
@@ -70,22 +72,26 @@ pub enum ToSocket {
     SmStanza(u32, Stanza),
     /// End the connection. The client can resume its session.
     Interrupt(StreamError),
-    /// A stanza of the managed client was lost inside the cluster. Repeat all unhandled stanzas, starting with this
-    /// number.
+    /// A stanza of the managed client was lost inside the cluster. Repeat all unhandled stanzas,
+    /// starting with this number.
     Repeat(u32),
-    /// Another connection holds the requested session. Repeat the request if this connection still exists.
+    /// Another connection holds the requested session. Repeat the request if this
+    /// connection still exists.
     HeldBy(SocketId),
-    /// Stored messages up to this id were sent. Tell the session when they are written to the socket. A managed client
-    /// is asked for an acknowledgement instead.
+    /// Stored messages up to this id were sent. Tell the session when they are written to the
+    /// socket. A managed client is asked for an acknowledgement instead.
     ReportWritten(u64),
-    /// The account is over its budget: read nothing from the client for this number of milliseconds.
+    /// The account is over its budget: read nothing from the client for this
+    /// number of milliseconds.
     SlowDown(u32),
-    /// The session has received this number of the client's stanzas, but they wait for the store. The connection keeps
-    /// them and reads more.
+    /// The session has received this number of the client's stanzas, but they wait for the store.
+    /// The connection keeps them and reads more.
     Received(u64),
-    /// Write this stanza, unless a former owner has sent it. The actor of an entity makes this message from [`Self::Stanza`].
+    /// Write this stanza, unless a former owner has sent it. The actor of an entity makes this
+    /// message from [`Self::Stanza`].
     KeyedStanza(StanzaKey, Stanza),
-    /// The node of the connection adds this output to its [`SocketCopy`], and passes the stanzas on as [`Self::SmStanza`].
+    /// The node of the connection adds this output to its [`SocketCopy`], and passes the stanzas on
+    /// as [`Self::SmStanza`].
     Unreplicated(Box<UnreplicatedOutput>),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
@@ -95,7 +101,8 @@ pub enum ToSocket {
 /// The changes of one step for one managed client, which the backup node lacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnreplicatedOutput {
-    /// The number of the last change that the backup node has. A new value shows that it has all earlier outputs.
+    /// The number of the last change that the backup node has. A new value shows that it has
+    /// all earlier outputs.
     pub replicated: u64,
     /// The number of a delivery that the node must confirm, and whether a client waits for that.
     pub receipt: Option<(u64, bool)>,
@@ -107,12 +114,14 @@ pub struct UnreplicatedOutput {
     pub handled: Option<u32>,
 }
 
-/// The state of a managed stream that the node of its connection keeps for the session's next owner.
+/// The state of a managed stream that the node of its connection keeps for the
+/// session's next owner.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SocketCopy {
     /// Each [`UnreplicatedOutput::key`], oldest first.
     pub keys: Vec<(u64, u32)>,
-    /// The unacknowledged stanzas of these outputs, with their numbers and the times of their arrival.
+    /// The unacknowledged stanzas of these outputs, with their numbers and the
+    /// times of their arrival.
     pub stanzas: VecDeque<(u32, ClusterTime, Stanza)>,
     /// The client has acknowledged the stanzas up to this number.
     pub acked: Option<u32>,
@@ -129,12 +138,14 @@ pub struct StanzaKey {
     pub number: u32,
     /// All inputs of that source with lower numbers are safe.
     pub watermark: u32,
-    /// The number of failovers that the sending entity has had. It distinguishes the owners. See also [`Self::REPEATED`].
+    /// The number of failovers that the sending entity has had. It distinguishes the owners. See
+    /// also [`Self::REPEATED`].
     pub failovers: u32,
 }
 
 impl StanzaKey {
-    /// Replaces the number of failovers if a request runs again. The first copy can then come from any owner, also from this one.
+    /// Replaces the number of failovers if a request runs again. The first copy can then come from
+    /// any owner, also from this one.
     pub const REPEATED: u32 = u32::MAX;
 }
 

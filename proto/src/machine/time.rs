@@ -1,4 +1,5 @@
-//! The two clocks of a step. The wall clock gives dates, and can jump. The cluster time measures limits and timers.
+//! The two clocks of a step. The wall clock gives dates, and can jump. The cluster time measures
+//! limits and timers.
 
 use std::time::Duration;
 
@@ -14,8 +15,8 @@ pub const SKEW_MILLIS_MAX: u64 = 5_000;
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
-    /// Whether this stored deadline still holds at `date`. Its writer has set it at most `millis_max` ahead.
-    /// A later deadline comes from a wrong clock, and does not hold.
+    /// Whether this stored deadline still holds at `date`. Its writer has set it at most
+    /// `millis_max` ahead. A later deadline comes from a wrong clock, and does not hold.
     pub fn is_pending(self, date: Self, millis_max: u64) -> bool {
         self > date && self.0 - date.0 <= millis_max.saturating_add(SKEW_MILLIS_MAX)
     }
@@ -23,8 +24,9 @@ impl Timestamp {
 
 /// Milliseconds of the monotonic clock that all nodes of one cluster share. Zero is long ago.
 ///
-/// A value stays valid through failovers, handovers and orderly stops. It means nothing at another site, or after all nodes have died.
-/// Other crates cannot read its number, so the API gets a date only from [`Clocks::date_of`].
+/// A value stays valid through failovers, handovers and orderly stops. It means nothing at another
+/// site, or after all nodes have died. Other crates cannot read its number, so the API gets a date
+/// only from [`Clocks::date_of`].
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

@@ -152,7 +152,8 @@ pub(super) fn notify_subscribers<C: NodeContainer>(
     on_subscriptions_changed(session, name, subscribers, step);
 }
 
-/// Acts on stored changes of subscriptions: owners are notified, and new subscribers get the last item.
+/// Acts on stored changes of subscriptions: owners are notified, and new subscribers
+/// get the last item.
 pub(super) fn on_subscriptions_changed<C: NodeContainer>(
     session: &mut C,
     name: &str,

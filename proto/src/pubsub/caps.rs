@@ -1,4 +1,5 @@
-//! Reads the capabilities of a client (XEP-0115). They name the nodes whose events the client wants (XEP-0163 §4.3.2).
+//! Reads the capabilities of a client (XEP-0115). They name the nodes whose events the client wants
+//! (XEP-0163 §4.3.2).
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use minidom::Element;
@@ -27,9 +28,11 @@ const HASHES: [(&str, Hash); 3] = [
 /// The `<c/>` element of a presence.
 #[derive(Clone, Debug, Default)]
 pub struct Caps {
-    /// Identifies the capabilities: the hash function, a space and the hash. An id that cannot be verified contains `#`.
+    /// Identifies the capabilities: the hash function, a space and the hash. An id that cannot be
+    /// verified contains `#`.
     pub id: String,
-    /// The node of the query (§6.2). A query without a node gets the current features of the client.
+    /// The node of the query (§6.2). A query without a node gets the current
+    /// features of the client.
     pub node: Option<String>,
 }
 
@@ -158,7 +161,8 @@ fn hashed_text(query: &Element) -> Option<String> {
     });
     let wanted = features.iter().filter(|var| var.ends_with(NOTIFY)).count();
     let parts = disco::hashed_parts(identities, features, &forms);
-    // The text does not show where its parts begin, or which of them are features. So a forged answer can have the same hash.
+    // The text does not show where its parts begin, or which of them are features. So a forged
+    // answer can have the same hash.
     let is_ambiguous = parts.iter().any(|part| part.contains('<'))
         || parts.iter().filter(|part| part.ends_with(NOTIFY)).count() != wanted;
     (!is_ambiguous).then(|| parts.join("<") + "<")

@@ -44,7 +44,8 @@ pub enum Publishers {
     Open,
 }
 
-/// When a reader gets the last item without a publication (§6.1.7). Each setting includes those before it.
+/// When a reader gets the last item without a publication (§6.1.7). Each setting
+/// includes those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum SendLast {
@@ -79,7 +80,8 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 crate::with_defaults! {
-    /// A node's configuration. [`Config::default`] is that of a new node of an account (XEP-0163 §3).
+    /// A node's configuration. [`Config::default`] is that of a new node of an
+    /// account (XEP-0163 §3).
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(deny_unknown_fields)]
     #[allow(missing_docs)]
@@ -133,10 +135,12 @@ crate::with_defaults! {
         pub temporary_subscriptions: bool = false,
         #[serde(default, skip_serializing_if = "is_default")]
         pub refuses_subscriptions: bool = false,
-        /// At a service: the owner whose quota the node uses. At first this is the user who created the node.
+        /// At a service: the owner whose quota the node uses. At first this is the user
+        /// who created the node.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pub creator: Option<BareJid>,
-        /// Only the user of the account can use the node. [`Config::for_node`] derives this from its name.
+        /// Only the user of the account can use the node. [`Config::for_node`] derives
+        /// this from its name.
         #[serde(skip)]
         pub is_private: bool = false,
     }
@@ -318,7 +322,8 @@ impl Config {
         self.temporary_subscriptions || self.send_last == SendLast::OnPresence
     }
 
-    /// The `publisher` attribute of an item. `by` is its publisher, and `address` is the account or the service.
+    /// The `publisher` attribute of an item. `by` is its publisher, and `address` is the
+    /// account or the service.
     pub(super) fn publisher<'a>(
         &'a self,
         by: Option<&'a BareJid>,
@@ -332,7 +337,8 @@ impl Config {
         }
     }
 
-    /// At a service, every item has a publisher. So the default there is the same as [`ItemReply::Publisher`].
+    /// At a service, every item has a publisher. So the default there is the same as
+    /// [`ItemReply::Publisher`].
     fn effective_item_reply(&self) -> Option<ItemReply> {
         self.item_reply
             .or(self.creator.as_ref().map(|_| ItemReply::Publisher))
@@ -341,8 +347,9 @@ impl Config {
     /// Applies the values of a form. Fields that the server does not know have no effect.
     ///
     /// # Errors
-    /// `bad-request`, naming the field whose value is not possible. `not-acceptable` for an access model that needs a roster, at
-    /// a service that has none, and for a value that is too long. `feature-not-implemented` for a collection.
+    /// `bad-request`, naming the field whose value is not possible. `not-acceptable` for an access
+    /// model that needs a roster, at a service that has none, and for a value that is too long.
+    /// `feature-not-implemented` for a collection.
     pub fn with(mut self, form: &Form) -> Result<Self, StanzaError> {
         for field in &form.fields {
             self.set(field, form)?;
@@ -357,7 +364,8 @@ impl Config {
         Ok(self.restricted())
     }
 
-    /// Sets one field; `false` if the server does not know it. A field without a value clears a text or a list.
+    /// Sets one field; `false` if the server does not know it. A field without a value
+    /// clears a text or a list.
     fn set(&mut self, field: &Field, form: &Form) -> Result<bool, StanzaError> {
         let (var, name) = (field.var.as_str(), field.var.trim_start_matches("pubsub#"));
         if field.values.len() > VALUES_MAX
@@ -425,8 +433,8 @@ impl Config {
         Ok(true)
     }
 
-    /// Whether a node that is configured like this meets the options of a publication (§7.1.5). A node may keep more items than
-    /// the client asks for.
+    /// Whether a node that is configured like this meets the options of a publication (§7.1.5). A
+    /// node may keep more items than the client asks for.
     ///
     /// # Errors
     /// `conflict` with `precondition-not-met`: then clients configure the node and publish again.

@@ -13,7 +13,8 @@ use crate::options::Options;
 use crate::session::{self, Item, Session};
 use crate::store::{Key, Write};
 
-/// A machine that holds nodes: the [`Session`] of an account, or a [`PubsubNode`](super::PubsubNode).
+/// A machine that holds nodes: the [`Session`] of an account, or a
+/// [`PubsubNode`](super::PubsubNode).
 pub trait NodeContainer: AccountOrService {
     /// The owner of the keys under which the store has the nodes.
     fn key_owner(&self) -> &BareJid {
@@ -28,20 +29,24 @@ pub trait NodeContainer: AccountOrService {
         self.nodes()?.get(name)
     }
 
-    /// Whether no later change has replaced the entries that this inverse of an open request's change would restore.
+    /// Whether no later change has replaced the entries that this inverse of an open request's
+    /// change would restore.
     fn can_undo(&self, undo: &FeatureChange) -> bool {
         let none = Nodes::default();
         undo.decode::<Nodes>()
             .is_some_and(|undo| self.nodes().unwrap_or(&none).digest(&undo) == undo.digest)
     }
 
-    /// Commits a change. Returns the writes that update the indexes outside the keys of this machine.
+    /// Commits a change. Returns the writes that update the indexes outside the
+    /// keys of this machine.
     fn change_node(&mut self, change: &Change, step: &mut Step<'_, Self>) -> Vec<Write>;
 
-    /// The writes that set the entries of a node under these keys of the indexes to their current values.
+    /// The writes that set the entries of a node under these keys of the indexes to
+    /// their current values.
     fn index_entries(&self, name: &str, keys: &[Key], env: &Env<'_>) -> Vec<Write>;
 
-    /// Charges a user for so many bytes of events. Returns `false` if the user exceeds the rate limit.
+    /// Charges a user for so many bytes of events. Returns `false` if the user
+    /// exceeds the rate limit.
     fn charge_events(&mut self, by: &BareJid, bytes: usize, step: &mut Step<'_, Self>) -> bool;
 
     /// The bytes of memory that the subscriptions of one origin take in this machine.

@@ -1,5 +1,5 @@
-//! Changes of nodes: publishing, retracting and configuring. A change is replicated first, then stored, then answered
-//! and notified.
+//! Changes of nodes: publishing, retracting and configuring. A change is replicated first, then
+//! stored, then answered and notified.
 
 use jid::BareJid;
 use minidom::Element;
@@ -35,7 +35,8 @@ pub struct Edit {
 }
 
 impl Edit {
-    /// The writes that create the node with its items at an account that has no nodes. Nobody is notified.
+    /// The writes that create the node with its items at an account that has no nodes.
+    /// Nobody is notified.
     pub fn first_writes(self, account: &BareJid, now: Timestamp) -> Vec<Write> {
         let node = Node {
             config: self.config,
@@ -95,7 +96,8 @@ fn add_items(
     writes
 }
 
-/// Publishes and retracts. Calls `then` when the change is stored, or with an error if it has failed.
+/// Publishes and retracts. Calls `then` when the change is stored, or with an
+/// error if it has failed.
 pub fn edit<C: NodeContainer>(
     cx: &mut Cx<'_, '_, C>,
     edit: Edit,
@@ -172,7 +174,8 @@ pub fn edit<C: NodeContainer>(
     });
 }
 
-/// The ids of the items that a publication removes, because they have expired or the node is full (§7.1.2.5).
+/// The ids of the items that a publication removes, because they have expired or the node
+/// is full (§7.1.2.5).
 fn evictions(node: &Node, edit: &Edit, now: u64) -> Result<Vec<String>, StanzaError> {
     let ids: Vec<_> = edit.published.iter().map(|(id, _)| id.as_str()).collect();
     let evicted = if ids.is_empty() {
@@ -285,7 +288,8 @@ fn events(edit: &Edit, evicted: &[String], config: &Config, address: &BareJid) -
         .collect()
 }
 
-/// Whether a former owner has changed this node for the current request, and a later change has replaced that change.
+/// Whether a former owner has changed this node for the current request, and a later change has
+/// replaced that change.
 pub(super) fn is_superseded<C: NodeContainer>(node: &str, step: &Step<'_, C>) -> bool {
     let is_of_node =
         |undo: &FeatureChange| undo.decode::<Nodes>().is_some_and(|undo| undo.node == node);
@@ -316,7 +320,8 @@ pub(super) fn save<C: NodeContainer>(
             vec![],
         );
     }
-    // The content is written first, because an index entry without content would be an unreadable item.
+    // The content is written first, because an index entry without content would be
+    // an unreadable item.
     writes.extend(change.writes(cx.session.key_owner()));
     writes.extend(
         hooks
@@ -371,14 +376,16 @@ pub(super) fn save<C: NodeContainer>(
             let indexes = session.change_node(&undo, step);
             (rights(undo), indexes)
         } else {
-            // A later change builds on the failed change, so the failed change stays. Its entries must be written again.
+            // A later change builds on the failed change, so the failed change stays. Its entries
+            // must be written again.
             let current = session.nodes().unwrap_or(&none).undo(&change);
             (
                 rights(current),
                 session.index_entries(&change.node, &entries, step),
             )
         };
-        // A Redis Cluster can have stored the node without its indexes. The removal of an account would miss such a right.
+        // A Redis Cluster can have stored the node without its indexes. The removal of an account
+        // would miss such a right.
         let is_complete = indexes.is_empty() || (is_undone && rights.is_empty());
         if !is_complete {
             step.persist([rights.writes(session.key_owner()), indexes].concat());

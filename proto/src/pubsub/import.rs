@@ -48,8 +48,8 @@ pub fn is_name(name: &str) -> bool {
 }
 
 impl ImportedNode {
-    /// Applies the fields of a configuration form, and returns the names of those that were refused.
-    /// Without a usable access model, only affiliated users have access.
+    /// Applies the fields of a configuration form, and returns the names of those that were
+    /// refused. Without a usable access model, only affiliated users have access.
     pub fn configure(&mut self, fields: impl Iterator<Item = Field>) -> Vec<String> {
         self.config.access = Access::Whitelist;
         let mut refused = vec![];
@@ -71,7 +71,8 @@ impl ImportedNode {
         refused
     }
 
-    /// The writes of the node with all its indexes. `owner` is the account, or [`super::PubsubNode::address_of`].
+    /// The writes of the node with all its indexes. `owner` is the account, or
+    /// [`super::PubsubNode::address_of`].
     pub fn writes(&self, owner: &BareJid, name: &str, options: &Options) -> Vec<Write> {
         let mut config = self.config.clone().for_node(name);
         config.items_max = config.items_max.max(self.items.len()).min(ITEMS_MAX);

@@ -1,5 +1,6 @@
-//! The indexes that the nodes of a service write to the store: the list of nodes, the memberships of each user, and the
-//! storage that each creator uses. In all three, the field of a node is the address of its entity.
+//! The indexes that the nodes of a service write to the store: the list of nodes, the memberships
+//! of each user, and the storage that each creator uses. In all three, the field of a node is the
+//! address of its entity.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +41,8 @@ pub struct Listing {
     pub(super) needs_presence: bool,
 }
 
-/// The relation of a user to a node, in [`PUBSUB_MEMBERSHIPS`]. It is empty if the user has only published items.
+/// The relation of a user to a node, in [`PUBSUB_MEMBERSHIPS`]. It is empty if the user has
+/// only published items.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Membership {
@@ -53,7 +55,8 @@ pub struct Membership {
 #[serde(default)]
 pub struct Usage {
     pub(super) used: StorageUsage,
-    /// The subscriptions and items of other users, by origin: bytes in memory, and bytes in the store.
+    /// The subscriptions and items of other users, by origin: bytes in memory, and
+    /// bytes in the store.
     pub(super) origins: BTreeMap<String, (usize, usize)>,
 }
 

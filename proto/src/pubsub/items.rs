@@ -105,7 +105,8 @@ pub(super) fn read<C: NodeContainer>(
     Ok(IqAnswer::Deferred)
 }
 
-/// The items whose publishers no [delivery rule](crate::rules) separates from the reader. They meet at `service`, as in a room.
+/// The items whose publishers no [delivery rule](crate::rules) separates from the reader. They meet
+/// at `service`, as in a room.
 fn permitted<'a>(
     items: &'a [Item],
     service: &BareJid,
@@ -133,7 +134,8 @@ fn permitted<'a>(
     }
 }
 
-/// The items of one page, oldest first, and its `<set/>` (XEP-0059). A request without `<set/>` gets the newest items.
+/// The items of one page, oldest first, and its `<set/>` (XEP-0059). A request without `<set/>`
+/// gets the newest items.
 fn page(
     all: &[Item],
     newest: Option<usize>,
@@ -201,7 +203,8 @@ fn fits_page(max: usize, bytes_max: usize) -> impl FnMut(&&Item) -> bool {
     }
 }
 
-/// Items with their stored XML. Trees are built one at a time, because a tree takes many times the memory of its XML.
+/// Items with their stored XML. Trees are built one at a time, because a tree takes many times the
+/// memory of its XML.
 pub struct Contents {
     owner: BareJid,
     node: String,

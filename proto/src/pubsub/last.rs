@@ -34,7 +34,8 @@ pub const AT_LOGIN: &str = "last-items";
 pub const ADDITIONAL: &str = "interests";
 /// How often a query is repeated while the store is unavailable.
 pub(super) const RETRIES_MAX: u32 = 20;
-/// The readers whose last items can wait at one account, and those of them that can belong to one contact.
+/// The readers whose last items can wait at one account, and those of them that can
+/// belong to one contact.
 const DELAYED_MAX: usize = 1_024;
 const DELAYED_OF_CONTACT_MAX: usize = 32;
 /// The usual size of the tags around the payload of an event, in bytes.
@@ -43,7 +44,8 @@ const EVENT_TAGS_BYTES: usize = 320;
 /// The reason for which a reader gets the events of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Basis {
-    /// The capabilities of a client request the node. The session of a local reader checks this again.
+    /// The capabilities of a client request the node. The session of a local reader
+    /// checks this again.
     Interest,
     /// The reader has subscribed.
     Subscription,
@@ -86,7 +88,8 @@ fn delayed(session: &Session) -> &[DelayedReader] {
         .map_or(&[], |all| &all.0)
 }
 
-/// Lets a reader wait. In a full list, it replaces the oldest client of the same contact, which has probably gone.
+/// Lets a reader wait. In a full list, it replaces the oldest client of the same contact, which
+/// has probably gone.
 fn delay(cx: &mut Cx<'_, '_>, to: &Jid, basis: Basis, names: Vec<String>, wait: Duration) {
     let due = ClusterTime(cx.step.now.0 + u64::try_from(wait.as_millis()).unwrap_or_default() + 1);
     let mut new = DelayedReader {
@@ -131,7 +134,8 @@ pub fn send_delayed(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
     }
 }
 
-/// The child of a probe that requests the last items of these nodes. `name` is [`AT_LOGIN`] or [`ADDITIONAL`].
+/// The child of a probe that requests the last items of these nodes. `name` is [`AT_LOGIN`]
+/// or [`ADDITIONAL`].
 pub fn request<'a>(name: &'static str, nodes: impl IntoIterator<Item = &'a String>) -> Element {
     el(name, ns::INTERESTS).children_of(
         nodes
@@ -178,7 +182,8 @@ pub fn answer_probe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     }
     match requested(probe, AT_LOGIN) {
         Some(wanted) => to_client(cx, from, &wanted, SendLast::OnPresence),
-        // A probe after the end of a block names no nodes. The session of its sender filters the items.
+        // A probe after the end of a block names no nodes. The session of its sender
+        // filters the items.
         None if from.is_full() => {
             let is_small = |_: &str, node: &Node| node.last.is_some() && !is_subscribed(node, from);
             let names = select(cx.session, SendLast::OnPresence, is_small);
@@ -202,7 +207,8 @@ pub fn answer_interests(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     Verdict::Drop
 }
 
-/// Sends a contact the last items of the nodes to which a change of its roster item has given it access.
+/// Sends a contact the last items of the nodes to which a change of its roster item
+/// has given it access.
 pub fn on_access_granted(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Subscription(contact, before) = *event else {
         return;
@@ -223,7 +229,8 @@ pub fn on_access_granted(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     }
 }
 
-/// Sends a client the last items of the nodes that it wants. Only nodes whose setting includes this [`SendLast`] send them.
+/// Sends a client the last items of the nodes that it wants. Only nodes whose setting includes this
+/// [`SendLast`] send them.
 pub fn to_client(cx: &mut Cx<'_, '_>, client: &Jid, wanted: &[String], trigger: SendLast) {
     let wanted: BTreeSet<_> = wanted.iter().map(String::as_str).collect();
     if let Some(sid) = cx
@@ -285,7 +292,8 @@ fn sendable_item<'a, C: NodeContainer>(
     Some((node, item))
 }
 
-/// Sends the last items of these nodes. Items that are not in memory follow after one query to the store.
+/// Sends the last items of these nodes. Items that are not in memory follow after one
+/// query to the store.
 fn send<C: NodeContainer>(
     session: &mut C,
     names: Vec<String>,
@@ -359,7 +367,8 @@ fn send_stored<C: NodeContainer>(
     });
 }
 
-/// The notification about a last item (XEP-0060 §6.1.7). Each login causes hundreds, so it is written without a tree.
+/// The notification about a last item (XEP-0060 §6.1.7). Each login causes hundreds, so it is
+/// written without a tree.
 fn event<C: NodeContainer>(
     session: &C,
     name: &str,

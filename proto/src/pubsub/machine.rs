@@ -1,4 +1,5 @@
-//! One node of a publish-subscribe service as a state machine. The nodes of a service spread over the cluster.
+//! One node of a publish-subscribe service as a state machine. The nodes of a service
+//! spread over the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
@@ -32,7 +33,8 @@ use crate::token_bucket::TokenBucket;
 const USAGE_AGE_MAX: u64 = 1_000;
 /// The number of origins that can use their rate limit for events at the same time.
 const ORIGINS_MAX: usize = 10_000;
-/// A node with more subscriptions than this stays in memory after a request, because loading reads them all.
+/// A node with more subscriptions than this stays in memory after a request, because
+/// loading reads them all.
 const RELOADED_SUBSCRIPTIONS_MAX: usize = 100;
 /// How long such a node stays, in milliseconds.
 const RESIDENT_MS: u64 = 3_600_000;
@@ -60,7 +62,8 @@ struct Transient {
     usage: Option<(BareJid, ClusterTime, Usage)>,
     /// The rate limits for events, by origin.
     events: BTreeMap<String, TokenBucket>,
-    /// The error for a transfer of the node to an account that does not exist. The next answer of the store takes it.
+    /// The error for a transfer of the node to an account that does not exist. The next answer of
+    /// the store takes it.
     refusal: Option<StanzaError>,
     /// The sums of the subscriptions, from the first request that needs them.
     origins: OnceLock<Origins>,
@@ -70,14 +73,15 @@ struct Transient {
 }
 
 impl PubsubNode {
-    /// The address of the entity for a node: a hash of its name, at the domain of the service. Clients never use it.
-    /// `None`: `service` is not a domain.
+    /// The address of the entity for a node: a hash of its name, at the domain of the service.
+    /// Clients never use it. `None`: `service` is not a domain.
     pub fn address_of(service: &str, name: &str) -> Option<BareJid> {
         let hash = Hash::Sha256.digest(name.as_bytes());
         BareJid::new(&format!("{}@{service}", HEXLOWER.encode(&hash[..16]))).ok()
     }
 
-    /// The address of the entity that gets a stanza, or an order if there is no stanza. `None`: no node is the receiver.
+    /// The address of the entity that gets a stanza, or an order if there is no stanza. `None`: no
+    /// node is the receiver.
     pub fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> Option<BareJid> {
         if to.node().is_some() == stanza.is_some()
             || options.host(to.domain().as_str()) != Some(HostKind::PubSub)
@@ -149,8 +153,9 @@ impl PubsubNode {
         Cx::new(AddressKind::PubSub, self, None, step)
     }
 
-    /// The account whose quota a request can use: the creator of the node, its successor, or the sender if there is no node yet.
-    /// An event whose item is not stored has no payer. So it needs no query, and its idempotency keys are the same at each owner.
+    /// The account whose quota a request can use: the creator of the node, its successor, or the
+    /// sender if there is no node yet. An event whose item is not stored has no payer. So it needs
+    /// no query, and its idempotency keys are the same at each owner.
     fn payer(&self, stanza: &Stanza, env: &Env<'_>) -> Option<BareJid> {
         if stanza.kind != Kind::Iq(IqType::Set) {
             return None;
@@ -210,8 +215,8 @@ impl PubsubNode {
                     node.transient.usage =
                         Some((payer, step.now, Usage::without(&node.entity, reply)))
                 }
-                // A write waits longer for the store than a query does. So an existing node continues with the usage
-                // that it knows, and a short outage refuses nothing.
+                // A write waits longer for the store than a query does. So an existing node
+                // continues with the usage that it knows, and a short outage refuses nothing.
                 Err(StoreError::Unavailable(_)) if node.nodes().is_some() && !is_transfer => {
                     if node
                         .transient
@@ -370,7 +375,8 @@ impl Machine for PubsubNode {
     }
 
     fn apply(&mut self, change: FeatureChange) {
-        // After a handover the replica is a clone of the machine, and its sums would miss this change.
+        // After a handover the replica is a clone of the machine, and its sums
+        // would miss this change.
         self.transient.origins.take();
         self.state.apply(change);
     }

@@ -1,10 +1,10 @@
-//! Publish-subscribe (XEP-0060): a service at `pubsub.<domain>`, and one at each account for personal events
-//! (XEP-0163).
+//! Publish-subscribe (XEP-0060): a service at `pubsub.<domain>`, and one at each account for
+//! personal events (XEP-0163).
 //!
-//! Both use the same rules, through [`NodeContainer`]. The session of an account holds the nodes of its user. Each node
-//! of a service is a [`PubsubNode`]. They differ in permissions (`rights.rs`) and in receivers of notifications
-//! (`notify.rs`): clients and contacts of a user get the events that their capabilities request, and
-//! all others must subscribe.
+//! Both use the same rules, through [`NodeContainer`]. The session of an account holds the nodes of
+//! its user. Each node of a service is a [`PubsubNode`]. They differ in permissions (`rights.rs`)
+//! and in receivers of notifications (`notify.rs`): clients and contacts of a user get the events
+//! that their capabilities request, and all others must subscribe.
 
 pub mod approval;
 pub mod caps;

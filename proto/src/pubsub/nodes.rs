@@ -1,7 +1,9 @@
-//! The nodes of an account or a service as their owner keeps them in memory: configuration, members, subscribers and an index of
-//! the items. The content of items is in the store; only the last item of a node is also in memory, if it is small.
+//! The nodes of an account or a service as their owner keeps them in memory: configuration,
+//! members, subscribers and an index of the items. The content of items is in the store; only the
+//! last item of a node is also in memory, if it is small.
 //!
-//! Each entry of a node has a field of its own in the store, so a change writes only the entries that it names.
+//! Each entry of a node has a field of its own in the store, so a change writes only the
+//! entries that it names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +26,8 @@ crate::store::table! {
 
 /// Items of one node.
 pub const ITEMS_MAX: usize = 1_000;
-/// The last item of a node is kept in memory up to this size. A larger one is read from the store for each reader.
+/// The last item of a node is kept in memory up to this size. A larger one is read from the
+/// store for each reader.
 pub const LAST_BYTES_MAX: usize = 4 * 1024;
 
 /// The affiliation with a node (XEP-0060 §4.1), in rising order of permissions.
@@ -187,7 +190,8 @@ pub struct Change {
     pub last: Option<String>,
     /// The node is deleted.
     pub is_deleted: bool,
-    /// Only for the [`Undo`](crate::machine::Undo) of an open request: the [`Nodes::digest`] after the change that it reverts.
+    /// Only for the [`Undo`](crate::machine::Undo) of an open request: the [`Nodes::digest`] after
+    /// the change that it reverts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub digest: Vec<u8>,
 }
@@ -206,7 +210,8 @@ impl State for Nodes {
     fn apply(&mut self, change: Change) {
         let name = change.node.clone();
         let node = self.nodes.remove(&name);
-        // The other subscriptions stay in the sum of the same creator, so a change does not read them.
+        // The other subscriptions stay in the sum of the same creator, so a change
+        // does not read them.
         let has_same_creator = |node: &Node| {
             change
                 .config
@@ -276,7 +281,8 @@ impl Nodes {
         self.used.iter().map(|(_, used)| used.memory).sum()
     }
 
-    /// Adds a node to the sum of its creator, or subtracts it. With `named`, only these of its subscriptions are counted.
+    /// Adds a node to the sum of its creator, or subtracts it. With `named`, only these of its
+    /// subscriptions are counted.
     fn count(&mut self, name: &str, node: &Node, named: Option<&BTreeSet<Jid>>, is_new: bool) {
         let creator = node
             .config
@@ -508,7 +514,8 @@ impl Node {
             + items.chain(members).sum::<usize>()
     }
 
-    /// Items that the creator has not published: the publisher, bytes in memory, and bytes in the store.
+    /// Items that the creator has not published: the publisher, bytes in memory, and
+    /// bytes in the store.
     pub(super) fn items_of_others(&self) -> impl Iterator<Item = (&Jid, usize, usize)> {
         self.items.iter().filter_map(|item| {
             let by: &Jid = self.other_publisher(item.by.as_ref())?;
@@ -624,7 +631,8 @@ impl Node {
             .collect()
     }
 
-    /// Whether the content of the last item is kept in memory. The avatar's hash goes into every presence (XEP-0398).
+    /// Whether the content of the last item is kept in memory. The avatar's hash goes into every
+    /// presence (XEP-0398).
     pub fn keeps_last(&self, name: &str) -> bool {
         self.config.send_last != SendLast::Never || name == ns::AVATAR_METADATA
     }

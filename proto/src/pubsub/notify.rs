@@ -1,8 +1,9 @@
 //! Notifications (XEP-0060 §7.1.2, XEP-0163 §4.3).
 //!
-//! An account notifies the user's clients, and local contacts by bare address: the session of each client passes on the events
-//! that the client's capabilities ask for. For remote contacts the account filters (`remote.rs`). Subscribers get all events of
-//! their node, marked by a `SubID` header.
+//! An account notifies the user's clients, and local contacts by bare address: the session of
+//! each client passes on the events that the client's capabilities ask for. For remote
+//! contacts the account filters (`remote.rs`). Subscribers get all events of their node,
+//! marked by a `SubID` header.
 
 use jid::{BareJid, Jid};
 use minidom::Element;
@@ -25,17 +26,20 @@ use crate::{author, ns};
 /// An address has at most one subscription to a node, so all subscriptions have the same id.
 pub(super) const SUBSCRIPTION_ID: &str = "1";
 
-/// The element that marks an event for a remote contact whose capabilities are unknown. A receiving Muster filters such an event.
+/// The element that marks an event for a remote contact whose capabilities are unknown. A receiving
+/// Muster filters such an event.
 pub const UNFILTERED: &str = "unfiltered";
 
-/// The number of owners who are told about subscriptions. An owner can name any addresses as further owners.
+/// The number of owners who are told about subscriptions. An owner can name any addresses
+/// as further owners.
 pub(super) const NOTIFIED_OWNERS_MAX: usize = 8;
 
 /// The beginning of each event about items that this server writes.
 pub(super) const ITEMS_START: &str =
     "<event xmlns='http://jabber.org/protocol/pubsub#event'><items";
 
-/// The node of an event about items, without parsing. `None`: the stanza has another form than the events of this server.
+/// The node of an event about items, without parsing. `None`: the stanza has another form than the
+/// events of this server.
 pub fn node_of_items(event: &Stanza) -> Option<&str> {
     let value = event
         .inner
@@ -80,7 +84,8 @@ pub(super) fn of_node(what: &'static str, node: &str) -> Element {
     el("event", ns::PUBSUB_EVENT).child(el(what, ns::PUBSUB_EVENT).with("node", node))
 }
 
-/// An event about a deleted node, with the address of its replacement if the owner has named one (§8.4.1).
+/// An event about a deleted node, with the address of its replacement if the owner has
+/// named one (§8.4.1).
 pub(super) fn deleted(node: &str, request: &Element) -> Element {
     let uri = request
         .get_child("redirect", ns::PUBSUB_OWNER)
@@ -141,7 +146,8 @@ pub(super) fn for_interested(event: Stanza) -> Stanza {
     }
 }
 
-/// The same event for a subscriber. It is delivered whatever the capabilities of the client request.
+/// The same event for a subscriber. It is delivered whatever the capabilities of
+/// the client request.
 pub(super) fn for_subscriber(event: Stanza) -> Stanza {
     let header = el("header", ns::SHIM)
         .with("name", "SubID")
@@ -157,7 +163,8 @@ pub(super) struct Notifications {
     /// Remote contacts whose capabilities are unknown.
     unfiltered: Vec<Jid>,
     subscribers: Vec<Jid>,
-    /// Subscribers of an account whom its user does not know. Their events have a budget of their own.
+    /// Subscribers of an account whom its user does not know. Their events have a
+    /// budget of their own.
     strangers: Vec<Jid>,
     /// Another user has caused the events and has paid for them.
     is_paid: bool,
@@ -168,7 +175,8 @@ pub(super) struct Notifications {
 }
 
 impl Notifications {
-    /// Events of a node, for all receivers that may read it now. A superseded request has none, because later events replace them.
+    /// Events of a node, for all receivers that may read it now. A superseded request has none,
+    /// because later events replace them.
     pub(super) fn of<C: NodeContainer>(
         cx: &Cx<'_, '_, C>,
         name: &str,
@@ -221,7 +229,8 @@ impl Notifications {
         notifications
     }
 
-    /// Events about changed subscriptions, for the owners of a node (`pubsub#notify_sub`). Each comes with its subscriber.
+    /// Events about changed subscriptions, for the owners of a node (`pubsub#notify_sub`). Each
+    /// comes with its subscriber.
     pub(super) fn for_owners<'a, C: NodeContainer>(
         session: &C,
         env: &Env<'_>,
@@ -246,7 +255,8 @@ impl Notifications {
         }
     }
 
-    /// Charges the user who causes the events. Events of the account's own user are charged when they are sent.
+    /// Charges the user who causes the events. Events of the account's own user are charged
+    /// when they are sent.
     ///
     /// # Errors
     /// `resource-constraint`: the user has sent too much to too many subscribers.

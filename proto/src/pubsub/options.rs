@@ -1,4 +1,5 @@
-//! Options of subscriptions (XEP-0060 §6.3, §6.4). There is one: a subscriber can turn notifications off and on.
+//! Options of subscriptions (XEP-0060 §6.3, §6.4). There is one: a subscriber can turn
+//! notifications off and on.
 
 use minidom::Element;
 

@@ -1,4 +1,5 @@
-//! The memory that the subscriptions of each origin take at one node. An origin is a local account or another server.
+//! The memory that the subscriptions of each origin take at one node. An origin is a local account
+//! or another server.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

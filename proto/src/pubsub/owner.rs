@@ -1,5 +1,5 @@
-//! Requests of a node's owners: configuration, purging, deletion, affiliations and subscriptions (XEP-0060 §8.2 to
-//! §8.9).
+//! Requests of a node's owners: configuration, purging, deletion, affiliations and subscriptions
+//! (XEP-0060 §8.2 to §8.9).
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -309,7 +309,8 @@ fn configure(node: &Node, name: &str, request: &Element) -> Result<Change, Stanz
     })
 }
 
-/// §8.8.2. Only administrators subscribe people who have not asked for it. Otherwise one item could go to thousands of strangers.
+/// §8.8.2. Only administrators subscribe people who have not asked for it. Otherwise one item could
+/// go to thousands of strangers.
 fn subscriptions<C: NodeContainer>(
     cx: &Cx<'_, '_, C>,
     iq: &Stanza,

@@ -1,7 +1,7 @@
 //! Changes of affiliations, and the transfer of a node to another owner (XEP-0060 §8.9.2).
 //!
-//! One owner of a node at a service is its *creator*: a local account whose quota the node uses. If the creator leaves, another
-//! local owner takes that place.
+//! One owner of a node at a service is its *creator*: a local account whose quota the node uses. If
+//! the creator leaves, another local owner takes that place.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +48,8 @@ pub(super) fn affiliate<C: NodeContainer>(
         match affiliation {
             Affiliation::Owner if is_creator || session.is_user(&jid) => continue,
             _ if is_creator => creator_leaves = true,
-            // An administrator can be listed as an owner, and keeps the rights of an owner without that.
+            // An administrator can be listed as an owner, and keeps the rights of an
+            // owner without that.
             Affiliation::Owner | Affiliation::None if session.is_service() => {}
             _ if session.is_user(&jid)
                 || (session.is_service()
@@ -80,7 +81,8 @@ pub(super) fn affiliate<C: NodeContainer>(
     Ok(change)
 }
 
-/// Makes another local owner the creator, preferably one that the change names. Returns `false` if there is none.
+/// Makes another local owner the creator, preferably one that the change names. Returns
+/// `false` if there is none.
 pub(super) fn transfer(node: &Node, change: &mut Change, env: &Env<'_>) -> bool {
     let changed = change
         .members

@@ -1,7 +1,9 @@
-//! Nodes of an account that only its user can use, whatever a client has configured: bookmarks have the passwords of rooms, and
-//! include what older clients stored as private XML (XEP-0402 §3.3, XEP-0411 §5).
+//! Nodes of an account that only its user can use, whatever a client has configured: bookmarks
+//! have the passwords of rooms, and include what older clients stored as private XML
+//! (XEP-0402 §3.3, XEP-0411 §5).
 //!
-//! The rule applies wherever a configuration enters memory. So it also covers imported and restored nodes.
+//! The rule applies wherever a configuration enters memory. So it also covers imported
+//! and restored nodes.
 
 use std::collections::BTreeMap;
 

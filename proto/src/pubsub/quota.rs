@@ -1,4 +1,5 @@
-//! Storage limits. The nodes of a user have one quota for the user, and another for subscriptions and items of others.
+//! Storage limits. The nodes of a user have one quota for the user, and another for subscriptions
+//! and items of others.
 
 use std::time::Duration;
 
@@ -12,11 +13,14 @@ use crate::options::Limits;
 use crate::stanza::{Condition, StanzaError};
 use crate::token_bucket::Rate;
 
-/// The maximum number of nodes of one user. It applies separately to the account and to the service.
+/// The maximum number of nodes of one user. It applies separately to the account
+/// and to the service.
 pub const NODES_MAX: usize = 256;
-/// Bytes that the nodes of one user may need in memory, so that the snapshot of the account stays small.
+/// Bytes that the nodes of one user may need in memory, so that the snapshot of the
+/// account stays small.
 const MEMORY_MAX: usize = 512 * 1024;
-/// Bytes that other users may need in memory at the nodes that an administrator has created at a service: more than 100,000 subscriptions.
+/// Bytes that other users may need in memory at the nodes that an administrator has created at a
+/// service: more than 100,000 subscriptions.
 const ADMINISTRATOR_MEMORY_MAX: usize = 8 * 1024 * 1024;
 /// Bytes that the items of one user may need in the store.
 const STORED_MAX: usize = 16 * 1024 * 1024;
@@ -79,8 +83,9 @@ pub(super) fn fits<C: NodeContainer>(
     Err(Condition::ResourceConstraint.text(text))
 }
 
-/// Checks that another user may add subscriptions or items of this size to a node. All strangers share a quota as large as the
-/// creator's; one origin may use a quarter. Contacts and affiliated users may exceed it by 50 %.
+/// Checks that another user may add subscriptions or items of this size to a node. All strangers
+/// share a quota as large as the creator's; one origin may use a quarter. Contacts and affiliated
+/// users may exceed it by 50 %.
 pub(super) fn fits_others<C: NodeContainer>(
     cx: &Cx<'_, '_, C>,
     node: &Node,

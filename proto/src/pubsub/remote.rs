@@ -1,7 +1,9 @@
-//! The clients of contacts at other servers and components, and the nodes that they want (XEP-0163 §4.3.2).
+//! The clients of contacts at other servers and components, and the nodes that they want
+//! (XEP-0163 §4.3.2).
 //!
-//! The account records each client whose presence has capabilities, until its unavailable presence. The records are stored,
-//! because an account leaves memory while its user is offline. So only the first presence of a client causes last items.
+//! The account records each client whose presence has capabilities, until its unavailable presence.
+//! The records are stored, because an account leaves memory while its user is offline. So only the
+//! first presence of a client causes last items.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,9 +36,11 @@ const QUERIES_MAX: usize = 128;
 const QUERIES_PER_CLIENT_MAX: usize = 3;
 /// The maximum length of the node in a query, in bytes.
 const NODE_BYTES_MAX: usize = 1_024;
-/// A probe and a presence belong to the same login if they are at most this far apart, in milliseconds.
+/// A probe and a presence belong to the same login if they are at most this far
+/// apart, in milliseconds.
 const LOGIN_MILLIS: u64 = 3_000;
-/// A client that appears within this time after an approval counts as a new subscriber, in milliseconds.
+/// A client that appears within this time after an approval counts as a new
+/// subscriber, in milliseconds.
 const APPROVAL_MILLIS: u64 = 60_000;
 
 /// The available clients of remote contacts.
@@ -55,7 +59,8 @@ pub struct Client {
     /// See [`Caps::id`]. Empty if the client has only sent a probe.
     caps: String,
     query: QueryState,
-    /// The key of the nodes whose events the client gets. While a query is open, these are the nodes from before.
+    /// The key of the nodes whose events the client gets. While a query is open, these are the
+    /// nodes from before.
     list: String,
     /// When the client came online, in milliseconds since 1970.
     since: u64,
@@ -117,7 +122,8 @@ impl RemoteClients {
     }
 }
 
-/// The queries to remote clients. A new owner of the account repeats them at the next presence or publication.
+/// The queries to remote clients. A new owner of the account repeats them at the next
+/// presence or publication.
 #[derive(Clone, Debug, Default)]
 struct Queries {
     /// The clients that will be asked, with the node of the query.
@@ -148,7 +154,8 @@ fn clients_of(session: &Session, contact: &BareJid) -> Vec<(Jid, Client)> {
         .collect()
 }
 
-/// The clients of a contact that want the events of a node. `None`: the account has no presence with capabilities.
+/// The clients of a contact that want the events of a node. `None`: the account has no presence
+/// with capabilities.
 pub(super) fn interested(session: &Session, contact: &BareJid, node: &str) -> Option<Vec<Jid>> {
     let state = state(session);
     let mut known = state
@@ -171,7 +178,8 @@ fn commit(cx: &mut Cx<'_, '_>, change: &Change) {
         Change::List(key, nodes) => (format!("l{key}"), nodes.is_some()),
     };
     cx.change::<RemoteClients>(change);
-    // Presence must not fill the write queue during an outage. The next login of the user corrects an outdated record.
+    // Presence must not fill the write queue during an outage. The next login of the user corrects
+    // an outdated record.
     if cx.session.anonymous || cx.step.queue != QueueState::Normal {
         return;
     }
@@ -209,7 +217,8 @@ pub fn observe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         Event::Subscription(contact, _) if !is_contact(cx.session, contact) => {
             remove_all(cx, contact)
         }
-        // An answer can come after its timeout, or reach a new owner of the account. Then the query is repeated.
+        // An answer can come after its timeout, or reach a new owner of the account. Then the
+        // query is repeated.
         Event::Delivered(answer, _) if answer.kind == Kind::Iq(IqType::Result) => {
             let Some(from) = &answer.from else { return };
             if state(cx.session)
@@ -243,7 +252,8 @@ fn available(cx: &mut Cx<'_, '_>, from: &Jid, presence: &Stanza) {
         return;
     }
     let known = state(cx.session).clients.get(from).cloned();
-    // An account without nodes needs the records only after a login, which asks all contacts for their presence.
+    // An account without nodes needs the records only after a login, which asks all contacts
+    // for their presence.
     if known.is_none() && cx.session.nodes().is_none() && cx.session.resources.is_empty() {
         return;
     }
@@ -257,7 +267,8 @@ fn available(cx: &mut Cx<'_, '_>, from: &Jid, presence: &Stanza) {
     else {
         return;
     };
-    // The first presence after a probe starts a new session, also if the end of the previous session was lost.
+    // The first presence after a probe starts a new session, also if the end of the
+    // previous session was lost.
     let is_probed = |client: &Client| now.saturating_sub(client.probed) < LOGIN_MILLIS;
     for (jid, client) in clients_of(cx.session, &contact)
         .into_iter()
@@ -496,7 +507,8 @@ fn send_queries(cx: &mut Cx<'_, '_>) {
                 if let Some(place) = open.iter().position(|asked| *asked == jid) {
                     open.swap_remove(place);
                 }
-                // A request fails at once if the account has too many open ones. Then the loop continues, without recursion.
+                // A request fails at once if the account has too many open ones. Then the loop
+                // continues, without recursion.
                 if answer.is_some() || step.now != sent {
                     let cx = &mut Cx::of_account(session, step);
                     answered(cx, &jid, &caps, answer);

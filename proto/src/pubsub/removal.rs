@@ -1,4 +1,5 @@
-//! Removed accounts lose their nodes, affiliations and subscriptions, at services and at other accounts.
+//! Removed accounts lose their nodes, affiliations and subscriptions, at services and
+//! at other accounts.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +17,9 @@ use crate::options::Options;
 use crate::session::Session;
 use crate::store::Write;
 
-/// Removes an account from all nodes. Its items in the nodes of others stay, with its domain as their publisher.
-/// A node of a service that it has created passes to another local owner, or is deleted.
+/// Removes an account from all nodes. Its items in the nodes of others stay, with its domain
+/// as their publisher. A node of a service that it has created passes to another local
+/// owner, or is deleted.
 pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, user: &BareJid) {
     let Some(nodes) = cx.session.nodes() else {
         return;
@@ -77,9 +79,11 @@ pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, user: &BareJid) {
     }
 }
 
-/// Removes the new creator of a node if its account does not exist. The caller has written the indexes before.
+/// Removes the new creator of a node if its account does not exist. The caller has written
+/// the indexes before.
 ///
-/// A removal closes the account first and reads the indexes afterwards. So either the removal finds the node, or this check fails.
+/// A removal closes the account first and reads the indexes afterwards. So either the removal finds
+/// the node, or this check fails.
 pub(super) fn check_creator<C: NodeContainer>(
     creator: BareJid,
     retries: u32,

@@ -1,4 +1,5 @@
-//! Publishing, retracting and creating (XEP-0060 §7, §8.1), and the dispatch of the requests of readers and publishers.
+//! Publishing, retracting and creating (XEP-0060 §7, §8.1), and the dispatch of the requests of
+//! readers and publishers.
 
 use std::collections::BTreeMap;
 

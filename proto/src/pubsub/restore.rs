@@ -17,7 +17,8 @@ use crate::store::Write;
 pub struct MissingParts {
     /// The number of nodes that are missing or incomplete.
     pub nodes: u64,
-    /// The fields of [`super::PUBSUB`] with the content of the missing items. They must be stored before `writes`.
+    /// The fields of [`super::PUBSUB`] with the content of the missing items. They must be
+    /// stored before `writes`.
     pub contents: BTreeSet<String>,
     /// The writes of the nodes, and of the indexes of a service.
     pub writes: Vec<Write>,
@@ -28,9 +29,11 @@ pub fn users(node: &Node) -> impl Iterator<Item = BareJid> {
     named_users(node).chain(node.config.creator.clone())
 }
 
-/// Compares saved nodes with the present ones. The `gone` accounts get no right, as after their removal.
+/// Compares saved nodes with the present ones. The `gone` accounts get no right, as
+/// after their removal.
 ///
-/// A present node keeps its configuration and its subscribers. It gets missing items while it has space for them.
+/// A present node keeps its configuration and its subscribers. It gets missing items while it
+/// has space for them.
 pub fn missing_parts<'a>(
     owner: &BareJid,
     saved: impl Iterator<Item = (&'a str, &'a Node)>,

@@ -27,8 +27,8 @@ pub(super) fn unsupported(feature: &'static str, text: &str) -> StanzaError {
     }
 }
 
-/// Whether an address always owns a node: users own the nodes of their accounts; creators and administrators own those
-/// of a service.
+/// Whether an address always owns a node: users own the nodes of their accounts; creators and
+/// administrators own those of a service.
 fn is_implicit_owner<C: NodeContainer>(
     session: &C,
     env: &Env<'_>,
@@ -62,7 +62,8 @@ pub(super) fn affiliation<C: NodeContainer>(
     }
 }
 
-/// The owners of a node without the administrators: first the account or the creator, then those that an owner has added.
+/// The owners of a node without the administrators: first the account or the creator, then those
+/// that an owner has added.
 pub(super) fn owners<'a, C: NodeContainer>(
     session: &'a C,
     node: &'a Node,
@@ -92,7 +93,8 @@ pub(super) fn may_read<C: NodeContainer>(
     may_read_as(session, env, node, user, session.contact(user).as_deref())
 }
 
-/// Whether an address may get events: it may read the node, and the account does not block it (XEP-0163 §4.3.3).
+/// Whether an address may get events: it may read the node, and the account does not block it
+/// (XEP-0163 §4.3.3).
 pub(super) fn may_be_notified<C: NodeContainer>(
     session: &C,
     env: &Env<'_>,
@@ -163,7 +165,8 @@ pub(super) fn may_read_as<C: NodeContainer>(
     }
 }
 
-/// Audits the request of an administrator whose own affiliation does not permit reading a node of a service.
+/// Audits the request of an administrator whose own affiliation does not permit reading a
+/// node of a service.
 pub(super) fn audit_role<C: NodeContainer>(
     cx: &Cx<'_, '_, C>,
     node: &Node,
@@ -223,8 +226,8 @@ pub(super) fn require_owner<C: NodeContainer>(
     }
 }
 
-/// Whether the sender may create nodes: users at their accounts, and everybody with an account here at a service. Returns the
-/// creator for a node of a service.
+/// Whether the sender may create nodes: users at their accounts, and everybody with an account here
+/// at a service. Returns the creator for a node of a service.
 pub(super) fn may_create<C: NodeContainer>(
     cx: &Cx<'_, '_, C>,
     iq: &Stanza,

@@ -1,6 +1,8 @@
-//! Requests to a service that name no node: lists (XEP-0060 §5.2, §5.6, §5.7), instant nodes (§8.1.2) and defaults (§8.3).
+//! Requests to a service that name no node: lists (XEP-0060 §5.2, §5.6, §5.7), instant nodes
+//! (§8.1.2) and defaults (§8.3).
 //!
-//! The session or host that gets such a request answers it from the indexes in the store. So no entity holds a whole service.
+//! The session or host that gets such a request answers it from the indexes in the store. So no
+//! entity holds a whole service.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +54,8 @@ pub fn answer(cx: &mut Cx<'_, '_, impl Machine>, iq: &Stanza) -> Result<IqAnswer
         .map(Element::name);
     let lists_all = match (iq.kind == Kind::Iq(IqType::Set), request) {
         (true, Some("create")) => {
-            // A request that is repeated after a failover gets the same name, so it reaches the same entity.
+            // A request that is repeated after a failover gets the same name, so it
+            // reaches the same entity.
             let origin = format!("{} {}", sender(iq)?, iq.id.as_deref().unwrap_or_default());
             let name = HEXLOWER.encode(&Hash::Sha256.digest(origin.as_bytes())[..8]);
             cx.step.route(create_instant(iq, &payload, &name));
@@ -142,7 +145,8 @@ pub(super) fn apply_rules(
     Ok(IqAnswer::Result(Some(query)))
 }
 
-/// The request `iq` for an instant node, with the name that the server has chosen. `pubsub` is its payload.
+/// The request `iq` for an instant node, with the name that the server has chosen.
+/// `pubsub` is its payload.
 pub(super) fn create_instant(iq: &Stanza, pubsub: &Element, name: &str) -> Stanza {
     let kind = pubsub
         .children()
@@ -164,8 +168,9 @@ pub(super) fn create_instant(iq: &Stanza, pubsub: &Element, name: &str) -> Stanz
     named
 }
 
-/// Removes the sender of a presence of type `unsubscribed` from all nodes of the service. Its server has removed the account.
-/// While the store is unavailable, the query is repeated at most `retries` times. Then the sender gets an error.
+/// Removes the sender of a presence of type `unsubscribed` from all nodes of the service. Its
+/// server has removed the account. While the store is unavailable, the query is repeated at most
+/// `retries` times. Then the sender gets an error.
 pub(crate) fn forget_sender(presence: Stanza, retries: u32, step: &mut Step<'_, impl Machine>) {
     let (Some(from), Some(to)) = (&presence.from, &presence.to) else {
         return;
@@ -235,7 +240,8 @@ impl NodeListRequest {
         });
     }
 
-    /// Builds a read-only machine with the part of each node that concerns the user. The common rules answer from it.
+    /// Builds a read-only machine with the part of each node that concerns the user. The common
+    /// rules answer from it.
     fn finish(
         self,
         names: &[BareJid],

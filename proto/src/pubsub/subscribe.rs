@@ -1,5 +1,5 @@
-//! Explicit subscriptions (XEP-0060 §6.1, §6.2), and the lists of a user's own subscriptions and affiliations (§5.6,
-//! §5.7).
+//! Explicit subscriptions (XEP-0060 §6.1, §6.2), and the lists of a user's own subscriptions and
+//! affiliations (§5.6, §5.7).
 
 use jid::Jid;
 use minidom::Element;
@@ -77,7 +77,8 @@ pub(super) fn subscribe<C: NodeContainer>(
     let answer =
         |state| el("pubsub", ns::PUBSUB).child(element(ns::PUBSUB, &name, &jid, Some(state)));
     let sid = cx.sid.filter(|_| cx.session.is_user(&jid));
-    // Some clients subscribe to a node of their user before it exists. Their capabilities then select the events (XEP-0163 §4.3).
+    // Some clients subscribe to a node of their user before it exists. Their capabilities then
+    // select the events (XEP-0163 §4.3).
     if cx.session.is_user(&jid) && cx.session.node(&name).is_none() {
         return Ok(IqAnswer::Result(Some(answer(Subscription::Subscribed))));
     }

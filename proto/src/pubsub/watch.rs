@@ -1,7 +1,8 @@
-//! Options that depend on presence: `purge_offline`, `tempsub` (XEP-0060 §13.5), and last items for subscribers who come online.
+//! Options that depend on presence: `purge_offline`, `tempsub` (XEP-0060 §13.5), and last items for
+//! subscribers who come online.
 //!
-//! A node asks the account of each local subscriber and publisher to report its logins and logouts. Users of other servers
-//! send their presence to the account or the service themselves.
+//! A node asks the account of each local subscriber and publisher to report its logins and logouts.
+//! Users of other servers send their presence to the account or the service themselves.
 
 use std::collections::BTreeSet;
 
@@ -90,7 +91,8 @@ fn watched<'a>(node: &'a Node, user: Option<&BareJid>) -> Vec<&'a Jid> {
     all
 }
 
-/// Requests reports from one subscriber or publisher, or from all, if the options of the node need them.
+/// Requests reports from one subscriber or publisher, or from all, if the options of
+/// the node need them.
 pub(super) fn start<C: NodeContainer>(
     session: &C,
     name: &str,
@@ -154,7 +156,8 @@ pub fn report(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     };
     let (state, from): (_, &Jid) = match event {
         Event::Available(_) => (ONLINE, &client.jid),
-        // After a restart of all nodes, the first login is the first sign that the user was offline.
+        // After a restart of all nodes, the first login is the first sign that
+        // the user was offline.
         _ if is_last => (OFFLINE, &cx.session.address),
         Event::Bound => return,
         _ => (OFFLINE, &client.jid),
@@ -206,7 +209,8 @@ pub fn remote_presence(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     }
 }
 
-/// Passes the presence that a user of another server sends to a service on to the nodes that need it.
+/// Passes the presence that a user of another server sends to a service on to the
+/// nodes that need it.
 pub(crate) fn at_service(presence: &Stanza, step: &mut Step<'_, impl Machine>) {
     let (Some(from), Some(to)) = (presence.from.clone(), &presence.to) else {
         return;

@@ -1,7 +1,8 @@
-//! Limits the bytes and the stanzas that another server sends. It is slowed down first, then refused, and at last
-//! disconnected, like an account. Each partition has its own budget.
+//! Limits the bytes and the stanzas that another server sends. It is slowed down first, then
+//! refused, and at last disconnected, like an account. Each partition has its own budget.
 //!
-//! Our requests permit free answers, so the limits do not bound push notifications. Only numbers are compared, and no ids.
+//! Our requests permit free answers, so the limits do not bound push notifications. Only numbers
+//! are compared, and no ids.
 
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ const FREE_ANSWER_BYTES_MAX: usize = 1_024;
 impl RemoteDomain {
     /// Permits free answers, if this outgoing stanza is a request.
     ///
-    /// The peer can send the answers for all partitions to this one. So a request counts once for each partition.
+    /// The peer can send the answers for all partitions to this one. So a request counts once
+    /// for each partition.
     pub(super) fn count_request(&mut self, stanza: &Stanza, env: &Env<'_>) {
         if stanza.is_request() {
             let answers = self.transient.free_answers + u32::from(self.partitions(env));
@@ -30,7 +32,8 @@ impl RemoteDomain {
     /// Charges a stanza of the other server to its domain.
     ///
     /// # Errors
-    /// `resource-constraint`: the domain is far over its limits. `policy-violation`: the stanza is not acceptable at any time.
+    /// `resource-constraint`: the domain is far over its limits. `policy-violation`: the stanza is
+    /// not acceptable at any time.
     pub(super) fn charge(
         &mut self,
         sid: SessionId,

@@ -1,8 +1,9 @@
 //! A domain that another server serves (RFC 6120 §10.4).
 //!
-//! For each local domain that sends to it, each partition has one connection, which its owner makes. Stanzas wait
-//! until it is ready. The other server sends on connections that it has made itself. Nothing is sent on those, unless
-//! both sides agreed to use one connection for both directions (XEP-0288).
+//! For each local domain that sends to it, each partition has one connection, which its owner
+//! makes. Stanzas wait until it is ready. The other server sends on connections that it has made
+//! itself. Nothing is sent on those, unless both sides agreed to use one connection for both
+//! directions (XEP-0288).
 
 mod budget;
 
@@ -23,7 +24,8 @@ use crate::stream::error::{StreamCondition, StreamError};
 
 /// The backoff after a failed connection attempt.
 const BACKOFF_MILLIS: u64 = 10_000;
-/// A stanza older than this is refused when its connection is lost, because the stanza may be the cause.
+/// A stanza older than this is refused when its connection is lost, because the
+/// stanza may be the cause.
 const RETRY_MILLIS_MAX: u64 = 60_000;
 
 /// The machine of a domain that another server serves.
@@ -179,8 +181,8 @@ impl Protocol for Direction {
         let from = connection
             .and_then(|connection| connection.state.sender())
             .unwrap_or_default();
-        // If no timeout has passed, the queue is full. The error differs, so that rooms do not treat the server as
-        // unreachable.
+        // If no timeout has passed, the queue is full. The error differs, so that rooms do not
+        // treat the server as unreachable.
         let queue = connection
             .map(|it| &it.queue)
             .filter(|it| it.detached.is_none_or(|it| it.until > step.now));
@@ -255,8 +257,8 @@ impl RemoteDomain {
             .find(|connection| connection.state.sender() == Some(local))
     }
 
-    /// Finds or adds the connection for a socket. If both servers have opened a bidirectional connection, each sends on
-    /// one of them and reads both.
+    /// Finds or adds the connection for a socket. If both servers have opened a bidirectional
+    /// connection, each sends on one of them and reads both.
     fn accept(
         &mut self,
         socket: SocketId,
@@ -303,7 +305,8 @@ impl RemoteDomain {
         Ok(self.add(socket, direction, step))
     }
 
-    /// Refuses the stanzas of a connection. For a while, later stanzas of its local domain are refused at once.
+    /// Refuses the stanzas of a connection. For a while, later stanzas of its local domain
+    /// are refused at once.
     fn fail(
         &mut self,
         sid: SessionId,
@@ -316,7 +319,8 @@ impl RemoteDomain {
             .push((ClusterTime(step.now.0 + BACKOFF_MILLIS), failure));
     }
 
-    /// The share of the sender that has caused an attempt is full. The stanzas of other senders get a new attempt.
+    /// The share of the sender that has caused an attempt is full. The stanzas of other senders
+    /// get a new attempt.
     fn refuse_first_sender(
         &mut self,
         sid: SessionId,

@@ -1,4 +1,5 @@
-//! Decides who can read the content of a room: subject, archive, occupants and lists (XEP-0045 §14, "Information Leaks").
+//! Decides who can read the content of a room: subject, archive, occupants and lists (XEP-0045 §14,
+//! "Information Leaks").
 
 use super::Room;
 use super::affiliations::Affiliation;
@@ -20,7 +21,8 @@ impl Room {
         self.occupants_of(user, env).next().is_some()
     }
 
-    /// The affiliation that decides on content. An administrative role counts only with the scope `content`.
+    /// The affiliation that decides on content. An administrative role counts only with
+    /// the scope `content`.
     pub(super) fn reader_affiliation(&self, user: &Requester, env: &Env<'_>) -> Affiliation {
         let reads_all = env
             .options
@@ -53,7 +55,8 @@ impl Room {
         self.admits(self.reader_affiliation(user, env), user, env)
     }
 
-    /// Audits each join and each request of an administrator whose own affiliation does not permit reading.
+    /// Audits each join and each request of an administrator whose own affiliation does
+    /// not permit reading.
     pub fn audit_role(&self, stanza: &Stanza, env: &Env<'_>) {
         let is_request = stanza.is_request() && stanza.to.as_ref().is_some_and(|to| to.is_bare());
         let from = stanza
@@ -74,14 +77,16 @@ impl Room {
         }
     }
 
-    /// Whether a user can read the name, the description and the picture. A public room shows them to everybody.
+    /// Whether a user can read the name, the description and the picture. A public room shows
+    /// them to everybody.
     pub fn shows_description(&self, user: &Requester, env: &Env<'_>) -> bool {
         self.config.public
             || self.affiliation(user, env) >= Affiliation::Member
             || self.shows_content(user, env)
     }
 
-    /// Whether a user sees the real addresses of occupants: now, or after entering if the user is absent.
+    /// Whether a user sees the real addresses of occupants: now, or after entering if
+    /// the user is absent.
     pub fn shows_addresses(&self, user: &Requester, env: &Env<'_>) -> bool {
         match self.is_inside(user, env) {
             true => self

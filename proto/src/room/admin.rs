@@ -1,5 +1,5 @@
-//! Lists of affiliations and roles, and changes to them (XEP-0045 §8.2–8.5, §9, §10.3–10.8). Either all items of a
-//! request take effect or none.
+//! Lists of affiliations and roles, and changes to them (XEP-0045 §8.2–8.5, §9, §10.3–10.8). Either
+//! all items of a request take effect or none.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,8 @@ use crate::xml::{Build, el};
 
 /// The maximum number of occupants in the list of a role, which is one stanza.
 const ROLE_ITEMS_MAX: usize = 5_000;
-/// The maximum length of a reason, in bytes. The room stores reasons and sends them to all occupants.
+/// The maximum length of a reason, in bytes. The room stores reasons and sends
+/// them to all occupants.
 pub const REASON_BYTES_MAX: usize = 2_048;
 
 /// An `<item/>` of a request.
@@ -138,8 +139,8 @@ impl Room {
         own.chain(granted.into_iter().flatten().map(member))
     }
 
-    /// Administrators can read all lists except those of higher affiliations. In a non-anonymous room members can read
-    /// the member lists (§9.5, §10.5, §10.8).
+    /// Administrators can read all lists except those of higher affiliations. In a non-anonymous
+    /// room members can read the member lists (§9.5, §10.5, §10.8).
     pub(super) fn may_list(&self, list: Affiliation, user: &Requester, env: &Env<'_>) -> bool {
         self.admits(self.affiliation(user, env), user, env)
             && self.is_list_visible(list, self.affiliation(user, env), || self.has_user(user))
@@ -220,7 +221,8 @@ impl Room {
         let mut items = items
             .map(|item| self.read_item(item))
             .collect::<Result<Vec<_>, _>>()?;
-        // All occupants are told of each change, so a request can change each person once. The last item counts.
+        // All occupants are told of each change, so a request can change each person once.
+        // The last item counts.
         let mut seen = BTreeSet::new();
         let mut is_last: Vec<_> = items
             .iter()
@@ -301,7 +303,8 @@ impl Room {
             .to_owned())
     }
 
-    /// Applies permitted and stored items. Removed occupants are told first, then the sender, then all others (§8.2).
+    /// Applies permitted and stored items. Removed occupants are told first, then the sender, then
+    /// all others (§8.2).
     pub(super) fn apply_items(&mut self, items: Vec<Item>, iq: &Stanza, step: &mut Step<'_, Self>) {
         let actor = self.sender(iq).map(|sender| sender.nick().to_owned());
         let (by, mut updates) = (changer(iq, step), Vec::new());
@@ -315,7 +318,8 @@ impl Room {
             } else {
                 None
             };
-            // A larger request invites nobody, because one request must not cause thousands of messages.
+            // A larger request invites nobody, because one request must not cause
+            // thousands of messages.
             if let Some(user) = self.new_member(&item).filter(|_| are_few) {
                 self.invite_new_member(user, iq, step);
             }
@@ -375,7 +379,8 @@ impl Room {
             .affiliations
             .get(user)
             .and_then(|entry| entry.nick.clone());
-        // Outcasts have no reserved nickname (§9.1). An empty nickname removes the reservation (§9.5).
+        // Outcasts have no reserved nickname (§9.1). An empty nickname removes the
+        // reservation (§9.5).
         let nick = nick
             .clone()
             .or(old)
@@ -399,7 +404,8 @@ impl Room {
         (*affiliation != Affiliation::None).then_some(entry)
     }
 
-    /// Applies an item. If it concerns a user who is not in the room, returns the user and the old affiliation.
+    /// Applies an item. If it concerns a user who is not in the room, returns the user and
+    /// the old affiliation.
     fn apply_item(
         &mut self,
         item: Item,
@@ -534,7 +540,8 @@ impl Room {
         self.set_affiliation_and_role(occupant, now, role, notice, step)
     }
 
-    /// Changes affiliation and role of an occupant, and tells it. Without a role the occupant is removed.
+    /// Changes affiliation and role of an occupant, and tells it. Without a role the
+    /// occupant is removed.
     pub(super) fn set_affiliation_and_role(
         &mut self,
         mut occupant: Occupant,

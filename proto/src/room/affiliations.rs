@@ -1,4 +1,5 @@
-//! Affiliations and roles (XEP-0045 §5). A user keeps an affiliation; an occupant has a role until it leaves.
+//! Affiliations and roles (XEP-0045 §5). A user keeps an affiliation; an occupant has a
+//! role until it leaves.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +53,8 @@ pub struct Entry {
     pub nick: Option<String>,
     /// The reason for the affiliation.
     pub reason: Option<String>,
-    /// The user became a member by registering a nickname (XEP-0045 §7.10). This membership ends when the room is restricted.
+    /// The user became a member by registering a nickname (XEP-0045 §7.10). This membership ends
+    /// when the room is restricted.
     #[serde(default)]
     pub self_registered: bool,
     /// The user who has granted the membership. `None`: the API or an import has.
@@ -126,8 +128,9 @@ impl Role {
         Self::ALL.into_iter().find(|role| role.name() == name)
     }
 
-    /// The role of an occupant after a change of its affiliation (XEP-0045 §5.1.3, the note). The occupant gains what
-    /// the new affiliation implies. A moderator by affiliation loses that role with the affiliation.
+    /// The role of an occupant after a change of its affiliation (XEP-0045 §5.1.3, the note). The
+    /// occupant gains what the new affiliation implies. A moderator by affiliation loses that role
+    /// with the affiliation.
     pub(super) fn after(self, old: Affiliation, new: Affiliation, config: &Config) -> Self {
         match (old, new) {
             (_, Affiliation::Outcast) => Self::None,
@@ -149,7 +152,8 @@ impl Room {
         }
     }
 
-    /// The affiliation that an occupant must have. Its clients share it, so the weakest credential decides.
+    /// The affiliation that an occupant must have. Its clients share it, so the weakest
+    /// credential decides.
     pub(super) fn occupant_affiliation(&self, occupant: &Occupant, env: &Env<'_>) -> Affiliation {
         let all = occupant
             .sessions
@@ -173,7 +177,8 @@ impl Room {
         }
     }
 
-    /// The other user, or the other domain, that has made a user a member. See [`crate::author::add_inviter`].
+    /// The other user, or the other domain, that has made a user a member. See
+    /// [`crate::author::add_inviter`].
     pub fn inviter_of(&self, member: &BareJid, env: &Env<'_>) -> Option<BareJid> {
         match self
             .affiliations

@@ -1,7 +1,9 @@
-//! Removes the real address of an occupant from stanzas that the room relays (XEP-0045 §14, "Anonymity").
+//! Removes the real address of an occupant from stanzas that the room relays
+//! (XEP-0045 §14, "Anonymity").
 //!
-//! Clients repeat ids, node names and whole requests in their answers. Such parts are always kept or always removed.
-//! Otherwise a sender could guess an address and see whether the room removes it.
+//! Clients repeat ids, node names and whole requests in their answers. Such parts are
+//! always kept or always removed. Otherwise a sender could guess an address and see whether
+//! the room removes it.
 
 use jid::{BareJid, Jid};
 use minidom::Element;
@@ -11,7 +13,8 @@ use crate::ns;
 use crate::stanza::{Condition, Facts, IqType, Kind, Stanza};
 use crate::xml::{Build, el};
 
-/// Attributes in which clients and servers name the sender, as in `<delay/>`, in Jingle and in items of service discovery.
+/// Attributes in which clients and servers name the sender, as in `<delay/>`, in Jingle and in
+/// items of service discovery.
 const ADDRESS_ATTRIBUTES: [&str; 7] = [
     "by",
     "from",
@@ -22,7 +25,8 @@ const ADDRESS_ATTRIBUTES: [&str; 7] = [
     "to",
 ];
 
-/// Replaces the address of `user`, or of its server, by the occupant JID `alias`. Text that the user wrote stays.
+/// Replaces the address of `user`, or of its server, by the occupant JID `alias`. Text that
+/// the user wrote stays.
 pub(super) fn hide_sender(stanza: &mut Stanza, user: &BareJid, alias: &Jid) {
     stanza.remove(Facts::STANZA_ID, |child| {
         child.is("stanza-id", ns::SID) && child.attr("by").is_some_and(|by| names(by, user))
@@ -42,7 +46,8 @@ pub(super) fn hide_sender(stanza: &mut Stanza, user: &BareJid, alias: &Jid) {
     }
 }
 
-/// The same for the answer to an IQ. An error keeps only its condition, and features reduce the payloads that they know.
+/// The same for the answer to an IQ. An error keeps only its condition, and features reduce the
+/// payloads that they know.
 pub(super) fn hide_answerer(answer: &mut Stanza, user: &BareJid, alias: &Jid, env: &Env<'_>) {
     let reduce = |child: &Element| {
         Some((env
@@ -61,7 +66,8 @@ pub(super) fn hide_answerer(answer: &mut Stanza, user: &BareJid, alias: &Jid, en
     }
 }
 
-/// Replaces addresses outside the room in the time stamps of a stored message. The room may have become anonymous since.
+/// Replaces addresses outside the room in the time stamps of a stored message. The room may have
+/// become anonymous since.
 pub(super) fn hide_stamps(message: &mut Stanza) {
     if !message.facts.contains(Facts::DELAY) {
         return;
@@ -109,7 +115,8 @@ pub(super) fn replace(element: &mut Element, user: &BareJid, alias: &Jid) -> usi
             .sum::<usize>()
 }
 
-/// The `by` attribute, the text and the new address in `<gone/>` can all name the occupant (RFC 6120 §8.3.2).
+/// The `by` attribute, the text and the new address in `<gone/>` can all name the occupant
+/// (RFC 6120 §8.3.2).
 fn condition_only(error: Option<&Element>) -> Element {
     let condition = error.and_then(|error| {
         error

@@ -1,6 +1,8 @@
-//! The archived messages of a room: their real authors (XEP-0313 §6.1.2), and the access of features to them.
+//! The archived messages of a room: their real authors (XEP-0313 §6.1.2), and the access
+//! of features to them.
 //!
-//! Each message of an occupant ends with an `<x/>` that has the real JID. The room decides at each query who gets it.
+//! Each message of an occupant ends with an `<x/>` that has the real JID. The room decides at each
+//! query who gets it.
 
 use memchr::memmem;
 use minidom::Element;
@@ -21,13 +23,15 @@ use crate::xml::{Serialized, writer};
 
 /// The start tag of the element with the real author.
 const AUTHOR_TAG: &[u8] = b"<x xmlns='http://jabber.org/protocol/muc#user'>";
-/// Marks the author of a message that was written while the room was anonymous. Requesters never get the mark.
+/// Marks the author of a message that was written while the room was anonymous. Requesters
+/// never get the mark.
 const ANONYMOUS_MARK: &[u8] = b"<status code='173'/>";
 
 /// Archived messages as XML with their ids, oldest first.
 pub type Entries = Vec<(u64, Vec<u8>)>;
 
-/// Removes the real author from a recent message. Each new occupant causes this, so the usual case needs no parsing.
+/// Removes the real author from a recent message. Each new occupant causes this, so the usual
+/// case needs no parsing.
 pub(super) fn remove_author(message: &mut Stanza) {
     let is_last = message.facts.contains(Facts::MUC_USER) && message.inner.ends_with(b"</x>");
     match is_last
@@ -81,8 +85,9 @@ impl Room {
         archived
     }
 
-    /// Removes the real author from an archived message unless the sender of `iq` may see it. Moderators always may. Other users
-    /// may if the room was not anonymous when the message was written, and is not anonymous now.
+    /// Removes the real author from an archived message unless the sender of `iq` may see it.
+    /// Moderators always may. Other users may if the room was not anonymous when the message was
+    /// written, and is not anonymous now.
     pub(crate) fn hide_author(&self, iq: &Stanza, message: &mut Element, env: &Env<'_>) {
         let author = || message.get_child("x", ns::MUC_USER).cloned();
         if iq
@@ -90,7 +95,8 @@ impl Room {
             .as_ref()
             .is_some_and(|reader| self.hides_message(author, reader, env))
         {
-            // An empty message keeps the place of the hidden one, so that paging works (XEP-0313 §3.2).
+            // An empty message keeps the place of the hidden one, so that paging
+            // works (XEP-0313 §3.2).
             *message = Stanza::message(crate::stanza::MessageType::Groupchat)
                 .with_from(self.address.clone())
                 .to_element();
@@ -123,8 +129,8 @@ impl Room {
         self.history.iter()
     }
 
-    /// Continues with archived messages. If the page begins among the recent messages, it has only those and comes at once. So only an
-    /// empty page shows the end of the archive.
+    /// Continues with archived messages. If the page begins among the recent messages, it has only
+    /// those and comes at once. So only an empty page shows the end of the archive.
     pub fn read_archive<F>(&mut self, page: Page, step: &mut Step<'_, Self>, then: F)
     where
         F: FnOnce(&mut Self, Result<Entries, StanzaError>, &mut Step<'_, Self>) + Send + 'static,
@@ -158,8 +164,8 @@ impl Room {
         );
     }
 
-    /// Replaces messages in the history and in the archive. If one of them has set the subject, the room has no subject afterwards.
-    /// A legal hold keeps the messages.
+    /// Replaces messages in the history and in the archive. If one of them has set the subject, the
+    /// room has no subject afterwards. A legal hold keeps the messages.
     pub fn replace(&mut self, messages: Vec<(u64, Stanza)>, step: &mut Step<'_, Self>) {
         let is_held = step.options.is_held(&self.address);
         if self.config.persistent && !messages.is_empty() && !is_held {
@@ -195,7 +201,8 @@ impl Room {
         self.notify_features(&RoomEvent::Replaced, step);
     }
 
-    /// Removes the messages that were archived while the store removed the archive. A later room must not inherit them.
+    /// Removes the messages that were archived while the store removed the archive. A later room
+    /// must not inherit them.
     pub(super) fn remove_late_messages(&self, step: &mut Step<'_, Self>) {
         step.persist(vec![HISTORY.trim(&self.address, self.history.last_id())]);
     }

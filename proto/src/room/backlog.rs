@@ -1,5 +1,5 @@
-//! The pace at which a room takes the backlog of another site. A room does not know the queues of its occupants, so it uses a
-//! rate that clients can read.
+//! The pace at which a room takes the backlog of another site. A room does not know the queues of
+//! its occupants, so it uses a rate that clients can read.
 
 use std::time::Duration;
 

@@ -14,11 +14,13 @@ const PRIVATE_MAX: usize = 256;
 /// An error for a private message arrives within this time, in milliseconds.
 const ANSWER_MS_MAX: u64 = 60_000;
 
-/// The last private messages to users of other domains, oldest first: a digest of the receiver and the id, and the time.
+/// The last private messages to users of other domains, oldest first: a digest of the receiver and
+/// the id, and the time.
 #[derive(Clone, Debug, Default)]
 struct PrivateMessages(VecDeque<(String, ClusterTime)>);
 
-/// The time at which this owner took over the room. It does not know the private messages before that time.
+/// The time at which this owner took over the room. It does not know the private
+/// messages before that time.
 #[derive(Clone, Debug, Default)]
 struct Takeover(ClusterTime);
 
@@ -59,8 +61,9 @@ impl Room {
                 env.options.is_foreign(&user)
                     && env.options.remote(user.domain().as_str()).is_none()
             }
-            // Servers return this error for a client that is gone (RFC 6121 §8.5.3.2.1). Clients and servers answer the same to
-            // an unwanted private message. Local accounts name themselves in `by`; most other servers do not.
+            // Servers return this error for a client that is gone (RFC 6121 §8.5.3.2.1). Clients
+            // and servers answer the same to an unwanted private message. Local accounts name
+            // themselves in `by`; most other servers do not.
             Some(Condition::ServiceUnavailable) if error.attr("type") != Some("wait") => {
                 let by = error.attr("by").and_then(|by| Jid::new(by).ok());
                 by.map_or(!is_local(&user, env), |by| by.is_bare())
@@ -75,7 +78,8 @@ impl Room {
         *self.transient.value::<Takeover>() = Takeover(env.now);
     }
 
-    /// Remembers a private message, an invitation or a declined invitation, so that its refusal does not remove the receiver.
+    /// Remembers a private message, an invitation or a declined invitation, so that its refusal
+    /// does not remove the receiver.
     pub(super) fn note_private(&mut self, to: &BareJid, message: &Stanza, env: &Env<'_>) {
         if !is_local(to, env) {
             let digest = self.private_digest(to, message);
@@ -87,7 +91,8 @@ impl Room {
         }
     }
 
-    /// Whether the error can be the answer to a recent private message. While the list is full, this holds for every error.
+    /// Whether the error can be the answer to a recent private message. While the list is full,
+    /// this holds for every error.
     fn may_answer_private(&mut self, from: &BareJid, error: &Stanza, env: &Env<'_>) -> bool {
         let is_new_owner = self
             .transient

@@ -1,4 +1,5 @@
-//! Presence that the room sends to its occupants, with affiliation, role and status codes (XEP-0045 §7.2.2).
+//! Presence that the room sends to its occupants, with affiliation, role and status codes
+//! (XEP-0045 §7.2.2).
 
 use jid::{BareJid, FullJid, Jid};
 use minidom::Element;
@@ -68,8 +69,8 @@ pub(super) fn status(code: u16) -> Element {
 }
 
 impl Room {
-    /// Sends the presence of an occupant to an audience. Only receivers who may see it get the real JID; only the
-    /// occupant itself gets status 110.
+    /// Sends the presence of an occupant to an audience. Only receivers who may see it get the real
+    /// JID; only the occupant itself gets status 110.
     pub(super) fn send_presence(
         &self,
         who: &Occupant,
@@ -120,8 +121,8 @@ impl Room {
         }
     }
 
-    /// Tells the others that an occupant is gone. The occupant is still in the room, but its new role hides its
-    /// presence.
+    /// Tells the others that an occupant is gone. The occupant is still in the room, but its new
+    /// role hides its presence.
     pub(super) fn hide(&self, occupant: &Occupant, step: &mut Step<'_, Self>) {
         let hidden = Occupant {
             role: Role::None,

@@ -1,5 +1,5 @@
-//! Limits the cost that one user causes for the others in a room. Presences and messages go to all occupants, so their
-//! cost grows with the room.
+//! Limits the cost that one user causes for the others in a room. Presences and messages go to all
+//! occupants, so their cost grows with the room.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,8 +16,8 @@ use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use crate::token_bucket::{Rate, TokenBucket};
 
 const MINUTE: Duration = Duration::from_secs(60);
-/// The number of times in a minute that a user can enter or change its presence. Further presences use a common budget
-/// of the room.
+/// The number of times in a minute that a user can enter or change its presence. Further presences
+/// use a common budget of the room.
 const PRESENCES_FREE: Rate = Rate {
     tokens: 6,
     period: MINUTE,
@@ -41,7 +41,8 @@ const WRONG_PASSWORDS: Rate = Rate {
     tokens: 5,
     period: MINUTE,
 };
-/// The rate of wrong passwords that all users of one remote server share, and all guests. Both can invent addresses.
+/// The rate of wrong passwords that all users of one remote server share, and all guests. Both
+/// can invent addresses.
 const WRONG_PASSWORDS_OF_GROUP: Rate = Rate {
     tokens: 20,
     period: MINUTE,
@@ -49,7 +50,8 @@ const WRONG_PASSWORDS_OF_GROUP: Rate = Rate {
 /// The lowest value of [`users_max`].
 const USERS_MIN: usize = 10_000;
 
-/// The number of users with their own budget. All occupants can enter at once, and fill at most half of the table.
+/// The number of users with their own budget. All occupants can enter at once, and fill at most
+/// half of the table.
 fn users_max(env: &Env<'_>) -> usize {
     env.options
         .limits
@@ -160,8 +162,8 @@ impl Budget {
         self.named(key, env)
     }
 
-    /// The budget for a stanza of a user, and the time at which it is charged.
-    /// The backlog of another site has its own budget, which runs on the times at which its stanzas were written.
+    /// The budget for a stanza of a user, and the time at which it is charged. The backlog of
+    /// another site has its own budget, which runs on the times at which its stanzas were written.
     fn of_sender(&mut self, user: &BareJid, env: &Env<'_>) -> Option<(&mut UserBudget, Duration)> {
         match env.backlog_time() {
             Some(at) => Some((
@@ -215,7 +217,8 @@ impl Room {
     /// Charges an attempt to enter with a password, if the password is wrong.
     ///
     /// # Errors
-    /// `resource-constraint`: too many attempts have failed. A right password is refused too, or the answer would reveal it.
+    /// `resource-constraint`: too many attempts have failed. A right password is refused too, or
+    /// the answer would reveal it.
     pub(super) fn charge_password(
         &mut self,
         user: &BareJid,
@@ -286,8 +289,8 @@ impl Room {
             .of_type(ErrorType::Wait))
     }
 
-    /// Charges changes of this number of occupants, because each change is broadcast. Removals are free, so that moderators can
-    /// always remove people.
+    /// Charges changes of this number of occupants, because each change is broadcast. Removals are
+    /// free, so that moderators can always remove people.
     ///
     /// # Errors
     /// `resource-constraint`: too many people were changed lately.

@@ -13,13 +13,15 @@ use crate::stanza::{Condition, StanzaError};
 /// The maximum length of a name, description, language or password, in bytes.
 pub(super) const TEXT_BYTES_MAX: usize = 4_096;
 
-/// The field for the length of the history. [`Settings`] has the room owner's choice under this name.
+/// The field for the length of the history. [`Settings`] has the room owner's
+/// choice under this name.
 pub(super) const HISTORY_FIELD: &str = "muc#maxhistoryfetch";
 /// The length of the history of a new room, and the built-in default of the service.
 pub(super) const INITIAL_HISTORY_MAX: usize = 50;
 
 crate::with_defaults! {
-    /// The configuration of a room. It is stored as JSON, so fields can only be added. `stored_names.rs` completes its serialisation.
+    /// The configuration of a room. It is stored as JSON, so fields can only be added.
+    /// `stored_names.rs` completes its serialisation.
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(remote = "Self")]
     pub struct Config {
@@ -51,7 +53,8 @@ crate::with_defaults! {
         pub allow_invites: bool = false,
         /// The occupants who can send private messages.
         pub private_messages: PrivateMessages = PrivateMessages::Anyone,
-        /// The number of messages that new occupants get. It follows the room owner's choice and the settings of the service.
+        /// The number of messages that new occupants get. It follows the room owner's choice and
+        /// the settings of the service.
         pub history_max: usize = INITIAL_HISTORY_MAX,
         /// The roles whose presence other occupants see, in rising order.
         pub presence_broadcast: Vec<Role> = Role::OF_OCCUPANTS.to_vec(),
@@ -83,7 +86,8 @@ pub enum PrivateMessages {
     None,
 }
 
-/// The initial configuration of new rooms, set by the operator. Owners can change it. Only `history_max` applies to existing rooms.
+/// The initial configuration of new rooms, set by the operator. Owners can change it. Only
+/// `history_max` applies to existing rooms.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Defaults {
@@ -169,8 +173,8 @@ impl Whois {
 }
 
 impl Config {
-    /// The initial configuration of a new room. The room becomes persistent when it is unlocked: see
-    /// [`super::unlock`]. It gets the length of its history after that.
+    /// The initial configuration of a new room. The room becomes persistent when it is unlocked:
+    /// see [`super::unlock`]. It gets the length of its history after that.
     pub(super) fn initial(options: &Options) -> Self {
         let rooms = &options.rooms;
         Self {
@@ -195,7 +199,8 @@ impl Config {
         role == Role::None || self.presence_broadcast.contains(&role)
     }
 
-    /// The configuration form for owners. Clients return the whole form, so it shows only a chosen length of the history.
+    /// The configuration form for owners. Clients return the whole form, so it shows only a chosen
+    /// length of the history.
     pub(super) fn form(&self, history_choice: Option<usize>, limits: &Limits) -> Form {
         let field = |name: &str| format!("muc#roomconfig_{name}");
         let text = |name: &str, label: &str, value: &str| {
@@ -279,11 +284,13 @@ impl Config {
             )
     }
 
-    /// The configuration after a submitted form. Absent fields do not change. A field whose value this service does not
-    /// offer, for example public logging, does not change either: it must not fail the others.
+    /// The configuration after a submitted form. Absent fields do not change. A field whose value
+    /// this service does not offer, for example public logging, does not change either: it must
+    /// not fail the others.
     ///
     /// # Errors
-    /// `bad-request` for a malformed form, `not-acceptable` for values that the owner has to correct (§10.1.3).
+    /// `bad-request` for a malformed form, `not-acceptable` for values that the owner has to
+    /// correct (§10.1.3).
     pub(super) fn changed(&self, form: &Form, limits: &Limits) -> Result<Self, StanzaError> {
         if form
             .form_type()
@@ -345,7 +352,8 @@ impl Config {
         named.unwrap_or(self.private_messages)
     }
 
-    /// An empty list changes nothing. Some clients send an empty list for a field that they do not know.
+    /// An empty list changes nothing. Some clients send an empty list for a field
+    /// that they do not know.
     fn presence_broadcast_in(&self, form: &Form) -> Vec<Role> {
         let named = form
             .values("muc#roomconfig_presencebroadcast")

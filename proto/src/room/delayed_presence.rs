@@ -1,5 +1,5 @@
-//! Presence of occupants that exceeds the rate limit of the room. The newest presence of each connection waits, so all occupants
-//! learn its final state.
+//! Presence of occupants that exceeds the rate limit of the room. The newest presence of each
+//! connection waits, so all occupants learn its final state.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use crate::ns;
 use crate::stanza::{Facts, Stanza};
 use crate::xml::el;
 
-/// The time between two attempts, in milliseconds. The budget of a user allows one more presence by then.
+/// The time between two attempts, in milliseconds. The budget of a user allows one
+/// more presence by then.
 const RETRY_MS: u64 = 10_000;
 
 /// The waiting presence of each connection, as XML.
@@ -56,7 +57,8 @@ impl State for DelayedPresence {
 }
 
 impl Room {
-    /// Keeps a presence until the budget allows it. It replaces an older one, but keeps its request to enter again.
+    /// Keeps a presence until the budget allows it. It replaces an older one, but keeps its
+    /// request to enter again.
     pub(super) fn delay_presence(
         &mut self,
         from: &FullJid,

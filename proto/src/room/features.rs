@@ -79,8 +79,8 @@ impl Room {
         }
     }
 
-    /// Changes the state of a feature and stores one field of it: see [`State::from_fields`]. `json` is the new content of
-    /// the field; `None` removes it.
+    /// Changes the state of a feature and stores one field of it: see [`State::from_fields`].
+    /// `json` is the new content of the field; `None` removes it.
     pub fn persist_field<S: State>(
         &mut self,
         change: &S::Change,
@@ -95,9 +95,9 @@ impl Room {
         }
     }
 
-    /// Changes the state of a feature for a request, together with other writes, and continues when the store has
-    /// written them. If they cannot be stored, the request is refused. The request waits for earlier changes that are
-    /// being written.
+    /// Changes the state of a feature for a request, together with other writes, and continues when
+    /// the store has written them. If they cannot be stored, the request is refused. The request
+    /// waits for earlier changes that are being written.
     pub fn save_state<S: State>(
         &mut self,
         change: &S::Change,

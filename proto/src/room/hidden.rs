@@ -1,8 +1,9 @@
 //! Limits presence in very large rooms, like `max_users_presence` of ejabberd.
 //!
-//! An occupant who enters beyond `room_presence_occupants_max` is *hidden*. It reads and writes messages, and gets its own presence.
-//! It gets no presence of others, and they get none of it. So its join costs the same in a room of any size.
-//! A visible occupant never becomes hidden, so no client keeps an outdated entry in its list.
+//! An occupant who enters beyond `room_presence_occupants_max` is *hidden*. It reads and writes
+//! messages, and gets its own presence. It gets no presence of others, and they get none of it. So
+//! its join costs the same in a room of any size. A visible occupant never becomes hidden, so no
+//! client keeps an outdated entry in its list.
 
 use super::affiliations::Role;
 use super::broadcast::{Audience, Notice};
@@ -20,7 +21,8 @@ impl Room {
             && (role != Role::Moderator || self.is_presence_reserve_used(env))
     }
 
-    /// Whether so many connections are visible that the room keeps the content of no further presence.
+    /// Whether so many connections are visible that the room keeps the content of
+    /// no further presence.
     pub(super) fn is_presence_reserve_used(&self, env: &Env<'_>) -> bool {
         let max = env
             .options
@@ -30,7 +32,8 @@ impl Room {
         self.occupants.visible_session_count() >= max
     }
 
-    /// Makes a hidden occupant visible, if the room has shrunk or the occupant has become a moderator.
+    /// Makes a hidden occupant visible, if the room has shrunk or the occupant has
+    /// become a moderator.
     pub(super) fn reveal(&mut self, nick: &str, step: &mut Step<'_, Self>) {
         let hidden = self
             .occupants

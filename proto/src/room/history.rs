@@ -1,4 +1,5 @@
-//! The recent messages of a room, and the part that a new occupant gets (XEP-0045 §7.2.13, §7.2.14).
+//! The recent messages of a room, and the part that a new occupant gets
+//! (XEP-0045 §7.2.13, §7.2.14).
 
 use std::collections::VecDeque;
 
@@ -233,7 +234,8 @@ pub(super) fn delay(room: &BareJid, at: Timestamp) -> Element {
 }
 
 impl Room {
-    /// The answer to a query of the archive if the room is temporary: it has its recent messages, and nothing in the store.
+    /// The answer to a query of the archive if the room is temporary: it has its recent messages,
+    /// and nothing in the store.
     pub(crate) fn query_in_memory(&self, query: &Query) -> Option<Reply> {
         (!self.config.persistent).then(|| match query {
             Query::Page(_, page) | Query::Search(_, page, _) => {
@@ -268,7 +270,8 @@ impl Room {
         self.trim(step);
     }
 
-    /// The length of the history that a room owner has chosen. Without a setting, a length other than the initial one is a choice.
+    /// The length of the history that a room owner has chosen. Without a setting, a length other
+    /// than the initial one is a choice.
     pub(super) fn history_choice(&self) -> Option<usize> {
         match self.setting(HISTORY_FIELD) {
             Some(number) => number.parse().ok(),
@@ -285,7 +288,8 @@ impl Room {
         let can_change =
             self.exists && !self.locked && !self.writing.is_damaged && !self.writing.is_busy();
         if history_max != self.config.history_max && can_change {
-            // The new length no longer shows the choice, so the setting keeps it. An empty one stands for the default.
+            // The new length no longer shows the choice, so the setting keeps it. An empty one
+            // stands for the default.
             let mut settings = self.features.get::<Settings>().cloned().unwrap_or_default();
             settings.0.insert(
                 HISTORY_FIELD.to_owned(),
@@ -310,7 +314,8 @@ impl Room {
         }
     }
 
-    /// Whether the message is remembered and archived. Changes of the subject are (XEP-0313 §5.1.2).
+    /// Whether the message is remembered and archived. Changes of the subject are
+    /// (XEP-0313 §5.1.2).
     pub(super) fn is_archivable(&self, message: &Stanza) -> bool {
         classify(message).is_for_room_archive()
     }

@@ -22,7 +22,8 @@ use crate::xml::{Build, el};
 pub struct ImportedRoom(Room);
 
 impl ImportedRoom {
-    /// A room with the default configuration. `key` is its secret, from which occupant ids are derived.
+    /// A room with the default configuration. `key` is its secret, from which
+    /// occupant ids are derived.
     pub fn new(address: BareJid, key: &str) -> Self {
         let mut room = Room::new(address);
         room.features
@@ -35,8 +36,8 @@ impl ImportedRoom {
         &self.0
     }
 
-    /// Applies the fields of a configuration form, and returns the names of those that were refused.
-    /// A room whose password is refused admits only members.
+    /// Applies the fields of a configuration form, and returns the names of those that were
+    /// refused. A room whose password is refused admits only members.
     pub fn configure(
         &mut self,
         fields: impl Iterator<Item = Field>,
@@ -110,7 +111,8 @@ impl ImportedRoom {
         self.0.config.whois == Whois::Moderators
     }
 
-    /// Removes the `<x/>` of a message, and the real address of its author if the room is anonymous.
+    /// Removes the `<x/>` of a message, and the real address of its author if the
+    /// room is anonymous.
     pub fn clean(message: &mut Stanza, author: Option<&Jid>, is_anonymous: bool) {
         (message.kind, message.to) = (Kind::Message(MessageType::Groupchat), None);
         message.remove(Facts::MUC_USER, |child| child.is("x", ns::MUC_USER));
@@ -119,7 +121,8 @@ impl ImportedRoom {
         }
     }
 
-    /// Ends a message with its real author, whom the room shows only to those who may see real addresses.
+    /// Ends a message with its real author, whom the room shows only to those who may
+    /// see real addresses.
     pub fn add_author(message: &mut Stanza, author: &Jid, is_anonymous: bool) {
         add_author(
             message,

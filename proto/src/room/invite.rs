@@ -1,5 +1,5 @@
-//! Invitations through the room, and their refusals (XEP-0045 §7.8.2). The room does not see direct invitations
-//! (XEP-0249).
+//! Invitations through the room, and their refusals (XEP-0045 §7.8.2). The room does not see direct
+//! invitations (XEP-0249).
 
 use std::collections::VecDeque;
 
@@ -107,8 +107,8 @@ impl Room {
         env: &Env<'_>,
     ) -> Result<Vec<(Jid, Element)>, StanzaError> {
         let sender = self.sender(stanza).ok_or_else(not_inside)?;
-        // Unless configured otherwise, only users who can edit the member list can invite others to a members-only room
-        // (§9.5).
+        // Unless configured otherwise, only users who can edit the member list can invite others to
+        // a members-only room (§9.5).
         let may = !self.config.members_only
             || self.config.allow_invites
             || sender.affiliation >= Affiliation::Admin;
@@ -143,7 +143,8 @@ impl Room {
     }
 
     fn invite(&mut self, stanza: Stanza, invitees: Vec<(Jid, Element)>, step: &mut Step<'_, Self>) {
-        // An invitation to a members-only room makes the invited user a member (§9.5). Other invitations do not.
+        // An invitation to a members-only room makes the invited user a member (§9.5). Other
+        // invitations do not.
         let strangers = invitees.iter().map(|(to, _)| to.to_bare());
         let strangers = strangers.filter(|user| self.own_affiliation(user) == Affiliation::None);
         let strangers: Vec<_> = strangers.filter(|_| self.config.members_only).collect();
@@ -220,7 +221,8 @@ impl Room {
         self.send_for(from, message, step);
     }
 
-    /// The address of an inviter in the invitation. An anonymous room names the occupant JID (§7.8.2), or itself.
+    /// The address of an inviter in the invitation. An anonymous room names the occupant JID
+    /// (§7.8.2), or itself.
     fn shown_inviter(&self, inviter: &Jid) -> Jid {
         if self.sees_jids(Role::None) {
             return inviter.clone();
@@ -238,8 +240,8 @@ impl Room {
 
     /// Tells the inviter about a refusal.
     ///
-    /// The inviter may have reconnected, so the refusal goes to the bare address. The room never answers the sender of
-    /// a refusal, and so does not reveal its occupants.
+    /// The inviter may have reconnected, so the refusal goes to the bare address. The room never
+    /// answers the sender of a refusal, and so does not reveal its occupants.
     fn decline(&mut self, stanza: &Stanza, decline: &Element, step: &mut Step<'_, Self>) {
         let Some(invitee) = stanza.from.as_ref().map(Jid::to_bare) else {
             return;
@@ -268,8 +270,9 @@ impl Room {
         self.close_invitation(Invitation { invitee, inviter }, step);
     }
 
-    /// The receiver of a refusal by `invitee`: the user who sent the invitation. If the room has removed the
-    /// invitation, `to` gets the refusal if it is an occupant and `invitee` could enter the room.
+    /// The receiver of a refusal by `invitee`: the user who sent the invitation. If the room
+    /// has removed the invitation, `to` gets the refusal if it is an occupant and `invitee`
+    /// could enter the room.
     fn inviter(&self, invitee: &BareJid, to: &Jid, env: &Env<'_>) -> Option<BareJid> {
         let affiliation = self.own_affiliation(invitee);
         if affiliation == Affiliation::Outcast {
@@ -313,8 +316,8 @@ impl Room {
         }
     }
 
-    /// An invitation came back because the invited user does not exist (§7.8.2). All connections of the inviter are
-    /// told.
+    /// An invitation came back because the invited user does not exist (§7.8.2). All connections of
+    /// the inviter are told.
     pub(super) fn invitation_bounced(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
         let Some(invitee) = stanza.from.as_ref().map(Jid::to_bare) else {
             return;

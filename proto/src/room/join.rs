@@ -23,11 +23,14 @@ use crate::site::repair::{CHECK_ID, is_check};
 use crate::stanza::{Condition, ErrorType, Facts, MessageType, PresenceType, Stanza, StanzaError};
 use crate::xml::{Build, el};
 
-/// From this number of connections on, the room keeps no large presences: the snapshot of the room must stay small.
+/// From this number of connections on, the room keeps no large presences: the snapshot of the
+/// room must stay small.
 const LARGE_ROOM_SESSIONS: usize = 100;
-/// A larger presence is shown without its content in such a room. Presences of ordinary clients have some hundred bytes.
+/// A larger presence is shown without its content in such a room. Presences of ordinary clients
+/// have some hundred bytes.
 pub(super) const LARGE_ROOM_PRESENCE_BYTES_MAX: usize = 4 * 1024;
-/// When all presences of a room have so many bytes, it keeps only small ones. A join sends all of them in one step.
+/// When all presences of a room have so many bytes, it keeps only small ones. A join sends all
+/// of them in one step.
 const ALL_PRESENCES_BYTES_MAX: usize = 4 << 20;
 /// The size of a small presence, in bytes.
 const SMALL_PRESENCE_BYTES_MAX: usize = 1024;
@@ -171,7 +174,8 @@ impl Room {
             .by_nickname(nick)
             .map_or(self.hides(role, step), |it| it.is_hidden);
         let presence = self.shown_to_others(from, stanza, is_hidden, step);
-        // A weaker credential lowers the affiliation of a shared nickname, which all occupants must learn.
+        // A weaker credential lowers the affiliation of a shared nickname, which all
+        // occupants must learn.
         let before = self
             .occupants
             .by_nickname(nick)
@@ -349,8 +353,8 @@ impl Room {
         Ok(())
     }
 
-    /// A nickname belongs to one user, who can use it with several connections (§7.2.8). A nickname that looks the same
-    /// as that of another user is refused too.
+    /// A nickname belongs to one user, who can use it with several connections (§7.2.8). A nickname
+    /// that looks the same as that of another user is refused too.
     pub(super) fn nick_is_free(&self, nick: &Nickname, user: &BareJid) -> Result<(), StanzaError> {
         if self.occupants.is_taken(nick, user) || self.is_reserved(nick, user) {
             return Err(nickname_taken());
@@ -358,8 +362,8 @@ impl Room {
         Ok(())
     }
 
-    /// Presence of an occupant: a change of availability (§7.7), or with `<x/>` a request to get everything again
-    /// (§17.3).
+    /// Presence of an occupant: a change of availability (§7.7), or with `<x/>` a request to get
+    /// everything again (§17.3).
     fn update(&mut self, from: &FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
         // An error would tell the client that it is not in the room any more.
         match self.has_delayed_presence(from) || self.charge_presence(from, step).is_err() {
@@ -430,8 +434,8 @@ impl Room {
         );
     }
 
-    /// The presence of a client as the room stores it, with the element that identifies the user. The element is computed
-    /// once and not for each new occupant.
+    /// The presence of a client as the room stores it, with the element that identifies the user.
+    /// The element is computed once and not for each new occupant.
     fn shown_to_others(
         &self,
         from: &FullJid,

@@ -1,7 +1,8 @@
 //! Sessions of local users that stay in a persistent room through a restart of all nodes.
 //!
-//! The account of such a session stores its side too, and takes the stanzas of the room when the client is gone. The room
-//! restores the sessions when it is loaded, so a restart causes no joins and no presence.
+//! The account of such a session stores its side too, and takes the stanzas of the room when the
+//! client is gone. The room restores the sessions when it is loaded, so a restart causes no
+//! joins and no presence.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +65,8 @@ impl Room {
         self.kept_session(jid).is_some()
     }
 
-    /// Answers the request of a local account to keep one of its sessions. No client can send from a bare address.
+    /// Answers the request of a local account to keep one of its sessions. No client can send
+    /// from a bare address.
     pub(super) fn keep_session(&mut self, iq: &Stanza, step: &mut Step<'_, Self>) {
         let account = iq
             .from
@@ -137,7 +139,8 @@ impl Room {
             })
     }
 
-    /// Puts the kept sessions back into a room that was just loaded. Each gets the default role of its affiliation.
+    /// Puts the kept sessions back into a room that was just loaded. Each gets the default role
+    /// of its affiliation.
     pub(super) fn restore_kept_sessions(&mut self, step: &mut Step<'_, Self>) {
         if !self.occupants.is_empty() {
             return;

@@ -1,4 +1,5 @@
-//! The secret key of a room. It is state of the room: it moves with the room and is stored with a persistent one.
+//! The secret key of a room. It is state of the room: it moves with the room and is stored
+//! with a persistent one.
 
 use std::fmt::{self, Debug, Formatter};
 
@@ -46,7 +47,8 @@ impl Room {
         }
     }
 
-    /// A hash in base64url that only this room can compute. Receivers cannot check it against guessed addresses.
+    /// A hash in base64url that only this room can compute. Receivers cannot check it against
+    /// guessed addresses.
     pub fn digest(&self, data: &[u8]) -> String {
         let key = self.features.get::<RoomKey>().map_or("", |key| &key.0);
         URL_SAFE_NO_PAD.encode(&Hash::Sha256.hmac(key.as_bytes(), data)[..DIGEST_BYTES])

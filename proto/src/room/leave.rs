@@ -28,8 +28,9 @@ pub(crate) fn room_lost_presence(session: Jid) -> Stanza {
 impl Room {
     /// A connection leaves. Presence from a sender that is not an occupant is ignored (§17.3).
     pub(super) fn leave(&mut self, from: &FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
-        // A creator who leaves before submitting the requested form is told that the room is destroyed (§10.1.3). A
-        // client that did not request the form wanted an instant room, which ends like any other temporary room.
+        // A creator who leaves before submitting the requested form is told that the room is
+        // destroyed (§10.1.3). A client that did not request the form wanted an instant room, which
+        // ends like any other temporary room.
         let destroy = self
             .is_being_configured()
             .then(|| el("destroy", ns::MUC_USER));
@@ -41,15 +42,16 @@ impl Room {
         self.depart(from, &reflected(stanza, step), &notice, step);
     }
 
-    /// Handles an error from a connection. If the error says that the client is gone, the connection leaves the room
-    /// (§18.1.2).
+    /// Handles an error from a connection. If the error says that the client is gone, the
+    /// connection leaves the room (§18.1.2).
     pub(super) fn bounced(&mut self, from: &FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
         if self.occupants.by_session(from).is_some() && self.indicates_gone(from, stanza, step) {
             self.depart(from, &unavailable(), &Notice::codes(&[333]), step);
         }
     }
 
-    /// The sessions of these accounts ended with their node. Kept sessions stay, because the store has them.
+    /// The sessions of these accounts ended with their node. Kept sessions stay, because
+    /// the store has them.
     pub(super) fn remove_lost_users(&mut self, lost: &LostAddresses, step: &mut Step<'_, Self>) {
         let sessions = self
             .occupants
@@ -85,14 +87,16 @@ impl Room {
         self.remove_sessions(gone, 332, step);
     }
 
-    /// Removes sessions without telling them. The others get this status code for each occupant that has no session left.
+    /// Removes sessions without telling them. The others get this status code for each occupant
+    /// that has no session left.
     pub(super) fn remove_sessions(
         &mut self,
         sessions: Vec<FullJid>,
         code: u16,
         step: &mut Step<'_, Self>,
     ) {
-        // All of them are removed first, so that the room sends no presence to connections that are gone.
+        // All of them are removed first, so that the room sends no presence to
+        // connections that are gone.
         let mut gone = vec![];
         for session in sessions {
             let Some(occupant) = self.occupants.by_session(&session).cloned() else {

@@ -1,8 +1,10 @@
-//! A persistent room accepts the backlog of its occupants at other sites, also after a restart or a recovery of its own site.
+//! A persistent room accepts the backlog of its occupants at other sites, also after a restart or a
+//! recovery of its own site.
 //!
-//! The room stores the nickname and the role of each such session. After a restart these sessions are *lost*: they are no occupants,
-//! but their clients do not know that yet. A record ends when the client leaves, enters again or learns of its removal.
-//! Those stanzas follow the backlog of the client.
+//! The room stores the nickname and the role of each such session. After a restart these
+//! sessions are *lost*: they are no occupants, but their clients do not know that yet. A record
+//! ends when the client leaves, enters again or learns of its removal. Those stanzas follow the
+//! backlog of the client.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +25,8 @@ use crate::site::repair::{CHECK_ID, REMOVED_ID, check};
 use crate::stanza::{MessageType, PresenceType, Stanza};
 use crate::store::catalogue::Damaged;
 
-/// A replay adds no lost session beyond this number. The other ones were occupants, so the limit of occupants bounds them.
+/// A replay adds no lost session beyond this number. The other ones were occupants, so the limit of
+/// occupants bounds them.
 const REPLAYED_MAX: usize = 10_000;
 
 /// The lost sessions, by real address. The store also has the present sessions of other sites.
@@ -135,14 +138,16 @@ impl Room {
             .iter()
             .for_each(|jid| self.set_lost(jid, None, step));
         self.store_sessions(&sessions, step);
-        // A session that has ended with its own site has sent no unavailable presence. Its account answers this check with one.
+        // A session that has ended with its own site has sent no unavailable presence. Its account
+        // answers this check with one.
         if was_empty && !self.occupants.is_empty() {
             let lost = self.lost_addresses().cloned().map(Jid::from).collect();
             deliver(check(self.address.clone(), CHECK_ID), lost, step);
         }
     }
 
-    /// Writes the records of those sessions that are in the room, and removes the records of the others.
+    /// Writes the records of those sessions that are in the room, and removes the
+    /// records of the others.
     pub(super) fn store_sessions(&self, sessions: &[FullJid], step: &mut Step<'_, Self>) {
         let write = |jid: &FullJid| {
             let json = self
@@ -177,7 +182,8 @@ impl Room {
         own.iter().for_each(|jid| self.set_lost(jid, None, step));
     }
 
-    /// Follows the presence of a client that is no occupant. A replayed request to enter only adds a lost session.
+    /// Follows the presence of a client that is no occupant. A replayed request to enter only
+    /// adds a lost session.
     pub(super) fn track_lost(
         &mut self,
         from: &FullJid,
@@ -212,7 +218,8 @@ impl Room {
         }
     }
 
-    /// The occupant that the sender was, if it is a lost session. A later ban or affiliation applies.
+    /// The occupant that the sender was, if it is a lost session. A later ban or
+    /// affiliation applies.
     fn lost_sender(&self, stanza: &Stanza, env: &Env<'_>) -> Option<Occupant> {
         let LostSessions(lost) = self.features.get()?;
         let (jid, stored) = lost.get_key_value(stanza.from.as_ref()?)?;
@@ -248,7 +255,8 @@ impl Room {
         })
     }
 
-    /// Handles a message of another site. A lost session is an occupant during this step, without any presence.
+    /// Handles a message of another site. A lost session is an occupant during this step,
+    /// without any presence.
     pub(super) fn message_of_site(
         &mut self,
         kind: MessageType,
@@ -267,7 +275,8 @@ impl Room {
         self.message(kind, stanza, step);
         step.record(&left);
         self.apply(left);
-        // The room may have reflected the message before a recovery, although its site has not confirmed the entry.
+        // The room may have reflected the message before a recovery, although its site has not
+        // confirmed the entry.
         if step.arrival.map(|arrival| arrival.written_at) < step.options.sites.recovered_at() {
             step.retain_receivers(first, |sent, to| sent.is_answer() || jid != *to);
         }

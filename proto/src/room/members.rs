@@ -1,4 +1,5 @@
-//! The members and bots that the API manages. They write without entering the room, and keep their nicknames.
+//! The members and bots that the API manages. They write without entering the room, and
+//! keep their nicknames.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,8 @@ use crate::machine::Step;
 use crate::stanza::{PresenceType, Stanza, StanzaError};
 use crate::store::Write;
 
-/// The number of nicknames that a room keeps for one member, and for all bots. These are the first one and the newest ones.
+/// The number of nicknames that a room keeps for one member, and for all bots. These are the first
+/// one and the newest ones.
 const MEMBER_NICKS_MAX: usize = 3;
 const BOT_NICKS_MAX: usize = 100;
 
@@ -188,10 +190,12 @@ impl Room {
         Ok(jid)
     }
 
-    /// The occupant that stands for a member who writes from outside the room. The API writes from the bare address.
+    /// The occupant that stands for a member who writes from outside the room. The API writes
+    /// from the bare address.
     ///
-    /// Most clients need the error, from which they learn that they have left the room (XEP-0045 §7.4).
-    /// So a client can only write if the API manages its member, and if the room notifies members.
+    /// Most clients need the error, from which they learn that they have left the room
+    /// (XEP-0045 §7.4). So a client can only write if the API manages its member, and if the
+    /// room notifies members.
     pub(super) fn absent_sender(
         &mut self,
         message: &Stanza,

@@ -1,4 +1,5 @@
-//! Messages to all occupants, private messages, and changes of the subject (XEP-0045 §7.4, §7.5, §8.1).
+//! Messages to all occupants, private messages, and changes of the subject
+//! (XEP-0045 §7.4, §7.5, §8.1).
 
 use jid::{FullJid, Jid};
 use minidom::Element;
@@ -72,8 +73,8 @@ impl Room {
         }
     }
 
-    /// The error for the author of a private message that this server could not deliver to the only client of an occupant.
-    /// It has no detail, which could identify that occupant.
+    /// The error for the author of a private message that this server could not deliver to the only
+    /// client of an occupant. It has no detail, which could identify that occupant.
     fn private_failure(&self, bounce: &Stanza) -> Option<Stanza> {
         let is_private =
             bounce.facts.contains(Facts::AUTHOR | Facts::MUC_USER) && classify(bounce).is_bounce();
@@ -178,7 +179,8 @@ impl Room {
         }
     }
 
-    /// The sender that occupants see when the server itself writes: the room, or a name that no person has (XEP-0172).
+    /// The sender that occupants see when the server itself writes: the room, or a name that no
+    /// person has (XEP-0172).
     fn server_sender(
         &mut self,
         stanza: &Stanza,
@@ -194,8 +196,8 @@ impl Room {
         Ok(jid.into())
     }
 
-    /// Sends a message of an occupant or of the room to all occupants, and adds it to the history. `author` is the
-    /// element that identifies the occupant, as XML.
+    /// Sends a message of an occupant or of the room to all occupants, and adds it to the history.
+    /// `author` is the element that identifies the occupant, as XML.
     pub fn publish(&mut self, mut said: Stanza, author: Option<String>, step: &mut Step<'_, Self>) {
         let id = archive::next_id(self.history.last_id(), step.date);
         let is_kept = self.is_archivable(&said);
@@ -212,8 +214,8 @@ impl Room {
         );
     }
 
-    /// Adds the element that identifies the author, and the id in the history (XEP-0359). Ids that the sender added
-    /// are removed.
+    /// Adds the element that identifies the author, and the id in the history (XEP-0359). Ids that
+    /// the sender added are removed.
     fn mark(&self, message: &mut Stanza, author: Option<String>, id: Option<u64>, env: &Env<'_>) {
         archive::remove_forged(message, &self.address);
         env.features.room().remove_reserved(message);

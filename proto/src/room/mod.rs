@@ -93,7 +93,8 @@ pub struct Room {
     history: History,
     /// The state of features.
     pub features: States,
-    /// When a locked room is unlocked automatically. `None` while the creator fills in the configuration form.
+    /// When a locked room is unlocked automatically. `None` while the creator fills in the
+    /// configuration form.
     opens_at: Option<ClusterTime>,
     invitations: Invitations,
     /// See [`crate::next`].
@@ -115,7 +116,8 @@ pub struct Room {
     budget: budget::Budget,
     #[serde(skip)]
     granted: shared_groups::Granted,
-    /// The sender of the present message, if a member writes from outside. It exists only within a step.
+    /// The sender of the present message, if a member writes from outside. It exists
+    /// only within a step.
     #[serde(skip)]
     absent_sender: Option<Box<Occupant>>,
 }
@@ -157,7 +159,8 @@ pub enum Change {
         /// Whether the creator has still to configure the room.
         locked: bool,
     },
-    /// An occupant entered, or another connection of an occupant. Or a hidden occupant became visible.
+    /// An occupant entered, or another connection of an occupant. Or a hidden
+    /// occupant became visible.
     Entered(Occupant),
     /// The presence of a connection changed.
     Presence(FullJid, Stanza),

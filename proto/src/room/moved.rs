@@ -22,7 +22,8 @@ pub(crate) fn has_foreign_stanza(room: &BareJid, table: &str, value: &[u8]) -> b
 }
 
 impl Room {
-    /// Reads the JSON of a moved room. `None`: it is malformed, or the room would act for another address.
+    /// Reads the JSON of a moved room. `None`: it is malformed, or the room would act
+    /// for another address.
     pub fn read_moved(address: &BareJid, json: &[u8]) -> Option<Box<Self>> {
         let room: Box<Self> = jid::untrusted(|| serde_json::from_slice(json)).ok()?;
         let is_own = room.address == *address

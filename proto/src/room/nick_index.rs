@@ -1,5 +1,5 @@
-//! An index of nicknames that people would confuse. The rules of RFC 8266 are costly to apply, so a room must not compare a
-//! nickname with each of thousands.
+//! An index of nicknames that people would confuse. The rules of RFC 8266 are costly to apply, so a
+//! room must not compare a nickname with each of thousands.
 
 use std::collections::HashMap;
 use std::sync::OnceLock;
@@ -7,7 +7,8 @@ use std::sync::OnceLock;
 use jid::BareJid;
 use jid::nickname::Nickname;
 
-/// Cyrillic and Greek letters that look like Latin ones in either case, and the blank of Braille. Then their replacements.
+/// Cyrillic and Greek letters that look like Latin ones in either case, and the blank of Braille.
+/// Then their replacements.
 const LOOK_ALIKES: [&str; 2] = [
     "авекмнорстухіјѕһԁԛԝαβεζηικμνορτυχ\u{2800}",
     "abekmhopctyxijshdqwabezhikmnoptyx ",
@@ -28,7 +29,8 @@ pub(super) fn comparable(nick: &str) -> Nickname {
     Nickname::new(&jid::fold_text(nick).chars().map(latin).collect::<String>())
 }
 
-/// Nicknames and their users. The index follows from other state of the room, so it is not replicated. The first look-up builds it.
+/// Nicknames and their users. The index follows from other state of the room, so it is not
+/// replicated. The first look-up builds it.
 #[derive(Debug, Default)]
 pub(super) struct NickIndex(OnceLock<HashMap<Nickname, Vec<BareJid>>>);
 

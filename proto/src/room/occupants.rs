@@ -81,7 +81,8 @@ pub struct Occupant {
     pub role: Role,
     /// The connections. The last one's presence is shown. Never empty.
     pub sessions: Vec<OccupantSession>,
-    /// Whether the occupant exchanges no presence with others, because it has entered a very large room.
+    /// Whether the occupant exchanges no presence with others, because it has entered
+    /// a very large room.
     #[serde(default)]
     pub is_hidden: bool,
 }
@@ -162,7 +163,8 @@ impl Occupants {
             .fold(0, usize::saturating_add)
     }
 
-    /// All occupants: first the visible ones, and then the hidden ones. Both are ordered by nickname.
+    /// All occupants: first the visible ones, and then the hidden ones. Both are
+    /// ordered by nickname.
     pub fn iter(&self) -> impl Iterator<Item = &Occupant> {
         self.visible().chain(self.hidden.values())
     }

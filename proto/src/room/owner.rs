@@ -164,7 +164,8 @@ impl Room {
         });
     }
 
-    /// The changes of affiliation that follow from the complete lists of administrators and owners in the form (§10.2).
+    /// The changes of affiliation that follow from the complete lists of administrators and owners
+    /// in the form (§10.2).
     fn affiliation_changes(&self, form: &Form, env: &Env<'_>) -> Result<Vec<Item>, StanzaError> {
         let mut items = Vec::new();
         let mut named = BTreeSet::new();
@@ -314,8 +315,9 @@ impl Room {
     }
 }
 
-/// The occupants who get another role or visibility by a new configuration, with their roles in it. Non-members leave a room
-/// that becomes members-only (§10.2). All get voice in a room that is no longer moderated.
+/// The occupants who get another role or visibility by a new configuration, with their roles in
+/// it. Non-members leave a room that becomes members-only (§10.2). All get voice in a room that is
+/// no longer moderated.
 fn affected(occupants: &Occupants, old: &Config, new: &Config) -> Vec<(Occupant, Role)> {
     let role = |occupant: &Occupant| match occupant.role {
         _ if new.members_only

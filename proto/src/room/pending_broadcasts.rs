@@ -1,5 +1,5 @@
-//! Broadcasts changes of occupants. Each change goes to all occupants, so a change of all costs the square of their number. The room
-//! broadcasts the first changes at once, and the rest in steps.
+//! Broadcasts changes of occupants. Each change goes to all occupants, so a change of all costs the
+//! square of their number. The room broadcasts the first changes at once, and the rest in steps.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,8 @@ pub(super) struct OccupantUpdate {
     pub gains_real_jids: bool,
 }
 
-/// The occupants whose changes are broadcast later, by nickname. The broadcast shows their state at that time.
+/// The occupants whose changes are broadcast later, by nickname. The broadcast shows their
+/// state at that time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PendingBroadcasts {
@@ -194,7 +195,8 @@ impl Room {
         }
     }
 
-    /// Broadcasts a queued change. The occupant may have changed again, so the current state is sent.
+    /// Broadcasts a queued change. The occupant may have changed again, so the
+    /// current state is sent.
     fn broadcast_queued(
         &self,
         nick: &str,

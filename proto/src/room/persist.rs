@@ -1,5 +1,5 @@
-//! The stored part of a room, and requests that wait for the store. The room confirms a change only after the store has
-//! written it.
+//! The stored part of a room, and requests that wait for the store. The room confirms a change only
+//! after the store has written it.
 
 use std::collections::VecDeque;
 
@@ -44,13 +44,14 @@ crate::store::table! {
     /// The number of occupants of each occupied open room.
     pub ROOM_OCCUPANTS: Map<BareJid, crate::lists::Occupants> = "room-occupants", Codec::JSON,
     owner: Domain, removal: Keep, moved: Yes, readers: All, damaged: Skip, backup: false, flags: [Indexed];
-    /// The state of a room with its occupants while it moves. The entries together are one JSON text.
+    /// The state of a room with its occupants while it moves. The entries together
+    /// are one JSON text.
     pub MOVED_ROOM: Log<Vec<u8>> = "moved-room", Codec::BYTES,
     owner: Room, removal: Keep, moved: Yes, readers: None, damaged: Fail
 }
 
-/// The number of requests that can wait for the store at a time. Further requests are refused with a request to try
-/// again later.
+/// The number of requests that can wait for the store at a time. Further requests are refused with
+/// a request to try again later.
 const WAITING_MAX: usize = 64;
 /// Characters of a text in the list of rooms.
 const LISTED_CHARS_MAX: usize = 300;
@@ -96,8 +97,8 @@ pub struct StoredRoom {
 pub(super) struct PendingStoreRequests {
     /// The number of open queries and writes.
     pending: usize,
-    /// A change of configuration or affiliations is being written. The next change waits, so that it is checked against
-    /// the result.
+    /// A change of configuration or affiliations is being written. The next change waits, so that
+    /// it is checked against the result.
     busy: bool,
     waiting: VecDeque<(Stanza, Suspension)>,
     /// Subject or invitations changed after the document was written.
@@ -106,7 +107,8 @@ pub(super) struct PendingStoreRequests {
     refreshing: bool,
     /// The list of rooms still lists a temporary room that ended with its node.
     has_stale_listing: bool,
-    /// The creator has too many persistent rooms, so this one does not become persistent by default.
+    /// The creator has too many persistent rooms, so this one does not become
+    /// persistent by default.
     stays_temporary: bool,
     /// A check of the archive's limits is in progress.
     checking: bool,
@@ -115,7 +117,8 @@ pub(super) struct PendingStoreRequests {
 }
 
 impl Listing {
-    /// The listing of a room with this configuration. Long texts are shortened, because a search reads many entries.
+    /// The listing of a room with this configuration. Long texts are shortened, because a search
+    /// reads many entries.
     pub(super) fn of(config: &Config) -> Self {
         let short = |text: &str| text.chars().take(LISTED_CHARS_MAX).collect();
         Self {
@@ -167,7 +170,8 @@ pub(super) fn queries(address: &BareJid) -> Vec<Query> {
 }
 
 impl Room {
-    /// Restores the room from the store. Without a document the room does not exist, whatever else is stored.
+    /// Restores the room from the store. Without a document the room does not exist,
+    /// whatever else is stored.
     pub(super) fn read_stored(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
         let ([document, affiliations, history, states, listing], owner) =
             (answers(replies)?, self.address.as_str());
@@ -175,7 +179,8 @@ impl Room {
             self.writing.has_stale_listing = listing.into_document()?.is_some();
             return Ok(());
         };
-        // The destruction of a damaged room needs all that is readable, to update the tables of its users.
+        // The destruction of a damaged room needs all that is readable, to update the
+        // tables of its users.
         let states = self.features.restore(owner, states.into_map()?);
         self.affiliations = AFFILIATIONS
             .decode(owner, affiliations)?
@@ -220,8 +225,8 @@ impl Room {
                 .is_some_and(|query| query.has_child("destroy", ns::MUC_OWNER))
     }
 
-    /// Writes, and continues when the store has written. If the write fails, the request is refused. Later changes wait
-    /// meanwhile.
+    /// Writes, and continues when the store has written. If the write fails, the request is
+    /// refused. Later changes wait meanwhile.
     pub(super) fn store_then<F>(
         &mut self,
         writes: Vec<Write>,
@@ -328,13 +333,15 @@ impl Room {
         });
     }
 
-    /// Writes a new subject or new invitations. If another change is being written, this write follows it.
+    /// Writes a new subject or new invitations. If another change is being written,
+    /// this write follows it.
     pub(super) fn persist_document(&mut self, step: &mut Step<'_, Self>) {
         self.writing.stale = self.config.persistent;
         self.write_stale(step);
     }
 
-    /// Writes a new subject without waiting for the write of an earlier one, so that a new owner can repeat the write.
+    /// Writes a new subject without waiting for the write of an earlier one, so that a new owner
+    /// can repeat the write.
     pub(super) fn persist_subject(&mut self, step: &mut Step<'_, Self>) {
         self.writing.refreshing = false;
         self.persist_document(step);
@@ -426,7 +433,8 @@ impl Room {
 
     /// The writes that remove the whole room.
     pub(super) fn remove_all_writes(&self, env: &Env<'_>) -> Vec<Write> {
-        // The avatar of a room that becomes temporary moves to memory first. The record of an import outlives the room.
+        // The avatar of a room that becomes temporary moves to memory first. The record of an
+        // import outlives the room.
         let tables = catalogue::all().filter(|table| {
             matches!(table.owner, RecordOwner::Room | RecordOwner::Address)
                 && table.removal != Removal::Keep
@@ -462,7 +470,8 @@ impl Room {
         ROOMS.remove(self.address.domain().as_str(), &self.address)
     }
 
-    /// Adds a temporary room to the list of rooms, or removes it: it is listed while it is public and open.
+    /// Adds a temporary room to the list of rooms, or removes it: it is listed while it
+    /// is public and open.
     pub(super) fn relist(&mut self, was_listed: bool, step: &mut Step<'_, Self>) {
         match (was_listed, self.is_listed()) {
             (_, true) => step.persist(vec![self.listing(&self.config)]),

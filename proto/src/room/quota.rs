@@ -1,7 +1,8 @@
 //! Limits the number of persistent rooms of one account, and the number of rooms of a domain.
 //!
-//! A persistent room counts for the account that made it persistent, whoever owns it later. So other users cannot use up the
-//! rooms of an account. The room adds itself to a map of that account, after it has checked the size of the map.
+//! A persistent room counts for the account that made it persistent, whoever owns it later. So
+//! other users cannot use up the rooms of an account. The room adds itself to a map of that
+//! account, after it has checked the size of the map.
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
@@ -65,7 +66,8 @@ impl Room {
         self.domain_rooms_max(env).is_some()
     }
 
-    /// Continues when it is known that the service's list of rooms has space for this room. Otherwise the request is refused.
+    /// Continues when it is known that the service's list of rooms has space for this room.
+    /// Otherwise the request is refused.
     pub(super) fn with_domain_quota(
         &mut self,
         request: Stanza,
@@ -96,7 +98,8 @@ impl Room {
         );
     }
 
-    /// Continues when it is known that the account can have another persistent room. Otherwise the request is refused.
+    /// Continues when it is known that the account can have another persistent room. Otherwise the
+    /// request is refused.
     pub(super) fn with_quota(
         &mut self,
         user: &Requester,
@@ -124,7 +127,8 @@ impl Room {
         );
     }
 
-    /// Finds out whether a new room can become persistent when it opens with the defaults of the service.
+    /// Finds out whether a new room can become persistent when it opens with the
+    /// defaults of the service.
     pub(super) fn look_up_quota(&mut self, creator: &Requester, step: &mut Step<'_, Self>) {
         if !step.options.rooms.persistent || self.is_service_admin(creator, step) {
             return;
@@ -138,7 +142,8 @@ impl Room {
         );
     }
 
-    /// A room that becomes persistent without a request counts for its creator, who is its first owner.
+    /// A room that becomes persistent without a request counts for its creator, who
+    /// is its first owner.
     pub(super) fn count_for_creator(&mut self, step: &mut Step<'_, Self>) {
         let is_owner = |user: &&BareJid| self.affiliations[*user].affiliation == Affiliation::Owner;
         let creator = self.affiliations.keys().find(is_owner).cloned();

@@ -1,4 +1,5 @@
-//! Registration with a room (XEP-0045 §7.10): the user becomes a member and the nickname is reserved.
+//! Registration with a room (XEP-0045 §7.10): the user becomes a member and the
+//! nickname is reserved.
 
 use std::collections::BTreeSet;
 
@@ -118,7 +119,8 @@ impl Room {
         Ok(change(listed.max(Affiliation::Member), nick))
     }
 
-    /// The items that end self-registered memberships if the new configuration restricts the room. Users in `granted` are left out.
+    /// The items that end self-registered memberships if the new configuration restricts the room.
+    /// Users in `granted` are left out.
     pub(super) fn revocations(&self, new: &Config, granted: &[Item]) -> Vec<Item> {
         let granted: BTreeSet<_> = granted.iter().filter_map(Item::user).collect();
         let revoked = self
@@ -142,8 +144,9 @@ impl Room {
             .map(|(user, _)| user)
     }
 
-    /// Members can register. Others can only register if they could enter and speak anyway, so that membership
-    /// gives them nothing else. They cannot fill the lists of the room, which administrators need.
+    /// Members can register. Others can only register if they could enter and speak anyway, so that
+    /// membership gives them nothing else. They cannot fill the lists of the room, which
+    /// administrators need.
     fn may_register(&self, user: &Requester, env: &Env<'_>) -> Result<(), StanzaError> {
         match self.affiliation(user, env) {
             Affiliation::Outcast => Err(banned()),

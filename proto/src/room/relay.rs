@@ -1,7 +1,8 @@
-//! IQs between occupants, who may not know each other's address (XEP-0045 §17.4), and self-pings (XEP-0410).
+//! IQs between occupants, who may not know each other's address (XEP-0045 §17.4), and
+//! self-pings (XEP-0410).
 //!
-//! The relay keeps no state. If the addresses of the answer do not identify the requesting connection and the requested
-//! nickname, the id of the relayed request contains marks for them.
+//! The relay keeps no state. If the addresses of the answer do not identify the requesting
+//! connection and the requested nickname, the id of the relayed request contains marks for them.
 
 use jid::{FullJid, Jid};
 
@@ -29,7 +30,8 @@ impl Room {
                 .is_some_and(|payload| &*payload.name == name && &*payload.ns == ns)
         };
         let Some(sender) = self.sender(&iq) else {
-            // Service discovery has other rules (§6.6). XEP-0410 §3.2 requires this error for a ping.
+            // Service discovery has other rules (§6.6). XEP-0410 §3.2 requires
+            // this error for a ping.
             let disco = asks("query", ns::DISCO_INFO) || asks("query", ns::DISCO_ITEMS);
             let refusal = if disco {
                 Condition::BadRequest.text("You are not in this room.")
@@ -88,8 +90,8 @@ impl Room {
                 .occupants
                 .by_session(&full)
                 .map(|occupant| (occupant, id)),
-            // The answer comes from the nickname that was asked. Another nickname would reveal that both belong to one
-            // person.
+            // The answer comes from the nickname that was asked. Another nickname would reveal that
+            // both belong to one person.
             Err(_) => self.occupants.of_user(&user).find_map(|occupant| {
                 Some((
                     occupant,

@@ -1,4 +1,5 @@
-//! Removed accounts. A later account with the same address inherits no right in the room, but a ban remains.
+//! Removed accounts. A later account with the same address inherits no right in the room,
+//! but a ban remains.
 
 use jid::BareJid;
 

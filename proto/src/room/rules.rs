@@ -1,5 +1,6 @@
-//! The [delivery rules](crate::rules) in a room. Users whom a rule separates are never occupants at the same time, so a message
-//! needs no decision for each receiver. Neither of them reads the history of the other.
+//! The [delivery rules](crate::rules) in a room. Users whom a rule separates are never occupants at
+//! the same time, so a message needs no decision for each receiver. Neither of them reads the
+//! history of the other.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,10 +18,12 @@ use crate::rules::{Decision, Traffic, TrafficKind, of_service};
 use crate::stanza::Stanza;
 use crate::{author, ns};
 
-/// The users in the room, in classes that the rules treat alike. A check visits one user of each class. This is not replicated.
+/// The users in the room, in classes that the rules treat alike. A check visits one user of each
+/// class. This is not replicated.
 #[derive(Clone, Debug, Default)]
 pub(super) struct UserClasses {
-    /// The [generation](crate::registries::Registries::generation) of the classes. It is 0 without rules.
+    /// The [generation](crate::registries::Registries::generation) of the classes. It
+    /// is 0 without rules.
     generation: u64,
     classes: BTreeMap<u64, BTreeSet<BareJid>>,
     /// Users who have entered since the last check, including restored occupants.
@@ -65,8 +68,9 @@ impl Room {
         to_room.and(others.map(|other| self.decide_meeting(user, other, env)))
     }
 
-    /// Sends a message that the room has made for a user. An external domain has no journal records, so the room stops a
-    /// forbidden message itself. The record names the user as the sender, and counts against that user's share.
+    /// Sends a message that the room has made for a user. An external domain has no journal
+    /// records, so the room stops a forbidden message itself. The record names the user as the
+    /// sender, and counts against that user's share.
     pub fn send_for(&mut self, user: &Jid, message: Stanza, step: &mut Step<'_, Self>) {
         let decision = of_service(&message, step);
         if !decision.stops() {
@@ -80,8 +84,8 @@ impl Room {
         }
     }
 
-    /// Removes the occupants that the rules do not permit. Of two separated users, the one whose class has not changed stays.
-    /// If that does not decide, the higher affiliation stays.
+    /// Removes the occupants that the rules do not permit. Of two separated users, the one whose
+    /// class has not changed stays. If that does not decide, the higher affiliation stays.
     pub(super) fn follow_rules(&mut self, step: &mut Step<'_, Self>) {
         let options = step.options;
         let generation = if options.rules.is_empty() {
@@ -154,7 +158,8 @@ impl Room {
         }
     }
 
-    /// Whether a rule separates a reader from the author of an archived message. `x` finds the element that names the author.
+    /// Whether a rule separates a reader from the author of an archived message. `x` finds the
+    /// element that names the author.
     pub(super) fn hides_message(
         &self,
         x: impl FnOnce() -> Option<Element>,

@@ -1,4 +1,5 @@
-//! The fields that features add to the configuration form: see [`crate::hooks::Hooks::room_setting`].
+//! The fields that features add to the configuration form: see
+//! [`crate::hooks::Hooks::room_setting`].
 
 use std::collections::BTreeMap;
 
@@ -33,7 +34,8 @@ impl State for Settings {
 }
 
 impl Room {
-    /// The value of a configuration field of a feature. `None`: the default. A boolean is `1` or `0`.
+    /// The value of a configuration field of a feature. `None`: the default. A
+    /// boolean is `1` or `0`.
     pub fn setting(&self, var: &str) -> Option<&str> {
         self.config
             .settings
@@ -58,8 +60,8 @@ impl Room {
             .collect()
     }
 
-    /// The settings after a submitted form; `None` if none changes. Absent fields keep their values. The
-    /// settings that belong into `config` are changed there.
+    /// The settings after a submitted form; `None` if none changes. Absent fields keep their
+    /// values. The settings that belong into `config` are changed there.
     ///
     /// # Errors
     /// `bad-request` for a value that the field does not allow.

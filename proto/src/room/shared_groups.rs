@@ -1,4 +1,5 @@
-//! Memberships that shared groups grant. They are not stored with the room, and any affiliation of the room itself goes first.
+//! Memberships that shared groups grant. They are not stored with the room, and any affiliation of
+//! the room itself goes first.
 
 use std::collections::BTreeSet;
 
@@ -18,20 +19,23 @@ use crate::machine::{ClusterTime, Env, Machine, Step};
 use crate::ns;
 use crate::stanza::{Kind, MessageType, PresenceType, Stanza};
 
-/// The time after which a room looks at the groups again if it was writing a change, in milliseconds.
+/// The time after which a room looks at the groups again if it was writing a
+/// change, in milliseconds.
 const RETRY_MILLIS: u64 = 100;
 
 /// The groups that grant the room, from the node's copy. This is not replicated.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Granted {
-    /// The [generation](crate::registries::Registries::generation) of the lists. `None`: the room has not read them yet.
+    /// The [generation](crate::registries::Registries::generation) of the lists. `None`: the room
+    /// has not read them yet.
     generation: Option<u64>,
     pub(super) lists: Vec<MemberList>,
     /// The number of their members that the member list shows.
     listed_max: usize,
     /// The user names of those members. They are reserved only with `archive.inbox`.
     names: Option<NickIndex>,
-    /// The lists and the version of the affiliations that the occupants know, if the lists have changed since.
+    /// The lists and the version of the affiliations that the occupants know, if the lists
+    /// have changed since.
     announced: Option<(Vec<MemberList>, Option<String>)>,
     /// When the occupants must be compared with the lists.
     pub(super) due: Option<ClusterTime>,
@@ -104,7 +108,8 @@ impl Room {
         members
     }
 
-    /// An upper bound of [`Room::notified_members`]. It is 0 in a public room, with a password, and above `limits.room_occupants_max`.
+    /// An upper bound of [`Room::notified_members`]. It is 0 in a public room, with a password, and
+    /// above `limits.room_occupants_max`.
     pub(super) fn notified_count(&self, env: &Env<'_>) -> usize {
         let is_private = self.config.members_only || self.config.whois == Whois::Anyone;
         if !env.options.inbox || !is_private || self.config.password.is_some() {
@@ -124,7 +129,8 @@ impl Room {
         }
     }
 
-    /// The local members, also through groups, whose devices are notified of messages without being in the room.
+    /// The local members, also through groups, whose devices are notified of messages without
+    /// being in the room.
     pub fn notified_members(&self, env: &Env<'_>) -> BTreeSet<&BareJid> {
         if self.notified_count(env) == 0 {
             return BTreeSet::new();
@@ -167,7 +173,8 @@ impl Room {
         }
     }
 
-    /// Gives all occupants the affiliations that they have now, and announces new and former members who are absent.
+    /// Gives all occupants the affiliations that they have now, and announces new and former
+    /// members who are absent.
     pub(super) fn follow_groups(&mut self, step: &mut Step<'_, Self>) {
         self.granted.due = self
             .writing
@@ -211,7 +218,8 @@ impl Room {
         self.destroy_if_empty(step);
     }
 
-    /// The absent users who have gained or lost their membership since the `old` lists, with their former affiliations.
+    /// The absent users who have gained or lost their membership since the `old` lists, with their
+    /// former affiliations.
     fn changed_absent(&self, old: &[MemberList]) -> Vec<(BareJid, Affiliation)> {
         let (new, mut users) = (&self.granted.lists, BTreeSet::new());
         if self.occupants.is_empty() {
@@ -241,7 +249,8 @@ impl Room {
         users.into_iter().filter_map(change).collect()
     }
 
-    /// In a restricted room only members can register a nickname. A registration must not outlast the group that allowed it.
+    /// In a restricted room only members can register a nickname. A registration must not outlast
+    /// the group that allowed it.
     fn end_registrations(&mut self, step: &mut Step<'_, Self>) {
         if !self.config.is_restricted() || self.writing.is_busy() {
             return;
@@ -270,7 +279,8 @@ impl Room {
             .for_each(|user| self.set_affiliation(user, None, None, step));
     }
 
-    /// Whether a group grants this room, the room does not exist, and a user asks for it or enters it, or the API writes to it.
+    /// Whether a group grants this room, the room does not exist, and a user asks for it or enters
+    /// it, or the API writes to it.
     pub(super) fn creates_granted(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
         if self.exists || self.granted.lists.is_empty() || self.writing.is_busy() {
             return false;
@@ -290,9 +300,11 @@ impl Room {
             || is_of_user && (is_disco || stanza.kind == Kind::Presence(PresenceType::Available))
     }
 
-    /// Creates a granted room when a user wants to enter it. Otherwise the first user would own it, and could open it to all.
+    /// Creates a granted room when a user wants to enter it. Otherwise the first user would own it,
+    /// and could open it to all.
     ///
-    /// The room is persistent, hidden and members-only. It shows real addresses, which encryption needs.
+    /// The room is persistent, hidden and members-only. It shows real addresses,
+    /// which encryption needs.
     pub(super) fn create_if_granted(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
         let Some(list) = self
             .granted

@@ -1,4 +1,5 @@
-//! The part of a room in the repair after a cut: see [`crate::site::repair`]. A cut alone removes no occupant.
+//! The part of a room in the repair after a cut: see [`crate::site::repair`]. A cut alone
+//! removes no occupant.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,8 @@ use crate::machine::{Effect, Step};
 use crate::site::repair::{CHECK_ID, NEW_OCCUPANCY_ID, Repair, RepairStep, check};
 use crate::stanza::Stanza;
 
-/// Kept sessions of other sites that the room has restored from the store. Their clients may show occupants who are gone.
+/// Kept sessions of other sites that the room has restored from the store. Their clients may show
+/// occupants who are gone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RestoredSessions(BTreeSet<FullJid>);
 
@@ -70,7 +72,8 @@ impl Room {
         }
     }
 
-    /// Answers the check of a client that is no occupant, or whose list of occupants is from before a restart.
+    /// Answers the check of a client that is no occupant, or whose list of occupants is
+    /// from before a restart.
     pub(super) fn answer_check(
         &mut self,
         from: &FullJid,
@@ -116,9 +119,11 @@ impl Room {
     }
 }
 
-/// Ends the occupancy that an entering client of another site can still assume. Its account drops the presence if there is none.
+/// Ends the occupancy that an entering client of another site can still assume. Its account drops
+/// the presence if there is none.
 ///
-/// A request to enter a room that has lost its state can precede the check, which then finds no difference.
+/// A request to enter a room that has lost its state can precede the check, which then
+/// finds no difference.
 pub(super) fn end_lost_occupancy(occupant: &FullJid, client: &FullJid, step: &mut Step<'_, Room>) {
     if !step.options.is_here(client) && is_local(&client.to_bare(), step.options) {
         step.route(
@@ -129,7 +134,8 @@ pub(super) fn end_lost_occupancy(occupant: &FullJid, client: &FullJid, step: &mu
     }
 }
 
-/// Tells a client that it is not in the room. Its account drops the presence if the client knows that already.
+/// Tells a client that it is not in the room. Its account drops the presence if the client
+/// knows that already.
 fn removal(occupant: Jid, client: &FullJid) -> Effect<Room> {
     Effect::Route(
         room_lost_presence(occupant)

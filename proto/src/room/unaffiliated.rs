@@ -1,5 +1,5 @@
-//! Limits for users without an affiliation: new rooms, places and registrations. These users cannot exhaust the capacity for
-//! members.
+//! Limits for users without an affiliation: new rooms, places and registrations. These users cannot
+//! exhaust the capacity for members.
 
 use jid::BareJid;
 use minidom::Element;
@@ -14,7 +14,8 @@ use crate::stanza::{Condition, StanzaError};
 
 /// Members have `room_occupants_max` divided by this number as additional places.
 const RESERVE_DIVISOR: usize = 20;
-/// The bytes of all addresses and nicknames in a room. Its snapshot must fit into one message of a link, which has 64 MiB.
+/// The bytes of all addresses and nicknames in a room. Its snapshot must fit into one message of a
+/// link, which has 64 MiB.
 const ADDRESS_BYTES_MAX: usize = 16 << 20;
 
 impl Room {
@@ -70,7 +71,8 @@ impl Room {
         self.is_unlisted(user) && !self.is_service_admin(user, env)
     }
 
-    /// Whether the limit of the service allows one more connection of this user. Another server may fill half of the room.
+    /// Whether the limit of the service allows one more connection of this user. Another server may
+    /// fill half of the room.
     pub(super) fn has_capacity_for(&self, user: &Requester, env: &Env<'_>) -> bool {
         let (taken, max) = (
             self.occupants.session_count(),
@@ -87,7 +89,8 @@ impl Room {
         taken < max && (taken <= max / 2 || !env.options.is_foreign(user) || of_origin() <= max / 2)
     }
 
-    /// Whether the room can keep a further address or a longer nickname of this user. Members have a reserve.
+    /// Whether the room can keep a further address or a longer nickname of this user.
+    /// Members have a reserve.
     pub(super) fn has_capacity_for_addresses(&self, user: &Requester, env: &Env<'_>) -> bool {
         let excess = self
             .occupants
@@ -96,8 +99,8 @@ impl Room {
         excess == 0 || excess < ADDRESS_BYTES_MAX / RESERVE_DIVISOR && !self.is_stranger(user, env)
     }
 
-    /// Whether one more stranger can register. Strangers may use half of `room_affiliations_max`, and one origin a quarter of
-    /// that half.
+    /// Whether one more stranger can register. Strangers may use half of `room_affiliations_max`,
+    /// and one origin a quarter of that half.
     pub(super) fn fits_registration(&self, user: &BareJid, env: &Env<'_>) -> bool {
         let (origin, max) = (
             env.options.quota_key(user),

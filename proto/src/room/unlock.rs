@@ -1,7 +1,7 @@
 //! Unlocks a new room for other users (XEP-0045 §10.1).
 //!
-//! A new room is locked until its creator submits the configuration form, which may be empty. Many clients never submit
-//! it. For them the room opens with the default configuration in two cases:
+//! A new room is locked until its creator submits the configuration form, which may be empty. Many
+//! clients never submit it. For them the room opens with the default configuration in two cases:
 //!
 //! - The creator writes a message or sends an invitation.
 //! - The creator's client has not requested the form within [`FORM_REQUEST_MS_MAX`].
@@ -12,7 +12,8 @@ use super::config::Config;
 use super::{Change, Room};
 use crate::machine::{ClusterTime, Env, Machine, Step};
 
-/// A client that wants to configure its new room requests the form within this time, in milliseconds.
+/// A client that wants to configure its new room requests the form within this
+/// time, in milliseconds.
 const FORM_REQUEST_MS_MAX: u64 = 10_000;
 
 impl Room {
@@ -22,8 +23,8 @@ impl Room {
         self.commit(Change::OpensAt(Some(opens_at)), step);
     }
 
-    /// An owner has requested or submitted the form: a locked room stays locked until the form is submitted or
-    /// cancelled.
+    /// An owner has requested or submitted the form: a locked room stays locked until the form is
+    /// submitted or cancelled.
     pub(super) fn form_requested(&mut self, step: &mut Step<'_, Self>) {
         if self.opens_at.is_some() {
             self.commit(Change::OpensAt(None), step);
@@ -45,8 +46,8 @@ impl Room {
         self.reconfigure(config, None, step);
     }
 
-    /// The configuration that the form shows and changes. A locked room is not stored. So it is not persistent before
-    /// it is unlocked, also if the operator's default is a persistent room.
+    /// The configuration that the form shows and changes. A locked room is not stored. So it is not
+    /// persistent before it is unlocked, also if the operator's default is a persistent room.
     pub(super) fn offered_config(&self, env: &Env<'_>) -> Config {
         let is_default = env.options.rooms.persistent && !self.writing.must_stay_temporary();
         let persistent = self.config.persistent || (self.locked && is_default);

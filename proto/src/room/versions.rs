@@ -1,8 +1,8 @@
-//! Versions of affiliations (XEP-0463): a client that has read the lists of a room, and knows their version, need not
-//! read them again when it enters.
+//! Versions of affiliations (XEP-0463): a client that has read the lists of a room, and knows their
+//! version, need not read them again when it enters.
 //!
-//! A version is a hash of the lists, so no version is stored. Changes name a version only in rooms where a client has
-//! requested one.
+//! A version is a hash of the lists, so no version is stored. Changes name a version only in rooms
+//! where a client has requested one.
 
 use jid::BareJid;
 use minidom::Element;
@@ -23,8 +23,8 @@ use crate::xml::{Build, el};
 /// The number of users in one message.
 const ITEMS_MAX: usize = 500;
 
-/// The maximum number of changes in one request that are broadcast. After more changes clients read the lists when they enter the
-/// next time.
+/// The maximum number of changes in one request that are broadcast. After more changes clients read
+/// the lists when they enter the next time.
 pub(super) const CHANGES_MAX: usize = 20;
 
 /// Whether a client in the room uses versions.
@@ -88,8 +88,8 @@ impl Room {
         self.digest(&lists)
     }
 
-    /// Sends a new occupant the lists that it can see, unless the client has the present version (§5.2.1). Returns the
-    /// element for the presence of the occupant itself.
+    /// Sends a new occupant the lists that it can see, unless the client has the present version
+    /// (§5.2.1). Returns the element for the presence of the occupant itself.
     pub(super) fn send_affiliations(
         &mut self,
         x: Option<&Element>,
@@ -166,8 +166,9 @@ impl Room {
         Some(Versions { since: None, until })
     }
 
-    /// Tells occupants who can see it the new affiliation of an absent user (XEP-0045 §10.3, XEP-0463 §5.2.2). Clients that
-    /// encrypt for all members need this. `since` is the version before the change, if clients use versions.
+    /// Tells occupants who can see it the new affiliation of an absent user (XEP-0045 §10.3,
+    /// XEP-0463 §5.2.2). Clients that encrypt for all members need this. `since` is the version
+    /// before the change, if clients use versions.
     pub(super) fn broadcast_absent_affiliation(
         &self,
         user: &BareJid,

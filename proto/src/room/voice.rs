@@ -13,7 +13,8 @@ use crate::stanza::{Condition, MessageType, Stanza};
 use crate::{author, ns};
 
 impl Room {
-    /// Handles a form that was sent to the room: a request of a visitor or the decision of a moderator.
+    /// Handles a form that was sent to the room: a request of a visitor or the
+    /// decision of a moderator.
     pub(super) fn voice_form(
         &mut self,
         stanza: &Stanza,

@@ -1,8 +1,8 @@
 //! The action `ask`: an outside service, a *filter*, passes, refuses or changes a message.
 //!
-//! The entity gets the [`Question`] before the step that handles the message, and the input waits for the answer.
-//! [`FilterAnswer::apply`] then writes the answer into the input. So the step depends on its input alone, and checks a
-//! changed message like any other.
+//! The entity gets the [`Question`] before the step that handles the message, and the input waits
+//! for the answer. [`FilterAnswer::apply`] then writes the answer into the input. So the step
+//! depends on its input alone, and checks a changed message like any other.
 
 use jid::Jid;
 use minidom::Element;
@@ -168,7 +168,8 @@ pub enum FilterAnswer {
 }
 
 impl FilterAnswer {
-    /// Writes the answer into a message. A [change](changed) that is invalid counts as [`Self::Unavailable`].
+    /// Writes the answer into a message. A [change](changed) that is invalid counts as
+    /// [`Self::Unavailable`].
     pub fn apply(&self, message: &mut Stanza, limits: &Limits) {
         let stopped = |how: &str| el(STOPPED, ns::INSPECTION).with("how", how);
         match self {
@@ -188,7 +189,8 @@ impl FilterAnswer {
     }
 }
 
-/// The message with new content. `None`: the change is empty, or a client could not send the result.
+/// The message with new content. `None`: the change is empty, or a client could
+/// not send the result.
 pub fn changed(
     message: &Stanza,
     body: Option<&str>,
@@ -217,7 +219,8 @@ pub fn changed(
     Some(new).filter(|new| new.inner.len() <= limits.stanza_bytes_max.max(message.inner.len()))
 }
 
-/// Reads the children of a message as if a client had sent them. The reader removes internal elements.
+/// Reads the children of a message as if a client had sent them. The reader removes
+/// internal elements.
 fn read_children(xml: &[u8], limits: &Limits) -> Option<Vec<Element>> {
     let whole = [&b"<message>"[..], xml, b"</message>"].concat();
     let (mut reader, mut rest) = (Reader::of_messages(limits), &whole[..]);

@@ -1,6 +1,8 @@
-//! Shared block lists, such as those of xmppbl.org: publish-subscribe nodes (XEP-0060) whose item ids name senders.
+//! Shared block lists, such as those of xmppbl.org: publish-subscribe nodes (XEP-0060) whose
+//! item ids name senders.
 //!
-//! An id is the hexadecimal SHA-256 of a bare address or a domain, or that address itself. Only the hashes are kept.
+//! An id is the hexadecimal SHA-256 of a bare address or a domain, or that address itself. Only
+//! the hashes are kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -65,7 +67,8 @@ pub struct BlockList {
 }
 
 impl BlockList {
-    /// Identifies the service and the node. It has the form of no address, so no removal of a domain erases the list.
+    /// Identifies the service and the node. It has the form of no address, so no removal of a
+    /// domain erases the list.
     pub fn source(&self) -> String {
         format!(
             "block-list:{}",
@@ -93,7 +96,8 @@ impl BlockList {
         )
     }
 
-    /// The request for a page of items (§6.5). It lacks its addresses. A service without paging returns all items.
+    /// The request for a page of items (§6.5). It lacks its addresses. A service without paging
+    /// returns all items.
     pub fn page_request(&self, after: Option<String>) -> Stanza {
         let set = el("set", ns::RSM).child(el("max", ns::RSM).text_of(PAGE_ITEMS_MAX.to_string()));
         let set = set.children_of(after.map(|id| el("after", ns::RSM).text_of(id)));
@@ -105,7 +109,8 @@ impl BlockList {
         )
     }
 
-    /// The hashes in a result, and the id after which the next page begins. `None`: the result has no list.
+    /// The hashes in a result, and the id after which the next page begins. `None`: the
+    /// result has no list.
     pub fn page(result: &Stanza) -> Option<(Vec<String>, Option<String>)> {
         let pubsub = result.child("pubsub", ns::PUBSUB)?;
         let last = pubsub

@@ -1,5 +1,5 @@
-//! A list of rules with its index. Each condition selects a set of rules by lookup, and their intersection has the matches.
-//! So an evaluation visits no rule that does not match.
+//! A list of rules with its index. Each condition selects a set of rules by lookup, and their
+//! intersection has the matches. So an evaluation visits no rule that does not match.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use super::live::{Party, Traffic};
 use super::{ALL_DOMAINS, Pattern, RULES_MAX, Rule, text};
 use crate::groups::GroupId;
 
-/// The conditions of a domain's list that an evaluation can visit without a decision: counting rules, filters and block lists.
+/// The conditions of a domain's list that an evaluation can visit without a decision: counting
+/// rules, filters and block lists.
 const UNDECIDED_MAX: usize = 32;
 
 /// One bit for each position in a list.
@@ -50,7 +51,8 @@ pub struct RuleList {
     addresses: HashMap<String, Sides, RandomState>,
     subdomains: HashMap<String, Sides, RandomState>,
     pub(super) groups: HashMap<GroupId, Sides, RandomState>,
-    /// For each side, the rules that match all external addresses. Then the same for hosted addresses.
+    /// For each side, the rules that match all external addresses. Then the same
+    /// for hosted addresses.
     by_hosted: [[Bits; 2]; 2],
     both_ways: Bits,
     by_kind: [Bits; 8],
@@ -62,7 +64,8 @@ pub struct RuleList {
     texts: Option<(NFA, Vec<SparseBits>)>,
 }
 
-/// The numbers of the patterns in a text. The matches of a state are read once, so overlapping patterns do not multiply the cost.
+/// The numbers of the patterns in a text. The matches of a state are read once, so overlapping
+/// patterns do not multiply the cost.
 fn occurring(search: &NFA, text: &[u8]) -> HashSet<usize, RandomState> {
     let mut state = search
         .start_state(Anchored::No)

@@ -170,9 +170,11 @@ pub struct Traffic<'a> {
     pub(crate) kinds: u8,
     /// The stanza. Without one, no rule with a text matches.
     pub stanza: Option<&'a Stanza>,
-    /// Whether the two have a presence subscription, or the receiver has asked for one. `None`: one is a room or a service.
+    /// Whether the two have a presence subscription, or the receiver has asked for one. `None`: one
+    /// is a room or a service.
     pub is_contact: Option<bool>,
-    /// The room in which the two meet. The list of another domain applies there only if both belong to that domain.
+    /// The room in which the two meet. The list of another domain applies there only if both
+    /// belong to that domain.
     pub room: Option<&'a BareJid>,
     /// The sender is at least a member of the receiving room, so no shared block list applies.
     pub is_member: bool,
@@ -192,7 +194,8 @@ impl<'a> Traffic<'a> {
         }
     }
 
-    /// Evaluates the rules, and counts nothing. No rule applies within one account, or between a domain and its own addresses.
+    /// Evaluates the rules, and counts nothing. No rule applies within one account, or between a
+    /// domain and its own addresses.
     pub fn decide(&self, options: &Options) -> Decision {
         if options.rules.is_empty() || self.from.as_bare_str() == self.to.as_bare_str() {
             return Decision::default();
@@ -213,7 +216,8 @@ impl<'a> Traffic<'a> {
             .and((mutual != 0).then(|| reverse.evaluate(&to, &from, options)))
     }
 
-    /// Lists apply to single stanzas, and not between occupants. So no entity needs to hear that a list has changed.
+    /// Lists apply to single stanzas, and not between occupants. So no entity needs to hear that
+    /// a list has changed.
     fn is_listed(&self, rule: &Rule, options: &Options) -> bool {
         let has = |address| options.listed_senders.contains(&rule.on_list, address);
         self.stanza.is_some()

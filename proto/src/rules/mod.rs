@@ -1,10 +1,12 @@
 //! Delivery rules: ordered lists that decide which stanzas pass between two addresses.
 //!
-//! The cluster and each hosted domain have one list, in which the first matching rule decides. A decision of the cluster is
-//! final. Without one, the domain of the sender and the domain of the receiver can each stop the stanza.
+//! The cluster and each hosted domain have one list, in which the first matching rule decides. A
+//! decision of the cluster is final. Without one, the domain of the sender and the domain of the
+//! receiver can each stop the stanza.
 //!
-//! The first entity that has a stanza decides on it: see [`of_outgoing`], [`of_incoming`] and [`of_room`]. Presence and personal
-//! events also ask [`Session::hides_presence`](crate::session::Session::hides_presence), as they do for XEP-0191.
+//! The first entity that has a stanza decides on it: see [`of_outgoing`], [`of_incoming`] and
+//! [`of_room`]. Presence and personal events also ask
+//! [`Session::hides_presence`](crate::session::Session::hides_presence), as they do for XEP-0191.
 
 pub mod ask;
 pub mod block_lists;
@@ -33,7 +35,8 @@ pub const LIST_BYTES_MAX: usize = 512 * 1024;
 /// Bytes of one entry of [`Rule::text`].
 const TEXT_BYTES_MAX: usize = 100;
 
-/// A rule. It matches if all its conditions hold. A list holds if it is empty, or if one of its entries matches.
+/// A rule. It matches if all its conditions hold. A list holds if it is empty, or if one of
+/// its entries matches.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rule {
@@ -57,7 +60,8 @@ pub struct Rule {
     /// Whether both addresses belong to one hosted domain.
     #[serde(default, skip_serializing_if = "is_default")]
     pub same_domain: Option<bool>,
-    /// Parts of the text of a message, a presence or a change of a room, compared by [`jid::fold_text`].
+    /// Parts of the text of a message, a presence or a change of a room, compared by
+    /// [`jid::fold_text`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub text: Vec<String>,
     /// The names of [shared block lists](block_lists) that can have the sender of a stanza.
@@ -90,7 +94,8 @@ pub enum Action {
     Refuse,
     /// The stanza is discarded without an error.
     Drop,
-    /// A filter decides on a message: see [`ask`]. The later rules apply unless the filter stops it.
+    /// A filter decides on a message: see [`ask`]. The later rules apply unless
+    /// the filter stops it.
     Ask,
 }
 
@@ -110,7 +115,8 @@ pub enum TrafficKind {
     Subscription,
     /// An IQ, such as a request for a profile.
     Request,
-    /// Presence, publish-subscribe events and results of the user search. Both directions must be permitted.
+    /// Presence, publish-subscribe events and results of the user search. Both directions
+    /// must be permitted.
     Presence,
     /// Being in a room, or in one room with another user. Both directions must be permitted.
     Room,

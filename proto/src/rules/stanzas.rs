@@ -1,4 +1,5 @@
-//! The decisions on stanzas at accounts, rooms and external domains. Only [`Decision::enforce`] counts or changes anything.
+//! The decisions on stanzas at accounts, rooms and external domains. Only [`Decision::enforce`]
+//! counts or changes anything.
 
 use jid::Jid;
 
@@ -75,7 +76,8 @@ fn host_of(address: &Jid, options: &Options) -> Option<HostKind> {
     options.host(address.domain().as_str())
 }
 
-/// Decides on a stanza that an account sends. An invitation through a room must also be permitted to each invited user.
+/// Decides on a stanza that an account sends. An invitation through a room must also be permitted
+/// to each invited user.
 pub fn of_outgoing(session: &Session, stanza: &Stanza, env: &Env<'_>) -> Decision {
     let Some(traffic) = Traffic::of(stanza, env.options) else {
         return Decision::default();
@@ -92,7 +94,8 @@ pub fn of_outgoing(session: &Session, stanza: &Stanza, env: &Env<'_>) -> Decisio
         .fold(decide(traffic.to), Decision::and_indirect)
 }
 
-/// Decides on a stanza to an account, unless its sender has done so. The [authors](author) count as senders, too.
+/// Decides on a stanza to an account, unless its sender has done so. The [authors](author)
+/// count as senders, too.
 pub fn of_incoming(session: &Session, stanza: &Stanza, env: &Env<'_>) -> Decision {
     let Some(traffic) = Traffic::of(stanza, env.options) else {
         return Decision::default();
@@ -132,9 +135,11 @@ pub fn of_incoming(session: &Session, stanza: &Stanza, env: &Env<'_>) -> Decisio
     direct.and(authors.iter().map(of_author))
 }
 
-/// The decision, if the rules stop a message that an [inviter](author::add_inviter) would send directly, in place of `service`.
+/// The decision, if the rules stop a message that an [inviter](author::add_inviter) would send
+/// directly, in place of `service`.
 ///
-/// The message has passed only the filters for the service. So a rule that asks another filter stops it.
+/// The message has passed only the filters for the service. So a rule that asks
+/// another filter stops it.
 pub fn against_inviter(
     session: &Session,
     direct: &Stanza,
@@ -164,7 +169,8 @@ pub fn against_inviter(
     stops.then_some(decision)
 }
 
-/// Whether an occupant of another hosted domain's room sends the stanza. That room has not applied the receiver's list.
+/// Whether an occupant of another hosted domain's room sends the stanza. That room has not applied
+/// the receiver's list.
 pub(super) fn is_from_foreign_room(stanza: &Stanza, options: &Options) -> bool {
     let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
         return false;
@@ -179,7 +185,8 @@ pub(super) fn is_from_foreign_room(stanza: &Stanza, options: &Options) -> bool {
             .is_some_and(is_foreign)
 }
 
-/// Decides on a stanza to a room, unless its sender has done so. A private stanza must also be permitted to the occupant.
+/// Decides on a stanza to a room, unless its sender has done so. A private stanza must also be
+/// permitted to the occupant.
 pub fn of_room(room: &Room, stanza: &Stanza, env: &Env<'_>) -> Decision {
     let Some(traffic) = Traffic::of(stanza, env.options) else {
         return Decision::default();
@@ -201,7 +208,8 @@ pub fn of_room(room: &Room, stanza: &Stanza, env: &Env<'_>) -> Decision {
             )
         }
     };
-    // A room needs the errors of its occupants, and a refusal must not reveal an occupant to an outsider.
+    // A room needs the errors of its occupants, and a refusal must not reveal an
+    // occupant to an outsider.
     let is_private = !matches!(
         stanza.kind,
         Kind::Presence(_) | Kind::Message(MessageType::Error)
@@ -246,7 +254,8 @@ pub(crate) fn of_external(stanza: &Stanza, env: &Env<'_>) -> Decision {
         .unwrap_or_default()
 }
 
-/// Decides on a message that a host or a room itself sends to another server or a component, such as an event or an invitation.
+/// Decides on a message that a host or a room itself sends to another server or a component, such
+/// as an event or an invitation.
 pub(crate) fn of_service(stanza: &Stanza, env: &Env<'_>) -> Decision {
     let is_undecided = |it: &Traffic<'_>| {
         let is_of_service = env.options.is_host_address(it.from)
@@ -265,7 +274,8 @@ pub(crate) fn of_service(stanza: &Stanza, env: &Env<'_>) -> Decision {
     decide(traffic.from).and(authors.iter().map(decide))
 }
 
-/// Whether the stanza of a hosted address needs no decision at its receiver. Another site can have had older rules.
+/// Whether the stanza of a hosted address needs no decision at its receiver. Another site can
+/// have had older rules.
 fn is_decided(stanza: &Stanza, from: &Jid, host: Option<HostKind>, env: &Env<'_>) -> bool {
     match stanza.kind {
         _ if stanza.is_answer() => true,
@@ -283,7 +293,8 @@ fn is_decided(stanza: &Stanza, from: &Jid, host: Option<HostKind>, env: &Env<'_>
     }
 }
 
-/// Omits the matches of a stanza that passes, if an account or a room has sent it. So each stanza counts once.
+/// Omits the matches of a stanza that passes, if an account or a room has sent it. So each
+/// stanza counts once.
 fn first_or_stopping(decision: Decision, from: &Jid, host: Option<HostKind>) -> Decision {
     if host.is_none() || from.node().is_none() || decision.stops() {
         decision
@@ -299,7 +310,8 @@ impl Decision {
             .any(|it| it.rule().asks() == Some(filter))
     }
 
-    /// Adds the decision for a user who gets the stanza through a room. It can stop the stanza, or ask further filters.
+    /// Adds the decision for a user who gets the stanza through a room. It can stop the stanza, or
+    /// ask further filters.
     fn and_indirect(mut self, mut other: Self) -> Self {
         if self.stops() || other.stops() {
             return self.and([other]);
@@ -313,7 +325,8 @@ impl Decision {
 
     /// Counts the matches, and gives the verdict for the stanza.
     ///
-    /// The end of a subscription and the leave from a room always pass, so that both sides agree. A rule removes their content.
+    /// The end of a subscription and the leave from a room always pass, so that both sides agree. A
+    /// rule removes their content.
     pub(crate) fn enforce(&self, stanza: &mut Stanza, env: &Env<'_>) -> Verdict {
         use PresenceType::{Available, Subscribe, Unavailable, Unsubscribe, Unsubscribed};
         self.count();

@@ -1,4 +1,5 @@
-//! The stored lists. Nodes read them together with the shared groups, and other sites [copy](crate::site::copy) them.
+//! The stored lists. Nodes read them together with the shared groups, and other sites
+//! [copy](crate::site::copy) them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +12,14 @@ table! {
     /// The list of each domain, and that of [`ALL_DOMAINS`](super::ALL_DOMAINS).
     pub RULES: Map<str, Vec<Rule>> = "rules", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Fail, flags: [Access];
-    /// For each list, a value that differs after each change. It is written in one batch with the list.
+    /// For each list, a value that differs after each change. It is written in one
+    /// batch with the list.
     pub RULE_REVISIONS: Map<str, Vec<u8>> = "rule-revisions", Codec::BYTES,
     owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Fail, flags: [Access];
 }
 
-/// Replaces a damaged list of which the node knows no earlier value. That list can have stopped any stanza.
+/// Replaces a damaged list of which the node knows no earlier value. That list can have
+/// stopped any stanza.
 const REFUSE_ALL: &[u8] = br#"[{"name":"damaged list","action":"refuse"}]"#;
 
 /// Stores a list at the primary site. Each node applies it at its next [`reload`].
@@ -55,7 +58,8 @@ pub async fn replace(
     with_lock(host, &format!("rules of {}", list.owner), write).await?
 }
 
-/// Each rule has a key, so a revision contains only the changed rules. The key `order` has their names.
+/// Each rule has a key, so a revision contains only the changed rules. The key
+/// `order` has their names.
 fn snapshot(rules: &[Rule]) -> Snapshot {
     let order = (
         "order".to_owned(),
@@ -94,7 +98,8 @@ pub fn writes(host: &impl AccountEnvironment, list: &RuleList) -> Vec<Write> {
     vec![RULES.set_or_remove(CLUSTER, &list.owner, rules), revision]
 }
 
-/// Reads the changed lists into the copy of the node, and returns their owners. Without a change this takes one query.
+/// Reads the changed lists into the copy of the node, and returns their owners. Without a change
+/// this takes one query.
 ///
 /// # Errors
 /// The store failed. The copy keeps its state.

@@ -1,4 +1,5 @@
-//! The text of a stanza that rules search: all [`SHOWN`] parts of a message, a presence or a change of a room.
+//! The text of a stanza that rules search: all [`SHOWN`] parts of a message, a presence or
+//! a change of a room.
 
 use std::borrow::Cow;
 
@@ -25,7 +26,8 @@ const BLANKS: [char; 6] = [
     '\u{1d159}',
 ];
 
-/// [`jid::fold_text`] without control characters, which apps do not show. Each run of white space becomes one space.
+/// [`jid::fold_text`] without control characters, which apps do not show. Each run of white space
+/// becomes one space.
 pub(super) fn fold(text: &str) -> Vec<u8> {
     let folded = jid::fold_text(&text.replace(|c| matches!(c, '\u{7f}'..='\u{9f}'), ""));
     let mut bytes = folded.replace(char::is_whitespace, " ").into_bytes();
@@ -42,7 +44,8 @@ fn readings(text: &str) -> Vec<u8> {
     }
 }
 
-/// The text, in which only ASCII letters can be capitals. A message with one plain body is not parsed.
+/// The text, in which only ASCII letters can be capitals. A message with one plain
+/// body is not parsed.
 pub(super) fn of(stanza: &Stanza, is_to_room: bool) -> Cow<'_, [u8]> {
     let (mut text, nick) = (
         String::new(),
@@ -86,7 +89,8 @@ fn is_folded(text: &[u8]) -> bool {
         && memchr::memmem::find(text, b"  ").is_none()
 }
 
-/// The content of an element without attributes, children and references. `rest` follows the name in its start tag.
+/// The content of an element without attributes, children and references. `rest` follows the
+/// name in its start tag.
 fn plain_content(rest: &[u8]) -> Option<&[u8]> {
     let content = rest.strip_prefix(b">")?;
     let (text, end) = content.split_at(memchr::memchr2(b'<', b'&', content)?);
@@ -99,7 +103,8 @@ fn collect(element: &Element, is_in_text: bool, text: &mut String) {
         .is_some_and(|var| SHOWN_FIELDS.iter().any(|end| var.ends_with(end)));
     let is_text = is_in_text || is_field || SHOWN.contains(&element.name());
     if !is_in_text {
-        // A grant can reserve a nickname. Other items only name an occupant, whom a moderator must be able to remove.
+        // A grant can reserve a nickname. Other items only name an occupant, whom a moderator must
+        // be able to remove.
         let is_grant = matches!(
             element.attr("affiliation"),
             Some("member" | "admin" | "owner")

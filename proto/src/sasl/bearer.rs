@@ -1,4 +1,5 @@
-//! Bearer tokens that another service issues: the messages of OAUTHBEARER (RFC 7628), and the request to check a token.
+//! Bearer tokens that another service issues: the messages of OAUTHBEARER (RFC 7628), and the
+//! request to check a token.
 
 use std::fmt;
 
@@ -67,7 +68,8 @@ pub struct BearerVerdict {
     pub discovery_url: Option<String>,
 }
 
-/// Whether a text has the form of a signed JWT (RFC 7519 §3): three parts, the first a JSON object in Base64.
+/// Whether a text has the form of a signed JWT (RFC 7519 §3): three parts, the first a
+/// JSON object in Base64.
 pub fn is_jwt(text: &str) -> bool {
     let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     (text.starts_with("ey") || text.starts_with("ew"))
@@ -75,7 +77,8 @@ pub fn is_jwt(text: &str) -> bool {
         && text.bytes().all(is_base64)
 }
 
-/// Reads `n,a=user,^Aauth=Bearer TOKEN^A^A` (RFC 7628 §3.1). Returns the authorisation identity and the token.
+/// Reads `n,a=user,^Aauth=Bearer TOKEN^A^A` (RFC 7628 §3.1). Returns the authorisation
+/// identity and the token.
 pub(super) fn parse(message: &str) -> Result<(Option<String>, &str), Failure> {
     let bad = Failure::MalformedRequest;
     let (header, pairs) = message.split_once(SEPARATOR).ok_or(bad)?;

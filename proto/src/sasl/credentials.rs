@@ -15,8 +15,8 @@ use super::device_passwords::DevicePassword;
 use super::upgrade::{NewKeys, Upgrade};
 use crate::accounts::SuspensionReason;
 
-/// The default number of PBKDF2 iterations for new passwords. A derivation takes some milliseconds of CPU time: on the
-/// server for PLAIN, on the client for SCRAM.
+/// The default number of PBKDF2 iterations for new passwords. A derivation takes some milliseconds
+/// of CPU time: on the server for PLAIN, on the client for SCRAM.
 pub const ITERATIONS: u32 = 10_000;
 /// The minimum number of iterations (RFC 7677 §4).
 pub const ITERATIONS_MIN: u32 = 4_096;
@@ -34,9 +34,9 @@ pub enum PasswordError {
     Empty,
 }
 
-/// Prepares a password for hashing. SCRAM clients prepare theirs with SASLprep (RFC 4013), so the server must do the
-/// same. SASLprep only knows Unicode 3.2. Passwords that it refuses, for example with emoji, are prepared as
-/// OpaqueString (RFC 8265 §4.2).
+/// Prepares a password for hashing. SCRAM clients prepare theirs with SASLprep (RFC 4013), so the
+/// server must do the same. SASLprep only knows Unicode 3.2. Passwords that it refuses, for example
+/// with emoji, are prepared as OpaqueString (RFC 8265 §4.2).
 ///
 /// # Errors
 /// The password contains prohibited characters, or is empty after the preparation.
@@ -131,10 +131,12 @@ pub struct Credentials {
     /// Why an administrator has disabled the account.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<SuspensionReason>,
-    /// The device passwords, oldest first. A new main password and the revocation of all access remove them.
+    /// The device passwords, oldest first. A new main password and the revocation of all
+    /// access remove them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<DevicePassword>,
-    /// The subject of the first token, unless it is the id in `external`. Only an administrator's link replaces it.
+    /// The subject of the first token, unless it is the id in `external`. Only an
+    /// administrator's link replaces it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
     /// The system that manages the account. `None`: the account is local.
@@ -167,8 +169,8 @@ impl fmt::Debug for Keys {
 }
 
 impl Credentials {
-    /// Derives the keys of a password, which is slow on purpose. The salts come from `random`, which must come from a
-    /// cryptographic generator.
+    /// Derives the keys of a password, which is slow on purpose. The salts come from `random`,
+    /// which must come from a cryptographic generator.
     ///
     /// # Errors
     /// The password contains prohibited characters or is empty.
@@ -211,8 +213,9 @@ impl Credentials {
             .find_map(|hash| Some((hash, self.keys(hash)?.clone())))
     }
 
-    /// A secret value that changes with the password, and only then. An account of a source has no keys.
-    /// Its value is not secret, and changes with the user, the time of the last password change and the generation.
+    /// A secret value that changes with the password, and only then. An account of a source has no
+    /// keys. Its value is not secret, and changes with the user, the time of the last password
+    /// change and the generation.
     pub fn fingerprint(&self) -> Vec<u8> {
         match &self.external {
             Some(external) if external.id.is_empty() => vec![],
@@ -228,7 +231,8 @@ impl Credentials {
         }
     }
 
-    /// Why the account has no access, as a text for its authenticated user. `None`: the account is enabled.
+    /// Why the account has no access, as a text for its authenticated user. `None`: the
+    /// account is enabled.
     pub fn explanation(&self) -> Option<String> {
         self.disabled.then(|| match &self.reason {
             Some(reason) => format!("This account is disabled. Reason: {reason}"),
@@ -254,7 +258,8 @@ impl Credentials {
 impl Keys {
     /// Derives keys from a prepared password.
     pub(crate) fn derive(hash: Hash, password: &[u8], salt: &[u8], iterations: u32) -> Self {
-        // Another site can have chosen the stored number. No password matches keys above the maximum.
+        // Another site can have chosen the stored number. No password matches keys
+        // above the maximum.
         Self::of_salted(
             hash,
             &hash.pbkdf2(password, salt, iterations.min(ITERATIONS_MAX)),
@@ -292,8 +297,8 @@ impl Keys {
     }
 }
 
-/// A password that will be compared with stored keys, for login with PLAIN. The comparison is slow and belongs on a
-/// thread for slow work.
+/// A password that will be compared with stored keys, for login with PLAIN. The comparison is slow
+/// and belongs on a thread for slow work.
 pub struct Derivation {
     password: String,
     hash: Hash,
@@ -310,7 +315,8 @@ impl fmt::Debug for Derivation {
     }
 }
 
-/// Whether this is the password of the account with these credentials. Takes milliseconds, also if there is no such account.
+/// Whether this is the password of the account with these credentials. Takes milliseconds, also if
+/// there is no such account.
 pub fn is_password(password: &str, stored: Option<&Credentials>, iterations: u32) -> bool {
     let Ok(password) = prepare(password) else {
         return false;
@@ -359,8 +365,8 @@ pub struct Derived {
 }
 
 impl Derivation {
-    /// Compares a prepared `password` with stored keys. If `known` is false, the comparison takes as long and fails.
-    /// `upgrade` are keys to derive from a correct password.
+    /// Compares a prepared `password` with stored keys. If `known` is false, the comparison takes
+    /// as long and fails. `upgrade` are keys to derive from a correct password.
     pub(super) fn new(
         password: String,
         (hash, keys): (Hash, Keys),

@@ -1,7 +1,9 @@
-//! Device passwords: generated passwords that each serve one device, and that the user revokes one by one.
+//! Device passwords: generated passwords that each serve one device, and that the user
+//! revokes one by one.
 //!
-//! SCRAM sends one salt before the client shows which password it has. So all passwords of an account share their salts.
-//! The resource of a session names its device password. Revocations and restrictions find the session by that name.
+//! SCRAM sends one salt before the client shows which password it has. So all passwords of an
+//! account share their salts. The resource of a session names its device password. Revocations and
+//! restrictions find the session by that name.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jid::Jid;
@@ -13,7 +15,8 @@ use crate::machine::Timestamp;
 
 /// The number of device passwords that a user can create.
 pub const DEVICE_PASSWORDS_MAX: usize = 20;
-/// The number of device passwords that expire. The web chat gets them. A further one replaces the oldest.
+/// The number of device passwords that expire. The web chat gets them. A further one
+/// replaces the oldest.
 pub const EXPIRING_MAX: usize = 10;
 /// The maximum length of the name of a device, in characters.
 pub const NAME_CHARS_MAX: usize = 64;
@@ -27,7 +30,8 @@ const GROUP_CHARS: usize = 5;
 /// An id is this character and [`ID_CHARS`] random characters.
 pub(crate) const ID_START: char = '~';
 const ID_CHARS: usize = 8;
-/// Takes the place of an id for an administrator whose stream a branch relays. The branch can write to that stream.
+/// Takes the place of an id for an administrator whose stream a branch relays. The branch can
+/// write to that stream.
 pub const VISITING: &str = "~visiting";
 
 /// The stored form of a device password.
@@ -53,7 +57,8 @@ pub struct DevicePassword {
 pub struct Salts([(Hash, Keys); 3]);
 
 impl Salts {
-    /// The salts of an account. Without keys, the account keeps the salts that an unknown account of this name shows.
+    /// The salts of an account. Without keys, the account keeps the salts that an unknown account
+    /// of this name shows.
     pub fn of(account: &str, found: &Credentials, secret: &[u8; 32], iterations: u32) -> Self {
         Self(Hash::ALL.map(|hash| {
             // The keys that a login adds later have one salt: see `Upgrade`.
@@ -173,7 +178,8 @@ pub(crate) fn id_of(address: &Jid) -> Option<&str> {
         .find(|part| is_id(part))
 }
 
-/// Whether this address belongs to a session that has logged in with a device password, or is [`VISITING`].
+/// Whether this address belongs to a session that has logged in with a device password,
+/// or is [`VISITING`].
 pub fn is_session(address: Option<&Jid>) -> bool {
     address.and_then(id_of).is_some()
 }
@@ -187,8 +193,9 @@ pub fn credential(address: Option<&Jid>) -> String {
     }
 }
 
-/// The resource of a client that has requested `name`: `name`, the id of its device password, and the id of its FAST device.
-/// Clients request the resource of their last session, so earlier ids are removed. The result can be empty.
+/// The resource of a client that has requested `name`: `name`, the id of its device password, and
+/// the id of its FAST device. Clients request the resource of their last session, so earlier ids
+/// are removed. The result can be empty.
 pub fn resource(name: &str, password: Option<&str>, device: Option<&str>) -> String {
     let own = name
         .split('/')

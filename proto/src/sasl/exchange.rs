@@ -31,11 +31,13 @@ pub struct SaslContext {
     pub tls: Option<TlsInfo>,
     /// Whether a mechanism with channel binding was offered.
     pub binding_offered: bool,
-    /// The mechanisms and channel bindings that were offered, as XEP-0474 §5.1 writes them. SCRAM proves this list to the client.
+    /// The mechanisms and channel bindings that were offered, as XEP-0474 §5.1 writes them. SCRAM
+    /// proves this list to the client.
     pub offer: String,
     /// The name of the client, if it has sent an id: see [`super::tokens::client_name`].
     pub client: Option<String>,
-    /// Fresh and unpredictable, printable ASCII: the server's part of a nonce, and the name of an anonymous user.
+    /// Fresh and unpredictable, printable ASCII: the server's part of a nonce, and the name of
+    /// an anonymous user.
     pub nonce: String,
     /// The beginning of the name of an anonymous user: the prefix of this site.
     pub guest_prefix: String,
@@ -60,7 +62,8 @@ pub enum Step {
     Lookup(BareJid),
     /// Read the credentials of this account together with the keys that its source holds.
     FetchKeys(BareJid),
-    /// The client has proved the fetched keys of an unclaimed account: give the account to their user.
+    /// The client has proved the fetched keys of an unclaimed account: give the
+    /// account to their user.
     Claim(BareJid),
     /// Read the tokens of this client of the account.
     Tokens(BareJid, String),
@@ -152,7 +155,8 @@ enum State {
     Existence,
     /// The proof of a token waits for the stored keys.
     Token(Vec<u8>),
-    /// The proof of a token waits for the tokens of the client. The texts are the ids of the valid device passwords.
+    /// The proof of a token waits for the tokens of the client. The texts are the ids of the
+    /// valid device passwords.
     Tokens(Vec<u8>, Vec<String>),
     /// A bearer token waits for the verdict of the provider.
     Bearer,
@@ -169,7 +173,8 @@ impl Exchange {
         initial: Option<&[u8]>,
         context: SaslContext,
     ) -> (Self, Step) {
-        // Clients such as Strophe.js omit a message without content, and cannot answer a challenge (XEP-0175).
+        // Clients such as Strophe.js omit a message without content, and cannot answer a
+        // challenge (XEP-0175).
         let has_one_identity = |tls: &TlsInfo| tls.identities_at(&context.domain).len() == 1;
         let initial: Option<&[u8]> = match mechanism {
             Mechanism::Anonymous => Some(&[]),
@@ -197,7 +202,8 @@ impl Exchange {
         };
         let step = match initial {
             Some(message) => exchange.respond(message),
-            // In all supported mechanisms the client sends the first message (RFC 4422 §5, RFC 6120 §6.4.2).
+            // In all supported mechanisms the client sends the first message
+            // (RFC 4422 §5, RFC 6120 §6.4.2).
             None => Step::Challenge(Vec::new()),
         };
         (exchange, step)
@@ -399,7 +405,8 @@ impl Exchange {
         self.success(Some(answer))
     }
 
-    /// The changes of the client's tokens after its login, and the new token: see [`ClientTokens::after_login`].
+    /// The changes of the client's tokens after its login, and the new token: see
+    /// [`ClientTokens::after_login`].
     pub fn renew_tokens(
         self,
         token_request: TokenRequest,
@@ -424,7 +431,8 @@ impl Exchange {
         self.or_failure(step)
     }
 
-    /// Handles the provider's verdict on a password. The account can be new, or differ from the one of the lookup.
+    /// Handles the provider's verdict on a password. The account can be new, or differ from the
+    /// one of the lookup.
     pub fn handle_verified(&mut self, verdict: Result<Box<Credentials>, Refusal>) -> Step {
         let step = match (std::mem::replace(&mut self.state, State::Finished), verdict) {
             (State::Claim(proof), verdict) => verdict.and_then(|found| {
@@ -441,8 +449,8 @@ impl Exchange {
         self.or_failure(step)
     }
 
-    /// The keys that the account lacks and the client has to derive. This requires a login with the password: a client with
-    /// only a token must not set keys.
+    /// The keys that the account lacks and the client has to derive. This requires a login with the
+    /// password: a client with only a token must not set keys.
     pub fn take_upgrade(&mut self) -> Option<Upgrade> {
         self.upgrade.take().filter(|upgrade| {
             upgrade.has_task() && matches!(self.mechanism, Mechanism::Scram { .. })
@@ -466,7 +474,8 @@ impl Exchange {
 
     fn or_failure(&mut self, step: Result<Step, Refusal>) -> Step {
         step.unwrap_or_else(|mut refusal| {
-            // Certificates and login tokens cannot be guessed. A client with an old token must not block the password.
+            // Certificates and login tokens cannot be guessed. A client with an old token must not
+            // block the password.
             refusal.is_guess &=
                 !matches!(self.mechanism, Mechanism::External | Mechanism::Token(_));
             Step::Failure(refusal, self.account.clone())
@@ -561,8 +570,8 @@ impl Exchange {
         })
     }
 
-    /// Checks a password that has the form of a device password. No provider gets it: a directory would count a revoked
-    /// one as a failed login, and lock the account.
+    /// Checks a password that has the form of a device password. No provider gets it: a directory
+    /// would count a revoked one as a failed login, and lock the account.
     fn compare_with_devices(
         &mut self,
         password: String,
@@ -593,7 +602,8 @@ impl Exchange {
             .or_else(|| account_of(user, domain))
     }
 
-    /// A client can only act for its own account (RFC 6120 §6.3.8). Some clients write its user name or a full address.
+    /// A client can only act for its own account (RFC 6120 §6.3.8). Some clients write its user
+    /// name or a full address.
     fn check_authzid(&self, authzid: Option<&str>) -> Result<(), Failure> {
         let Some(authzid) = authzid else {
             return Ok(());
@@ -626,8 +636,8 @@ fn account_of(user: &str, domain: &str) -> Option<BareJid> {
     BareJid::of(user, domain).ok()
 }
 
-/// The account in the first message of a client, in SCRAM or PLAIN. The log names it if the mechanism itself is
-/// refused.
+/// The account in the first message of a client, in SCRAM or PLAIN. The log names it if the
+/// mechanism itself is refused.
 pub fn account_named(message: &[u8], domain: &str) -> Option<BareJid> {
     let message = std::str::from_utf8(message).ok()?;
     match ClientFirst::parse(message) {

@@ -41,11 +41,14 @@ pub struct External {
     pub id: String,
     /// The state of the user.
     pub state: ExternalState,
-    /// The last change of the password, in seconds since 1970. A later time revokes all access. Zero: unknown.
+    /// The last change of the password, in seconds since 1970. A later time revokes all
+    /// access. Zero: unknown.
     pub password_changed: u64,
-    /// The last change of the entry, in seconds since 1970. An earlier time reveals a replica that lags. Zero: unknown.
+    /// The last change of the entry, in seconds since 1970. An earlier time reveals a replica that
+    /// lags. Zero: unknown.
     pub modified: u64,
-    /// An administrator of Muster has disabled the account too, so it stays disabled when the user is active again.
+    /// An administrator of Muster has disabled the account too, so it stays disabled when the
+    /// user is active again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stays_disabled: bool,
 }
@@ -64,7 +67,8 @@ impl External {
         }
     }
 
-    /// Whether the account has no user yet, as after an import. The first user whom a source names so gets it.
+    /// Whether the account has no user yet, as after an import. The first user whom a
+    /// source names so gets it.
     pub fn is_unclaimed(&self) -> bool {
         self.id.is_empty() && self.is_active()
     }
@@ -76,7 +80,8 @@ impl External {
 }
 
 impl Credentials {
-    /// These credentials with new facts from the source. An account that an administrator has disabled stays disabled.
+    /// These credentials with new facts from the source. An account that an administrator has
+    /// disabled stays disabled.
     pub fn mirroring(&self, external: &External) -> Self {
         let old = self.external.as_ref();
         let by_administrator =

@@ -51,8 +51,8 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    /// Refuses correct credentials of a disabled account or a suspended domain.
-    /// That is no guess, so apps that keep trying do not lock their user out when the access returns.
+    /// Refuses correct credentials of a disabled account or a suspended domain. That is no guess,
+    /// so apps that keep trying do not lock their user out when the access returns.
     pub fn explained(explanation: String) -> Self {
         Self {
             is_guess: false,

@@ -1,7 +1,7 @@
 //! SASL, the server side (RFC 4422, RFC 6120 §6).
 //!
-//! An [`Exchange`] handles the messages of a client and the answers of the store, and returns steps. It does not depend
-//! on XML.
+//! An [`Exchange`] handles the messages of a client and the answers of the store, and returns
+//! steps. It does not depend on XML.
 
 pub mod bearer;
 mod credentials;

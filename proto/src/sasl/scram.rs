@@ -116,8 +116,8 @@ pub(super) struct AwaitingProof {
 }
 
 impl AwaitingProof {
-    /// Answers the first message. Returns the challenge and the state that checks the proof. `binding` is the data of
-    /// the channel if the client uses channel binding.
+    /// Answers the first message. Returns the challenge and the state that checks the proof.
+    /// `binding` is the data of the channel if the client uses channel binding.
     pub(super) fn new(
         first: ClientFirst,
         hash: Hash,
@@ -185,7 +185,8 @@ impl AwaitingProof {
             let client_key: Vec<u8> = proof.iter().zip(&signature).map(|(a, b)| a ^ b).collect();
             bool::from(hash.digest(&client_key).ct_eq(&keys.stored_key) & is_same_exchange)
         };
-        // Devices come first, because the keys of the challenge belong to a device if the account has no password.
+        // Devices come first, because the keys of the challenge belong to a device if the
+        // account has no password.
         let devices = self
             .devices
             .iter()

@@ -1,8 +1,9 @@
-//! Tokens (XEP-0484): a client gets a token when it logs in, and uses it for the next login in one round trip.
+//! Tokens (XEP-0484): a client gets a token when it logs in, and uses it for the next login
+//! in one round trip.
 //!
-//! The store does not contain tokens, only a nonce for each. A token is derived from the nonce, the secret of the
-//! domain and the keys of the account's password. So all nodes can check a token, the store reveals none, and a new
-//! password revokes all of them.
+//! The store does not contain tokens, only a nonce for each. A token is derived from the nonce, the
+//! secret of the domain and the keys of the account's password. So all nodes can check a token, the
+//! store reveals none, and a new password revokes all of them.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
@@ -21,8 +22,8 @@ table! {
     owner: Account, removal: Erase, moved: Last, readers: None, damaged: Skip, flags: [Revocable];
 }
 
-/// The number of clients of one account that can have tokens. Beyond it the client whose token expires first loses its
-/// token.
+/// The number of clients of one account that can have tokens. Beyond it the client whose token
+/// expires first loses its token.
 pub const CLIENTS_MAX: usize = 32;
 /// A used token that is older than this is replaced, in milliseconds.
 const ROTATION_TIME: u64 = 24 * 60 * 60 * 1_000;
@@ -31,7 +32,8 @@ const NAME_CHARS_MAX: usize = 64;
 /// Bytes of the id of a device in a resource, before their encoding in Base64.
 const DEVICE_BYTES: usize = 9;
 
-/// The tokens of one client: the token in use, and the new token that the client has not used yet (§5).
+/// The tokens of one client: the token in use, and the new token that the client has
+/// not used yet (§5).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClientTokens {
@@ -43,7 +45,8 @@ pub struct ClientTokens {
     pub device: Option<String>,
     /// When the client got its first token.
     pub since: Timestamp,
-    /// The id of the device password with which the client got its tokens. They end with that password.
+    /// The id of the device password with which the client got its tokens. They end
+    /// with that password.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub device_password: Option<String>,
 }
@@ -82,18 +85,21 @@ pub struct TokenRequest {
     pub device: Option<String>,
 }
 
-/// The name under which the tokens of a client are stored: a hash, so that the id of the client is not stored.
+/// The name under which the tokens of a client are stored: a hash, so that the id of the
+/// client is not stored.
 pub fn client_name(agent: &str) -> String {
     URL_SAFE_NO_PAD.encode(&Hash::Sha256.digest(agent.as_bytes())[..16])
 }
 
-/// The part of a resource's name that is the same each time for a client of this name (XEP-0386 §3.2.1).
+/// The part of a resource's name that is the same each time for a client of this name
+/// (XEP-0386 §3.2.1).
 pub fn device_id(account: &str, client: &str, secret: &[u8; 32]) -> String {
     let id = Hash::Sha256.hmac(secret, format!("resource {account} {client}").as_bytes());
     URL_SAFE_NO_PAD.encode(&id[..DEVICE_BYTES])
 }
 
-/// The device of a resource: its last part if that has the length of a result of [`device_id`], or else the whole resource.
+/// The device of a resource: its last part if that has the length of a result of [`device_id`], or
+/// else the whole resource.
 pub fn device_of(resource: &str) -> &str {
     resource
         .rsplit('/')
@@ -102,8 +108,8 @@ pub fn device_of(resource: &str) -> &str {
         .unwrap_or(resource)
 }
 
-/// Whether a resource belongs to a device. `device` is a whole resource, a result of [`device_id`], or the id of a
-/// device password.
+/// Whether a resource belongs to a device. `device` is a whole resource, a result of [`device_id`],
+/// or the id of a device password.
 pub fn is_device(resource: &str, device: &str) -> bool {
     resource
         .strip_suffix(device)
@@ -122,7 +128,8 @@ impl TokenOwner {
         }
     }
 
-    /// Makes the tokens depend on a device password. A node that does not know device passwords then refuses them.
+    /// Makes the tokens depend on a device password. A node that does not know device passwords
+    /// then refuses them.
     pub(super) fn bind_to_device_password(&mut self, id: &str) {
         self.key.extend(id.as_bytes());
         self.device_password = Some(id.to_owned());
@@ -154,11 +161,12 @@ impl Token {
 }
 
 impl ClientTokens {
-    /// Checks the message that a client sends instead of a password: `HMAC(token, "Initiator" + binding)`. Returns the
-    /// proof of the server.
+    /// Checks the message that a client sends instead of a password:
+    /// `HMAC(token, "Initiator" + binding)`. Returns the proof of the server.
     ///
     /// # Errors
-    /// `not-authorized` if no token of the client matches, `credentials-expired` if the matching token is too old.
+    /// `not-authorized` if no token of the client matches, `credentials-expired` if the
+    /// matching token is too old.
     pub(super) fn check(
         &mut self,
         proof: &[u8],
@@ -190,8 +198,8 @@ impl ClientTokens {
         Ok(sign(&secret, "Responder"))
     }
 
-    /// The new tokens of a client that has logged in, if they change. `used` are its former tokens if it used one. Also
-    /// returns the new token and its expiry, if the client gets one.
+    /// The new tokens of a client that has logged in, if they change. `used` are its former tokens
+    /// if it used one. Also returns the new token and its expiry, if the client gets one.
     pub fn after_login(
         used: Option<(Self, Self)>,
         token_request: TokenRequest,
@@ -251,8 +259,8 @@ impl ClientTokens {
     }
 }
 
-/// The clients that lose their tokens when `client` gets one: those whose tokens have expired, and the oldest above the
-/// limit.
+/// The clients that lose their tokens when `client` gets one: those whose tokens have expired, and
+/// the oldest above the limit.
 pub fn outdated(stored: &[(String, ClientTokens)], client: &str, now: Timestamp) -> Vec<String> {
     let others = stored.iter().filter(|(name, _)| name != client);
     let mut all: Vec<_> = others

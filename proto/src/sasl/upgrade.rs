@@ -1,7 +1,7 @@
 //! Keys that an account lacks because it was imported, or is older than their hash (XEP-0480).
 //!
-//! A user who logs in with the password completes them. The server derives the keys itself if the client sent the
-//! password (PLAIN). After SCRAM it gives the client the task to derive them.
+//! A user who logs in with the password completes them. The server derives the keys itself if the
+//! client sent the password (PLAIN). After SCRAM it gives the client the task to derive them.
 
 use serde_json::{Map, Value};
 use subtle::ConstantTimeEq;
@@ -97,8 +97,8 @@ impl Upgrade {
 }
 
 impl NewKeys {
-    /// Adds the keys to stored credentials, as JSON. `None` if the password has changed since the login, or if the
-    /// credentials cannot be read.
+    /// Adds the keys to stored credentials, as JSON. `None` if the password has changed since the
+    /// login, or if the credentials cannot be read.
     pub fn add_to(&self, stored: &[u8]) -> Option<Vec<u8>> {
         let found: Credentials = serde_json::from_slice(stored).ok()?;
         if !bool::from(found.fingerprint().ct_eq(&self.fingerprint)) {

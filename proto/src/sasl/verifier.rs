@@ -1,6 +1,8 @@
-//! Verifiers let a client resume its session (XEP-0198 §5) while the source of its account is unavailable.
+//! Verifiers let a client resume its session (XEP-0198 §5) while the source of its
+//! account is unavailable.
 //!
-//! A login that a source has confirmed leaves a verifier with its session. A login that matches the verifier may only resume.
+//! A login that a source has confirmed leaves a verifier with its session. A login that matches the
+//! verifier may only resume.
 
 use std::fmt;
 
@@ -47,7 +49,8 @@ pub enum WantedVerifier {
 pub struct VerifierQuery {
     /// The verifier.
     pub wanted: WantedVerifier,
-    /// The resumption id, if the client has sent it with the login (XEP-0198 §9.2). Only that session counts then.
+    /// The resumption id, if the client has sent it with the login (XEP-0198 §9.2). Only that
+    /// session counts then.
     pub session: Option<String>,
 }
 

@@ -13,8 +13,8 @@ impl Session {
             Change::Exists => self.exists = true,
             Change::Bound(resource, anonymous) => {
                 self.sid_last = resource.sid;
-                // Most accounts have one resource. The default capacity of four would take an eighth of the memory of
-                // an idle session.
+                // Most accounts have one resource. The default capacity of four would take an
+                // eighth of the memory of an idle session.
                 self.resources.reserve_exact(1);
                 self.resources.push(resource);
                 self.roster.set_online(true);
@@ -39,7 +39,8 @@ impl Session {
             | Change::ExpiredPruned(_) => self.apply_managed(change),
             Change::Presence(sid, presence) => self.update_resource(sid, |resource| {
                 if presence.is_none() {
-                    // The unavailable presence has also gone to the receivers of directed presence (RFC 6121 §4.6.3).
+                    // The unavailable presence has also gone to the receivers of directed presence
+                    // (RFC 6121 §4.6.3).
                     resource.directed.clear();
                 }
                 let (stanza, priority) = presence.unzip();
@@ -160,7 +161,8 @@ impl Session {
         }
     }
 
-    /// Resets the account but keeps the last session number, so that a late input for an old session matches no new one.
+    /// Resets the account but keeps the last session number, so that a late input for an old
+    /// session matches no new one.
     fn reset(&mut self) {
         self.exists = false;
         self.anonymous = false;

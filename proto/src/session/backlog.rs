@@ -1,7 +1,7 @@
 //! Flow control for the backlog of another site, which can arrive much faster than a client reads.
 //!
-//! Messages for a slow client wait in the offline store. Other stanzas cannot wait there, so the session confirms their entries
-//! late, and the inbox slows down.
+//! Messages for a slow client wait in the offline store. Other stanzas cannot wait there, so the
+//! session confirms their entries late, and the inbox slows down.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,16 +10,19 @@ use super::Session;
 use crate::machine::{Env, SessionId, SocketId, Step, ToSocket};
 use crate::site::inbox::OVERDUE_AFTER;
 
-/// The id of a [`ToSocket::ReportWritten`] that follows a part of a backlog. No stored message has such a small id.
+/// The id of a [`ToSocket::ReportWritten`] that follows a part of a backlog. No stored message
+/// has such a small id.
 pub(super) const REPORT_ID: u64 = 1;
-/// A client without stream management gets this many bytes of a backlog between two reports of its connection.
+/// A client without stream management gets this many bytes of a backlog between two reports
+/// of its connection.
 const REPORT_BYTES: usize = 32 * 1024;
 /// A client is slow if its queue has reached this share of its limit, in percent.
 const SLOW_PERCENT: usize = 25;
 /// The pause has its full length at this share, in percent.
 const STOPPED_PERCENT: usize = 75;
 
-/// By the number of a session without stream management: the bytes of a backlog that its connection has not reported as written.
+/// By the number of a session without stream management: the bytes of a backlog that its connection
+/// has not reported as written.
 #[derive(Clone, Debug, Default)]
 struct UnwrittenBacklog(BTreeMap<SessionId, usize>);
 
@@ -90,8 +93,8 @@ impl Session {
             .any(|sid| self.queue_percent(*sid, env) >= SLOW_PERCENT)
     }
 
-    /// The time for which the confirmation of an entry from a backlog waits. It grows with the queues of the connected clients,
-    /// and with the stored messages that they have still to read.
+    /// The time for which the confirmation of an entry from a backlog waits. It grows with the
+    /// queues of the connected clients, and with the stored messages that they have still to read.
     pub fn backlog_pause(&mut self, env: &Env<'_>) -> Duration {
         let connected = self
             .resources
@@ -102,7 +105,8 @@ impl Session {
             .collect();
         let stored = usize::try_from(self.offline.count).unwrap_or(usize::MAX);
         let stored = percent(stored, env.options.limits.offline_messages_max);
-        // The pause begins when the offline store is half full, and has its full length at three quarters.
+        // The pause begins when the offline store is half full, and has its full length
+        // at three quarters.
         let stored = stored.saturating_mul(2).saturating_sub(STOPPED_PERCENT);
         let share = |(sid, is_reader)| {
             self.queue_percent(sid, env)
@@ -114,7 +118,8 @@ impl Session {
             .max()
             .unwrap_or(0)
             .clamp(SLOW_PERCENT, STOPPED_PERCENT);
-        // The square keeps the pause short while stored messages fill the queue only a little beyond the threshold.
+        // The square keeps the pause short while stored messages fill the queue only a little
+        // beyond the threshold.
         let (excess, range) = (
             (fullest - SLOW_PERCENT) as u32,
             (STOPPED_PERCENT - SLOW_PERCENT) as u32,

@@ -1,7 +1,9 @@
-//! A *bounce* is the error for a message of the user. It can arrive days after the sending session has ended.
+//! A *bounce* is the error for a message of the user. It can arrive days after the sending
+//! session has ended.
 //!
-//! RFC 6121 §8.5.3.2.1 ignores such an error, so the user would take an acknowledged message for delivered.
-//! The account treats it like a chat message instead: other clients get it, or it waits offline. The archive also takes it.
+//! RFC 6121 §8.5.3.2.1 ignores such an error, so the user would take an acknowledged message for
+//! delivered. The account treats it like a chat message instead: other clients get it, or it waits
+//! offline. The archive also takes it.
 
 use minidom::Element;
 
@@ -12,7 +14,8 @@ use crate::ns;
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
 use crate::write_queue::QueueState;
 
-/// A bounce as it is stored. It lacks the repeated content, which hints and retractions could not remove from the store.
+/// A bounce as it is stored. It lacks the repeated content, which hints and retractions could not
+/// remove from the store.
 pub fn without_content(bounce: &Stanza) -> Stanza {
     let is_kept = |child: &&Element| {
         (Facts::ERROR | Facts::STANZA_ID | Facts::MUC_USER)

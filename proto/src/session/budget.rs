@@ -1,8 +1,9 @@
-//! Limits the cost that one account causes for others: bytes of messages, and work. Each has a token bucket.
+//! Limits the cost that one account causes for others: bytes of messages, and work. Each
+//! has a token bucket.
 //!
-//! An account that exceeds its budget is slowed down first: its connections are read less often. If that is not
-//! sufficient, its messages are refused, and its other stanzas wait in a bounded queue (`pacing.rs`). After thousands of refused
-//! stanzas its streams are closed.
+//! An account that exceeds its budget is slowed down first: its connections are read less often. If
+//! that is not sufficient, its messages are refused, and its other stanzas wait in a bounded queue
+//! (`pacing.rs`). After thousands of refused stanzas its streams are closed.
 
 mod reserve;
 mod senders;
@@ -31,11 +32,14 @@ const WORK_PERIOD: Duration = Duration::from_secs(5);
 const DEBT_MAX: Duration = Duration::from_secs(10);
 /// A longer debt resets the budget. One large stanza can cause it under a very low limit.
 const WAIT_MAX: Duration = Duration::from_secs(600);
-/// After a refusal, stanzas are accepted again when the budget divided by this number has recovered.
+/// After a refusal, stanzas are accepted again when the budget divided by this
+/// number has recovered.
 const RECOVERY_DIVISOR: u64 = 30;
-/// The maximum pause between two reads of a connection, so that its client does not seem to be silent.
+/// The maximum pause between two reads of a connection, so that its client does not
+/// seem to be silent.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// The pause after a first refusal for each client of the account, because refusals have a cost, too.
+/// The pause after a first refusal for each client of the account, because
+/// refusals have a cost, too.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_millis(10);
 /// This number of refusals in a minute ends the stream.
 const REFUSALS: Rate = Rate {
@@ -44,12 +48,14 @@ const REFUSALS: Rate = Rate {
 };
 /// The maximum size of a presence. The session keeps it, and sends it to all subscribers.
 pub(crate) const PRESENCE_BYTES_MAX: usize = 16 * 1_024;
-/// The number of clients of one account that get their copies of messages and presences without extra cost.
+/// The number of clients of one account that get their copies of messages and presences
+/// without extra cost.
 const CLIENTS_FREE: usize = 4;
-/// The maximum size of a presence of an account with more clients, because each gets it. Presences of ordinary clients have some hundred
-/// bytes.
+/// The maximum size of a presence of an account with more clients, because each gets it. Presences
+/// of ordinary clients have some hundred bytes.
 const MANY_CLIENTS_PRESENCE_BYTES_MAX: usize = 4 * 1_024;
-/// Bytes of unacknowledged stanzas that an account gets again because its clients resume their sessions.
+/// Bytes of unacknowledged stanzas that an account gets again because its clients
+/// resume their sessions.
 const REPLAYED: Rate = Rate {
     tokens: 32 * 1024 * 1024,
     period: Duration::from_secs(10),
@@ -63,11 +69,13 @@ const ID_BYTES_MAX: usize = 1_024;
 
 /// Costs in points. One point is about the cost of a small request.
 mod points {
-    /// A search in an archive returns up to a hundred messages. The entries that it reads are charged separately.
+    /// A search in an archive returns up to a hundred messages. The entries that it reads are
+    /// charged separately.
     pub(super) const ARCHIVE: u64 = 40;
     /// A read of the list of rooms.
     pub(super) const ROOM_LIST: u64 = 50;
-    /// A join of a room: all occupants get a presence, and the new occupant gets the history. The room has its own budget.
+    /// A join of a room: all occupants get a presence, and the new occupant gets the history. The
+    /// room has its own budget.
     pub(super) const JOIN: u64 = 25;
     /// The configuration of a room, which can create and store it.
     pub(super) const ROOM: u64 = 250;
@@ -81,7 +89,8 @@ mod points {
     pub(super) const QUERY: u64 = 5;
     /// The number of contacts that get a broadcast for one point.
     pub(super) const CONTACTS: u64 = 10;
-    /// A probe to one contact at login. Only the first contacts cost this much, so that a user with thousands can log in.
+    /// A probe to one contact at login. Only the first contacts cost this much, so that a user with
+    /// thousands can log in.
     pub(super) const CONTACT: u64 = 4;
     pub(super) const FIRST_CONTACTS: u64 = 100;
     /// Stanzas to clients of the account because of a request, for one point.
@@ -92,7 +101,8 @@ mod points {
     pub(super) const WRITTEN_BYTES: usize = 4 * 1_024;
 }
 
-/// The remaining budget of an account or a remote domain. It is not replicated, so a new owner starts with a full budget.
+/// The remaining budget of an account or a remote domain. It is not replicated, so a new owner
+/// starts with a full budget.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Budget {
     messages: TokenBucket,
@@ -111,7 +121,8 @@ struct ExtraBudgets {
     reserve: TokenBucket,
     /// The time at which the work of ended sessions is paid for. Zero: there is no such debt.
     repaid_at: Duration,
-    /// The budgets of single users: publishers at nodes of the account, and contacts who get its last items.
+    /// The budgets of single users: publishers at nodes of the account, and contacts who
+    /// get its last items.
     users: BTreeMap<String, TokenBucket>,
     refusals: TokenBucket,
     /// The earliest time of the next log line about the account.
@@ -121,8 +132,8 @@ struct ExtraBudgets {
 }
 
 impl Budget {
-    /// Charges a cost, and returns the time until the account is within its budget. More than [`DEBT_MAX`]: the stanza
-    /// was refused.
+    /// Charges a cost, and returns the time until the account is within its budget. More than
+    /// [`DEBT_MAX`]: the stanza was refused.
     pub(crate) fn charge(
         &mut self,
         is_message: bool,
@@ -144,8 +155,8 @@ impl Budget {
             .extra
             .as_ref()
             .is_some_and(|extra| extra.is_refusing[which]);
-        // An account that continues to send is refused until much of its budget has recovered. Otherwise it would be
-        // slowed down without end.
+        // An account that continues to send is refused until much of its budget has recovered.
+        // Otherwise it would be slowed down without end.
         let is_refusing = match was_refusing {
             true => !bucket
                 .wait_time(rate.tokens / RECOVERY_DIVISOR, rate, now)
@@ -167,7 +178,8 @@ impl Budget {
         self.messages.full_at().max(self.work.full_at())
     }
 
-    /// Reports that an account exceeds a budget. A refusal is logged at most once in [`LOG_INTERVAL`].
+    /// Reports that an account exceeds a budget. A refusal is logged at most once
+    /// in [`LOG_INTERVAL`].
     pub(crate) fn excess(
         &mut self,
         account: BareJid,
@@ -189,7 +201,8 @@ impl Budget {
         }
     }
 
-    /// Counts a stanza that a limit has refused, and pauses its socket. After thousands, returns the error that ends the stream.
+    /// Counts a stanza that a limit has refused, and pauses its socket. After thousands, returns
+    /// the error that ends the stream.
     pub(crate) fn count_refusal<M: Machine>(
         &mut self,
         socket: SocketId,
@@ -211,7 +224,8 @@ impl Budget {
     }
 }
 
-/// Pauses the socket of a sender that is within its budget after `wait`. `false`: the stanza must be refused instead.
+/// Pauses the socket of a sender that is within its budget after `wait`. `false`: the stanza must
+/// be refused instead.
 pub(crate) fn slow_down<M: Machine>(
     socket: SocketId,
     wait: Duration,
@@ -236,7 +250,8 @@ impl Session {
     /// Charges a client's stanza to its account.
     ///
     /// # Errors
-    /// `resource-constraint`: the account is far over its budget. `policy-violation`: the stanza is not acceptable at any time.
+    /// `resource-constraint`: the account is far over its budget. `policy-violation`: the stanza is
+    /// not acceptable at any time.
     pub(super) fn charge(
         &mut self,
         sid: SessionId,
@@ -260,7 +275,8 @@ impl Session {
         if let Some(charged) = self.charge_requester(stanza, step) {
             return charged;
         }
-        // Other answers count like messages. The server does not track whether they belong to a request.
+        // Other answers count like messages. The server does not track whether they
+        // belong to a request.
         let is_message = matches!(
             stanza.kind,
             Kind::Message(_) | Kind::Iq(IqType::Result | IqType::Error)
@@ -304,7 +320,8 @@ impl Session {
         self.throttle_or_refuse(sid, limit, wait.max(wait_for_work), step)
     }
 
-    /// Slows down the client of an account that exceeds its budget, or refuses its stanza. The debt ends after `wait`.
+    /// Slows down the client of an account that exceeds its budget, or refuses its stanza. The debt
+    /// ends after `wait`.
     fn throttle_or_refuse(
         &mut self,
         sid: SessionId,
@@ -352,7 +369,8 @@ impl Session {
         }
     }
 
-    /// Charges work whose cost is only known afterwards. The debt has a limit, because one request of an honest user can cost much.
+    /// Charges work whose cost is only known afterwards. The debt has a limit, because one request
+    /// of an honest user can cost much.
     pub fn charge_work(&mut self, points: u64, env: &Env<'_>) {
         let (now, rate) = (
             Duration::from_millis(env.now.0),
@@ -365,7 +383,8 @@ impl Session {
         }
     }
 
-    /// Charges work that follows from a message, unless the account is far over its budget. Then the work is not done.
+    /// Charges work that follows from a message, unless the account is far over its budget. Then
+    /// the work is not done.
     pub fn try_charge_work(&mut self, points: u64, env: &Env<'_>) -> bool {
         let (now, rate) = (
             Duration::from_millis(env.now.0),
@@ -384,7 +403,8 @@ impl Session {
         &mut self.transient.budget.extra.get_or_insert_default().search
     }
 
-    /// Charges the bytes that the server writes to the store because of a change, which can be more than the client sent.
+    /// Charges the bytes that the server writes to the store because of a change, which can be more
+    /// than the client sent.
     pub(crate) fn charge_writing(&mut self, bytes: usize, env: &Env<'_>) {
         let points = (bytes / points::WRITTEN_BYTES) as u64;
         if points > 0 {
@@ -392,7 +412,8 @@ impl Session {
         }
     }
 
-    /// Charges the stanzas that the server sends to contacts of the account. Publish-subscribe charges its events itself.
+    /// Charges the stanzas that the server sends to contacts of the account. Publish-subscribe
+    /// charges its events itself.
     pub(super) fn charge_fanout(&mut self, effects: &[Effect<Self>], env: &Env<'_>) {
         let bytes = |effect: &Effect<Self>| match effect {
             Effect::Fanout { stanza, .. }
@@ -415,8 +436,9 @@ impl Session {
         }
     }
 
-    /// Charges the stanzas that the account's clients get because one of them has sent a stanza. For example a client that comes
-    /// online gets unanswered subscription requests and the last items of all nodes.
+    /// Charges the stanzas that the account's clients get because one of them has sent a stanza.
+    /// For example a client that comes online gets unanswered subscription requests and the last
+    /// items of all nodes.
     pub(super) fn charge_notifications(&mut self, effects: &[Effect<Self>], env: &Env<'_>) {
         let delivered = effects.iter().filter_map(|effect| match effect {
             Effect::Socket(_, ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza)) => {
@@ -437,8 +459,8 @@ impl Session {
         }
     }
 
-    /// Charges an answer of the server to a client, and the notifications of a change that all clients of the account get. The
-    /// server itself answers for domains, accounts and rooms.
+    /// Charges an answer of the server to a client, and the notifications of a change that all
+    /// clients of the account get. The server itself answers for domains, accounts and rooms.
     pub(super) fn charge_answer(&mut self, stanza: &Stanza, env: &Env<'_>) {
         let points = stanza.inner.len() as u64 / points::SENT_BYTES;
         let is_of_server = |from: &Jid| {
@@ -536,7 +558,8 @@ fn work_rate(limits: &Limits) -> Rate {
     }
 }
 
-/// Checks the length of the id, and the size of a presence. The server keeps a presence and sends it to many receivers.
+/// Checks the length of the id, and the size of a presence. The server keeps a presence and sends
+/// it to many receivers.
 pub(crate) fn check_size(stanza: &Stanza, bytes_max: usize) -> Result<(), StanzaError> {
     if matches!(stanza.kind, Kind::Presence(_)) && stanza.content_bytes() > bytes_max {
         let text = format!("This presence is too large: {bytes_max} bytes are allowed.");

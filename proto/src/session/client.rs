@@ -1,5 +1,5 @@
-//! Stanzas of the account's own clients. The session sets their `from`, applies the filters, and routes them (RFC 6120
-//! §8.1, §10).
+//! Stanzas of the account's own clients. The session sets their `from`, applies the filters, and
+//! routes them (RFC 6120 §8.1, §10).
 
 use jid::Jid;
 
@@ -48,7 +48,8 @@ impl Session {
         self.charge_notifications(step.out.effects.get(first..).unwrap_or_default(), step);
     }
 
-    /// `is_closing`: the stanza was deferred and its session ends, so the rate limit must not refuse it.
+    /// `is_closing`: the stanza was deferred and its session ends, so the rate limit
+    /// must not refuse it.
     pub(super) fn handle_client(
         &mut self,
         sid: SessionId,
@@ -59,7 +60,8 @@ impl Session {
         let Some(resource) = self.resource(sid) else {
             return;
         };
-        // Subscriptions are between accounts (RFC 6121 §3.1.2), all else is between clients (RFC 6120 §8.1.2.1).
+        // Subscriptions are between accounts (RFC 6121 §3.1.2), all else is between clients
+        // (RFC 6120 §8.1.2.1).
         stanza.from = Some(match verb(&stanza) {
             Some(_) => self.address.clone().into(),
             None => resource.jid.clone().into(),
@@ -126,8 +128,9 @@ impl Session {
         }
     }
 
-    /// Sends a message in the name of the account, for the HTTP API or a privileged component (XEP-0356 §4.2).
-    /// These senders have their own rate limits, so the budget of the account is not charged.
+    /// Sends a message in the name of the account, for the HTTP API or a privileged component
+    /// (XEP-0356 §4.2). These senders have their own rate limits, so the budget of the
+    /// account is not charged.
     ///
     /// # Errors
     /// A filter has refused the message, or a journal is full.
@@ -150,8 +153,8 @@ impl Session {
         Ok(())
     }
 
-    /// Sends a client's presence again because the server has changed it. Does nothing if a newer presence is deferred,
-    /// because the old presence would follow and replace the newer one.
+    /// Sends a client's presence again because the server has changed it. Does nothing if a newer
+    /// presence is deferred, because the old presence would follow and replace the newer one.
     pub fn repeat_presence(&mut self, sid: SessionId, presence: Stanza, step: &mut Step<'_, Self>) {
         if !self.has_deferred_broadcast(sid) {
             self.on_client_stanza(sid, presence, step);
@@ -191,7 +194,8 @@ impl Session {
         host.map_or(Destination::Other, Destination::Host)
     }
 
-    /// Checks a stanza that the account sends by itself to an address of the user's choice, as if a client had sent it.
+    /// Checks a stanza that the account sends by itself to an address of the user's choice, as if a
+    /// client had sent it.
     pub fn may_send(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) -> bool {
         let is_isolated = stanza
             .to
@@ -225,7 +229,8 @@ impl Session {
     }
 }
 
-/// Runs the filters for a stanza that the account sends. If the stanza passes, the features learn of it.
+/// Runs the filters for a stanza that the account sends. If the stanza passes, the
+/// features learn of it.
 fn filter_and_announce(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let verdict = cx.step.features.filter(Filter::FromClient, cx, stanza);
     if verdict == Verdict::Pass {
@@ -234,7 +239,8 @@ fn filter_and_announce(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     verdict
 }
 
-/// Whether the session cannot answer a stanza to a publish-subscribe service. Only the primary site stores the lists of nodes.
+/// Whether the session cannot answer a stanza to a publish-subscribe service. Only the primary site
+/// stores the lists of nodes.
 fn needs_service(stanza: &Stanza, env: &Env<'_>) -> bool {
     let reads_lists = || {
         stanza

@@ -1,6 +1,8 @@
-//! Sessions whose client has gone, and whose connection still waits until its last stanzas are safe.
+//! Sessions whose client has gone, and whose connection still waits until its
+//! last stanzas are safe.
 //!
-//! Such a session takes no new messages. A new session does not replace it before its connection has repeated these stanzas.
+//! Such a session takes no new messages. A new session does not replace it before its connection
+//! has repeated these stanzas.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,10 +11,12 @@ use crate::hooks::State;
 use crate::machine::{Env, SessionRequest, SocketId};
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
 
-/// The time after a takeover in which connections repeat their unconfirmed stanzas, in milliseconds.
+/// The time after a takeover in which connections repeat their unconfirmed
+/// stanzas, in milliseconds.
 pub(super) const REPETITION_MILLIS: u64 = 5_000;
 
-/// The mark of a client without stream management that has closed its stream or lost its connection.
+/// The mark of a client without stream management that has closed its stream or
+/// lost its connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Closing(bool);
 
@@ -35,7 +39,8 @@ impl Resource {
                 .is_some_and(|closing| closing.0)
     }
 
-    /// Whether the resource counts as absent for this stanza. Answers to its own last stanzas still reach it.
+    /// Whether the resource counts as absent for this stanza. Answers to its own last
+    /// stanzas still reach it.
     pub(super) fn is_absent_for(&self, stanza: &Stanza) -> bool {
         let is_message = matches!(
             stanza.kind,
@@ -46,19 +51,22 @@ impl Resource {
             && stanza.from.as_ref().is_none_or(|from| self.jid != *from)
     }
 
-    /// Whether a client that binds this name together with its login is the client of this resource.
+    /// Whether a client that binds this name together with its login is the
+    /// client of this resource.
     pub(super) fn is_of_client(&self, name: &str) -> bool {
         self.jid.resource().as_str().rsplit('/').next() == name.rsplit('/').next()
     }
 
-    /// Whether a new session with this name replaces the resource. `is_inline`: the client binds together with its login.
+    /// Whether a new session with this name replaces the resource. `is_inline`: the client binds
+    /// together with its login.
     pub(super) fn is_replaced_by(&self, name: &str, is_inline: bool) -> bool {
         self.jid.resource().as_str() == name || is_inline && self.is_of_client(name)
     }
 }
 
 impl Session {
-    /// The connection whose session the request would end, while that connection may still repeat stanzas.
+    /// The connection whose session the request would end, while that connection may
+    /// still repeat stanzas.
     pub(super) fn repeating_holder(&self, ask: &SessionRequest, env: &Env<'_>) -> Option<SocketId> {
         let SessionRequest::Bind {
             resource, inline, ..

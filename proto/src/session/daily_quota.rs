@@ -1,7 +1,8 @@
-//! Limits the bytes of messages that one account sends in a day, because servers store most messages for a long time.
+//! Limits the bytes of messages that one account sends in a day, because servers store most
+//! messages for a long time.
 //!
-//! The usage is stored some seconds after an account has sent much. So neither a new login nor another owner gives the account a
-//! new budget.
+//! The usage is stored some seconds after an account has sent much. So neither a new login nor
+//! another owner gives the account a new budget.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use crate::token_bucket::{Rate, TokenBucket};
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The usage is stored when it has grown by this number of bytes. Most accounts never send so much.
 const STORE_THRESHOLD_BYTES: u64 = 64 * 1024;
-/// The delay before the usage is stored, in milliseconds. A message must not change the account: see `actors/src/delivery/completion.rs`.
+/// The delay before the usage is stored, in milliseconds. A message must not change the account:
+/// see `actors/src/delivery/completion.rs`.
 const STORE_DELAY_MILLIS: u64 = 10_000;
 
 /// The stored budget of an account.
@@ -69,7 +71,8 @@ fn rate(limits: &Limits) -> Rate {
 }
 
 impl Session {
-    /// The stored budget. A charge with a date in the future comes from a wrong clock, and does not count.
+    /// The stored budget. A charge with a date in the future comes from a wrong clock,
+    /// and does not count.
     fn daily_budget(&self, env: &Env<'_>) -> TokenBucket {
         let sent = self.features.get::<DailyUsage>();
         sent.filter(|it| it.charged_at.0 <= env.date.0 + SKEW_MILLIS_MAX)

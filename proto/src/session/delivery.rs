@@ -28,7 +28,8 @@ pub enum DeliveryDecision {
     Server,
 }
 
-/// The rules of RFC 6121 §8.5. `resource` is the resource of the stanza's address, `resources` are the bound resources.
+/// The rules of RFC 6121 §8.5. `resource` is the resource of the stanza's address, `resources` are
+/// the bound resources.
 pub fn decide_delivery(
     kind: Kind,
     exists: bool,
@@ -76,13 +77,15 @@ fn decide_for_absent_resource(kind: Kind, resources: &[Resource]) -> DeliveryDec
 /// §8.5.1: the account does not exist.
 fn decide_for_missing_account(kind: Kind, resource: Option<&str>) -> DeliveryDecision {
     match kind {
-        // Features answer a stranger in the same way whether the account exists or not (XEP-0030 §8, XEP-0054 §3.3).
+        // Features answer a stranger in the same way whether the account exists or not
+        // (XEP-0030 §8, XEP-0054 §3.3).
         Kind::Iq(IqType::Get | IqType::Set) if resource.is_none() => DeliveryDecision::Server,
         Kind::Message(MessageType::Error | MessageType::Headline) => DeliveryDecision::Drop,
         Kind::Message(_) | Kind::Iq(IqType::Get | IqType::Set) => {
             DeliveryDecision::Refuse(Condition::ServiceUnavailable)
         }
-        // A probe for an account that does not exist is answered with unavailable presence (§4.3.2).
+        // A probe for an account that does not exist is answered with unavailable
+        // presence (§4.3.2).
         Kind::Presence(PresenceType::Probe) => DeliveryDecision::Server,
         Kind::Presence(_) | Kind::Iq(IqType::Result | IqType::Error) => DeliveryDecision::Drop,
     }
@@ -124,8 +127,8 @@ fn decide_for_bare_jid(kind: Kind, resources: &[Resource]) -> DeliveryDecision {
     }
 }
 
-/// The error is the same whether the account exists or not, so that accounts cannot be found by guessing (RFC 6121
-/// §8.5.1, §8.5.2.2.1).
+/// The error is the same whether the account exists or not, so that accounts cannot be found by
+/// guessing (RFC 6121 §8.5.1, §8.5.2.2.1).
 pub(super) fn recipient_unavailable() -> StanzaError {
     let text = "This message was not delivered: the recipient is unavailable.";
     Condition::ServiceUnavailable.text(text)
@@ -213,7 +216,8 @@ impl Session {
 
     /// Checks that the store and the journals can take a stanza to this account.
     fn check_queues(&self, stanza: &Stanza, step: &Step<'_, Self>) -> Result<(), StanzaError> {
-        // The session of the sender refuses messages earlier. A message that it has accepted still fits into a full queue.
+        // The session of the sender refuses messages earlier. A message that it has accepted still
+        // fits into a full queue.
         if step.queue == QueueState::Overfull && classify(stanza).is_for_offline_store() {
             return Err(write_queue::refusal());
         }
@@ -261,13 +265,15 @@ impl Session {
         let delivery = cx.delivery;
         let delivered = match self.delivery_decision(&stanza, step) {
             DeliveryDecision::Deliver(sids) => {
-                // A client that is in no room can get a message for an earlier session, before its stream is managed. The replica
-                // must record the delivery, or a new owner would repeat it.
+                // A client that is in no room can get a message for an earlier session,
+                // before its stream is managed. The replica must record the delivery, or a
+                // new owner would repeat it.
                 let is_in_no_room = |sid: &SessionId| {
                     self.resource(*sid)
                         .is_some_and(|client| client.directed.is_empty())
                 };
-                // The same holds during an outage of the store, after which a room can repeat many messages.
+                // The same holds during an outage of the store, after which a room can
+                // repeat many messages.
                 if stanza.kind == Kind::Message(MessageType::Groupchat)
                     && (step.queue != QueueState::Normal || sids.iter().any(is_in_no_room))
                 {
@@ -311,8 +317,8 @@ impl Session {
         );
     }
 
-    /// Refuses a message that no client received. The `by` attribute names the account, so that a room can distinguish
-    /// this error from an error of the client.
+    /// Refuses a message that no client received. The `by` attribute names the account, so that a
+    /// room can distinguish this error from an error of the client.
     pub(super) fn refuse_message(
         &mut self,
         message: &Stanza,
@@ -328,7 +334,8 @@ impl Session {
         }
     }
 
-    /// Delivers a stanza to sessions. Returns the sessions that received it, or `None` if it was refused.
+    /// Delivers a stanza to sessions. Returns the sessions that received it, or `None`
+    /// if it was refused.
     pub(super) fn deliver_to_sessions(
         &mut self,
         sids: Vec<SessionId>,
@@ -336,13 +343,15 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) -> Option<Vec<SessionId>> {
         let is_message = matches!(stanza.kind, Kind::Message(_));
-        // Stored messages are still there although a reader is available: the former owner died during their delivery.
+        // Stored messages are still there although a reader is available: the former owner died
+        // during their delivery.
         if is_message && self.transient.delivery.retry_at.is_none() {
             self.deliver_offline(step);
         }
-        // While older messages are being written to the store or read from it, newer ones wait behind them (RFC 6120
-        // §10.1). Stored messages go to all readers, so only a message for all readers can wait.
-        // The backlog of another site also waits in the store, while a client has much to read.
+        // While older messages are being written to the store or read from it, newer ones wait
+        // behind them (RFC 6120 §10.1). Stored messages go to all readers, so only a message for
+        // all readers can wait. The backlog of another site also waits in the store, while a
+        // client has much to read.
         let is_backlog = step.arrival.is_some_and(|arrival| arrival.is_backlog) && !self.anonymous;
         let must_wait =
             self.has_older_messages(step) || is_backlog && self.has_slow_reader(&sids, step);
@@ -362,7 +371,8 @@ impl Session {
         Some(sids)
     }
 
-    /// Handles a stanza for the account: answers requests, updates subscriptions and answers probes.
+    /// Handles a stanza for the account: answers requests, updates subscriptions
+    /// and answers probes.
     fn serve(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
         match stanza.kind {
             Kind::Iq(_) => self.answer(AddressKind::Account, stanza, step),

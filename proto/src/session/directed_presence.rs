@@ -1,5 +1,5 @@
-//! Directed presence (RFC 6121 §4.6): it is forwarded unchanged, and its receivers are told when the sender becomes
-//! unavailable.
+//! Directed presence (RFC 6121 §4.6): it is forwarded unchanged, and its receivers are told when
+//! the sender becomes unavailable.
 
 use jid::Jid;
 
@@ -9,9 +9,11 @@ use crate::machine::{Env, LostAddresses, Machine, SessionId, Step};
 use crate::stanza::{Condition, Kind, PresenceType, Stanza};
 use crate::{ns, room};
 
-/// The maximum length of all addresses to which a client sends directed presence: the snapshot of the account must stay small.
+/// The maximum length of all addresses to which a client sends directed presence: the snapshot of
+/// the account must stay small.
 const ADDRESS_BYTES_MAX: usize = 128 * 1024;
-/// The limits of directed presence are this many times higher for an account in `limits.exempt_accounts`.
+/// The limits of directed presence are this many times higher for an account in
+/// `limits.exempt_accounts`.
 const EXEMPT_FACTOR: usize = 20;
 
 impl Session {
@@ -76,7 +78,8 @@ impl Session {
         }
     }
 
-    /// Sends unavailable presence to the selected receivers of directed presence (XEP-0191 §3.3). That also leaves rooms.
+    /// Sends unavailable presence to the selected receivers of directed presence (XEP-0191 §3.3).
+    /// That also leaves rooms.
     pub fn end_directed_presence(
         &mut self,
         is_ended: impl Fn(&Self, &Jid) -> bool,
@@ -100,7 +103,8 @@ impl Session {
         }
     }
 
-    /// Tells clients that their rooms were lost with a node, so that they can join again (XEP-0045 §11.1).
+    /// Tells clients that their rooms were lost with a node, so that they can join
+    /// again (XEP-0045 §11.1).
     pub(super) fn rooms_lost(&mut self, lost: &LostAddresses, step: &mut Step<'_, Self>) {
         let is_lost = |jid: &&Jid| {
             step.options.conference(jid.domain().as_str()).is_some() && lost(&jid.to_bare())
@@ -122,8 +126,8 @@ impl Session {
         }
     }
 
-    /// Keeps the nickname of a client equal to the one that it has in a room. A room can assign another nickname, or refuse
-    /// one (XEP-0045 §7.2.2, §7.6).
+    /// Keeps the nickname of a client equal to the one that it has in a room. A room can assign
+    /// another nickname, or refuse one (XEP-0045 §7.2.2, §7.6).
     pub(super) fn track_nickname(
         &mut self,
         sid: SessionId,
@@ -161,8 +165,9 @@ impl Session {
         }
     }
 
-    /// Whether a room of another site shows an occupant to a client that has not asked to enter. After a cut, the room answers the
-    /// request of an earlier session with the same address. The client would never learn that this session has left.
+    /// Whether a room of another site shows an occupant to a client that has not asked to enter.
+    /// After a cut, the room answers the request of an earlier session with the same address. The
+    /// client would never learn that this session has left.
     pub(super) fn is_stale_room_presence(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
         let (Some(_), Some(from), Some(to)) = (env.arrival, &stanza.from, &stanza.to) else {
             return false;

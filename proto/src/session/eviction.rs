@@ -15,12 +15,15 @@ const SILENCE_MILLIS: u64 = 5_000;
 /// The order in which sessions are evicted, lowest first. Earlier fields take precedence.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    /// The new login has a device password, and this session has another credential. So one device cannot evict all others.
+    /// The new login has a device password, and this session has another credential. So one device
+    /// cannot evict all others.
     has_other_credential: bool,
     is_connected: bool,
-    /// Some stanzas of the client are not safe yet. The client would send them again in a new session.
+    /// Some stanzas of the client are not safe yet. The client would send them
+    /// again in a new session.
     has_pending_stanzas: bool,
-    /// The expiry of a disconnected session, or the start of a client's silence. For all others it is the present time.
+    /// The expiry of a disconnected session, or the start of a client's silence. For all others it
+    /// is the present time.
     due: ClusterTime,
 }
 
@@ -47,8 +50,9 @@ impl Rank {
 }
 
 impl Session {
-    /// The session that must end before a client binds this name. Among sessions of equal rank it is the oldest.
-    /// `None`: the account is below its limit, or the new session replaces an earlier one of its client.
+    /// The session that must end before a client binds this name. Among sessions of equal rank it
+    /// is the oldest. `None`: the account is below its limit, or the new session replaces an
+    /// earlier one of its client.
     pub(super) fn eviction_candidate(
         &self,
         name: Option<&str>,
@@ -71,14 +75,16 @@ impl Session {
             .min_by_key(|resource| Rank::of(resource, device_password, env.now))
     }
 
-    /// Ends one session if the account has no room for `jid`. Its unacknowledged messages are delivered again.
+    /// Ends one session if the account has no room for `jid`. Its unacknowledged messages
+    /// are delivered again.
     pub(super) fn evict_for(&mut self, jid: &FullJid, is_inline: bool, step: &mut Step<'_, Self>) {
         let candidate = self.eviction_candidate(Some(jid.resource().as_str()), is_inline, step);
         let Some(sid) = candidate.map(|resource| resource.sid) else {
             return;
         };
 
-        // Clients do not reconnect by themselves after `conflict`, so they do not evict each other in turn.
+        // Clients do not reconnect by themselves after `conflict`, so they do not evict
+        // each other in turn.
         let reason = "too many of your clients are connected, and another one has logged in";
         self.record_expiry(sid, step);
         self.end(

@@ -20,7 +20,8 @@ impl Session {
                 .is_some_and(|domain| domain.anonymous_federation)
     }
 
-    /// Checks a stanza of a guest. A request to enter a room gets a mark, because rooms cannot recognise guests by their addresses.
+    /// Checks a stanza of a guest. A request to enter a room gets a mark, because rooms cannot
+    /// recognise guests by their addresses.
     ///
     /// # Errors
     /// `not-allowed`: the stanza would reach another server, or register with a room.
@@ -65,7 +66,8 @@ impl Session {
     }
 }
 
-/// The addresses to which this server would write because of a stanza: invited users, new members of a room, and push services.
+/// The addresses to which this server would write because of a stanza: invited users, new members
+/// of a room, and push services.
 pub fn indirect_receivers(stanza: &Stanza) -> Vec<Jid> {
     if !stanza.is_request() && !stanza.facts.contains(Facts::MUC_USER) {
         return vec![];

@@ -1,7 +1,8 @@
 //! Presence for a contact who must not get it at some resources.
 //!
-//! Presence goes to the bare address, and the contact's server distributes it. A local account gets the names of the resources
-//! and omits them. Another server cannot do that, so unavailable presence to these resources follows at once.
+//! Presence goes to the bare address, and the contact's server distributes it. A local account gets
+//! the names of the resources and omits them. Another server cannot do that, so unavailable
+//! presence to these resources follows at once.
 
 use std::collections::BTreeSet;
 
@@ -75,7 +76,8 @@ fn route(presence: Stanza, hidden: &[FullJid], step: &mut Step<'_, Session>) {
         .for_each(|jid| step.route(gone.clone().with_to(jid.clone())));
 }
 
-/// Removes the names of hidden resources from a presence. Returns whether this client is among them.
+/// Removes the names of hidden resources from a presence. Returns whether this
+/// client is among them.
 pub(super) fn is_hidden_from(stanza: &mut Stanza, client: &FullJid) -> bool {
     if !matches!(stanza.kind, Kind::Presence(_)) || !stanza.inner.ends_with(b"</hidden>") {
         return false;

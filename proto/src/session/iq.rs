@@ -1,4 +1,5 @@
-//! Requests to the server, to the account and to the conference service, and the features that answer them.
+//! Requests to the server, to the account and to the conference service, and the
+//! features that answer them.
 
 use jid::BareJid;
 
@@ -36,7 +37,8 @@ impl Session {
         }
     }
 
-    /// Whether an open request of a former owner can run again. Features need the session of a client.
+    /// Whether an open request of a former owner can run again. Features need the
+    /// session of a client.
     pub(super) fn can_repeat(&self, iq: &Stanza) -> bool {
         let is_of_client = iq
             .from
@@ -111,8 +113,8 @@ impl Responder for Session {
         &mut self.transient.requests
     }
 
-    /// A request to a client of the account is delivered directly. The session answers requests for upload slots, because it
-    /// has the quota.
+    /// A request to a client of the account is delivered directly. The session answers requests for
+    /// upload slots, because it has the quota.
     fn send_request(&mut self, iq: Stanza, step: &mut Step<'_, Self>) {
         let own = self
             .resources

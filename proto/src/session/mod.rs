@@ -76,7 +76,8 @@ pub use stream_management::SmEvent;
 use transient::TransientState;
 pub use unloaded::Unloaded;
 
-/// The state of a session entity: an account with the sessions of all its clients. Serialised, it is its own snapshot.
+/// The state of a session entity: an account with the sessions of all its clients. Serialised, it
+/// is its own snapshot.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Session {
     /// The address of the account.
@@ -133,7 +134,8 @@ pub enum Change {
     SharedReceived(u64),
     /// A managed client has no connection.
     Detached(SessionId, Detached),
-    /// The client continues on this connection, and has handled the server's stanzas up to this number.
+    /// The client continues on this connection, and has handled the server's stanzas
+    /// up to this number.
     Attached(SessionId, SocketId, u32),
     /// The time limit for resumption of a session has passed.
     Expired(stream_management::ExpiredResource),
@@ -151,13 +153,15 @@ pub enum Change {
     Request(BareJid, Option<Stanza>),
     /// A message was added to the offline store with this id.
     OfflineStored(u64),
-    /// An offline message was delivered from memory during an outage of the store, and is not counted any more.
+    /// An offline message was delivered from memory during an outage of the store, and is
+    /// not counted any more.
     OfflineBypassed,
     /// This number of offline messages, up to this id, was sent to clients.
     OfflineSent(u64, u64),
     /// The account was removed.
     Removed,
-    /// A message was refused, or reached a client that did not expect it. The change only replicates its idempotency key.
+    /// A message was refused, or reached a client that did not expect it. The change only
+    /// replicates its idempotency key.
     InputRecorded,
     /// A message was archived under this id.
     Archived(u64),
@@ -306,7 +310,8 @@ impl Machine for Session {
                 request,
                 instead_of,
             } => {
-                // The order that has disabled the account can overtake a login that was checked before it.
+                // The order that has disabled the account can overtake a login that was
+                // checked before it.
                 if self.is_disabled() {
                     self.check_state(None, step);
                 }

@@ -1,5 +1,5 @@
-//! Requests that a client sends together with its login (XEP-0386 §3.2). They take effect in the step that binds the
-//! resource, so the client misses no stanza in between.
+//! Requests that a client sends together with its login (XEP-0386 §3.2). They take effect in the
+//! step that binds the resource, so the client misses no stanza in between.
 
 use minidom::Element;
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,8 @@ use crate::write_queue::QueueState;
 use crate::xml::{self, Build, el, writer};
 use crate::{archive, ns};
 
-/// The first and the last id that a client reads in the archive. The client gets no stored message in this range (§3.2).
+/// The first and the last id that a client reads in the archive. The client gets no stored message
+/// in this range (§3.2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ReadsArchive(pub u64, pub u64);
 
@@ -32,7 +33,8 @@ impl State for ReadsArchive {
 }
 
 impl Session {
-    /// Reads the start of the archive and then binds the resource: the client is told the range of its archive.
+    /// Reads the start of the archive and then binds the resource: the client is told the
+    /// range of its archive.
     pub(super) fn bind_inline(
         &mut self,
         socket: SocketId,
@@ -88,7 +90,8 @@ impl Session {
         String::from_utf8(text).unwrap_or_default().into()
     }
 
-    /// Ends the former session of the same client. Its resource has the same client part but another random part.
+    /// Ends the former session of the same client. Its resource has the same client part but
+    /// another random part.
     pub(super) fn end_previous_session(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some(name) = self
             .resource(sid)

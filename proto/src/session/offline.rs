@@ -31,7 +31,8 @@ pub struct Offline {
     pub id_last: u64,
     /// Messages up to this id were sent to clients.
     pub last_sent: u64,
-    /// Messages up to this id are at a client: it has acknowledged them, or they were written to its connection.
+    /// Messages up to this id are at a client: it has acknowledged them, or they were written
+    /// to its connection.
     pub confirmed: u64,
     /// The number of messages that were sent and not all confirmed.
     pub unconfirmed_count: u64,
@@ -79,7 +80,8 @@ impl Session {
         if class.is_bounce() {
             stanza = super::bounces::without_content(&stanza);
         } else if !class.is_for_offline_store() {
-            // A lost chat state needs no error. The sender of any other message is told (RFC 6121 §8.5.2.2.1).
+            // A lost chat state needs no error. The sender of any other message is told
+            // (RFC 6121 §8.5.2.2.1).
             if !class.may_be_discarded() {
                 self.refuse_message(&stanza, recipient_unavailable(), step);
             }
@@ -113,8 +115,8 @@ impl Session {
         true
     }
 
-    /// The offline store is full. An archived message is accepted, because the user finds it in the archive.
-    /// Returns `false` if the message was refused.
+    /// The offline store is full. An archived message is accepted, because the user finds it in the
+    /// archive. Returns `false` if the message was refused.
     fn overflow(&mut self, message: &Stanza, is_new: bool, step: &mut Step<'_, Self>) -> bool {
         let Some(id) = archive::id_in(message, &self.address) else {
             let text = "This message was not delivered: the recipient is offline, and has too many offline messages.";
@@ -128,7 +130,8 @@ impl Session {
     }
 }
 
-/// The time stamp of a delayed message: the name of the server, the time and the reason (XEP-0203 §2).
+/// The time stamp of a delayed message: the name of the server, the time and the
+/// reason (XEP-0203 §2).
 pub(super) fn delay(domain: &str, at: Timestamp, reason: Option<&str>) -> Element {
     let delay = el("delay", ns::DELAY)
         .with("from", domain)

@@ -1,7 +1,9 @@
-//! Delivery of stored messages, page by page and as fast as the client reads them (XEP-0160, XEP-0198).
+//! Delivery of stored messages, page by page and as fast as the client reads them
+//! (XEP-0160, XEP-0198).
 //!
-//! A message stays in the store until a client has it: until a managed client has acknowledged it, or until it was
-//! written to the connection of another client. If the client leaves before, the message waits again.
+//! A message stays in the store until a client has it: until a managed client has acknowledged it,
+//! or until it was written to the connection of another client. If the client leaves before, the
+//! message waits again.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,7 +25,8 @@ use crate::{archive, codecs};
 const PAGE_MESSAGES_MAX: usize = 100;
 /// The number of messages on the first page, when their size is not known yet.
 const FIRST_PAGE_MESSAGES: usize = 8;
-/// More messages are read from the store when the client has less than this number of bytes to read.
+/// More messages are read from the store when the client has less than this
+/// number of bytes to read.
 const AHEAD_BYTES: usize = 256 * 1024;
 /// The pauses before a failed query for stored messages is repeated.
 const RETRY: Backoff = Backoff::millis(2_000, 8_000);
@@ -43,13 +46,15 @@ pub(super) struct OfflineDelivery {
     pub(super) retry_at: Option<ClusterTime>,
     /// The time of the first of the failed queries.
     failed_since: ClusterTime,
-    /// The delivery waits until a client has read most of its messages. These clients get the messages up to that id.
+    /// The delivery waits until a client has read most of its messages. These clients get the
+    /// messages up to that id.
     paused: Option<(Vec<SessionId>, u64)>,
     /// The number of bytes that were sent since all messages were last confirmed.
     bytes: usize,
     /// The mean size of a message on the last page, in bytes.
     message_bytes: usize,
-    /// Clients without stream management, each with the id of the last message that its connection must report as written.
+    /// Clients without stream management, each with the id of the last message that its connection
+    /// must report as written.
     awaited: Vec<(SessionId, u64)>,
     /// The id of the message that is being delivered.
     pub(super) id: u64,
@@ -61,7 +66,8 @@ impl OfflineDelivery {
         self.retry_at.filter(|_| !self.is_active)
     }
 
-    /// Whether the stored messages have been unreadable for so long that new messages overtake them.
+    /// Whether the stored messages have been unreadable for so long that new
+    /// messages overtake them.
     fn is_overtaken(&self) -> bool {
         self.retry_at
             .is_some_and(|at| at.0 >= self.failed_since.0 + UNREADABLE_MILLIS_MAX)
@@ -83,9 +89,9 @@ impl OfflineDelivery {
 }
 
 impl Session {
-    /// Delivers the stored messages once and in order to the clients that accept messages. Only clients that are
-    /// available when the delivery starts get them (XEP-0160 §2). Clients that become available later get newer
-    /// messages.
+    /// Delivers the stored messages once and in order to the clients that accept messages. Only
+    /// clients that are available when the delivery starts get them (XEP-0160 §2). Clients that
+    /// become available later get newer messages.
     pub(super) fn deliver_offline(&mut self, step: &mut Step<'_, Self>) {
         if self.offline.count > 0 && !self.transient.delivery.is_active {
             self.deliver_offline_to(self.message_receivers(), self.offline.id_last, step);
@@ -125,8 +131,8 @@ impl Session {
         );
     }
 
-    /// Continues the delivery from memory if no waiting message is in the store yet. So a user who returns during an outage
-    /// of the store gets messages without delay.
+    /// Continues the delivery from memory if no waiting message is in the store yet. So a user who
+    /// returns during an outage of the store gets messages without delay.
     pub(super) fn deliver_unwritten(&mut self, step: &mut Step<'_, Self>) {
         while std::mem::take(&mut self.transient.delivery.reads_unwritten)
             && let Some((first, until)) = self.transient.delivery.paused.take()
@@ -181,7 +187,8 @@ impl Session {
         !delivery.is_overtaken() && (delivery.is_active || self.offline.count > 0 && is_delayed)
     }
 
-    /// A page could not be read. In a long outage, the messages that are still in memory are delivered first.
+    /// A page could not be read. In a long outage, the messages that are still in memory
+    /// are delivered first.
     fn page_failed(&mut self, step: &mut Step<'_, Self>) {
         let readers = self.message_receivers();
         let delivery = &mut self.transient.delivery;
@@ -274,7 +281,8 @@ impl Session {
         self.transient.delivery.id = 0;
     }
 
-    /// Requests a report from the connections of all readers when the messages up to that id are written.
+    /// Requests a report from the connections of all readers when the messages up to
+    /// that id are written.
     pub(super) fn await_written(&mut self, id: u64, step: &mut Step<'_, Self>) {
         for sid in self.message_receivers() {
             let Some(resource) = self.resource(sid) else {
@@ -312,9 +320,11 @@ impl Session {
         self.continue_delivery(before, step);
     }
 
-    /// Removes confirmed messages from the store, and continues the delivery if a client can read more.
+    /// Removes confirmed messages from the store, and continues the delivery if a
+    /// client can read more.
     pub(super) fn continue_delivery(&mut self, confirmed_before: u64, step: &mut Step<'_, Self>) {
-        // The newest messages of a page may have been withheld from all clients, so that no acknowledgement covers them.
+        // The newest messages of a page may have been withheld from all clients, so that no
+        // acknowledgement covers them.
         if self.offline.is_unconfirmed()
             && self.offline.confirmed > confirmed_before
             && !self.is_awaited()
@@ -377,7 +387,8 @@ impl Session {
         self.deliver_offline(step);
     }
 
-    /// Whether the message was in the archive when the client was told to read it there (XEP-0386 §3.2).
+    /// Whether the message was in the archive when the client was told to read it
+    /// there (XEP-0386 §3.2).
     fn is_in_announced_archive(&self, sid: SessionId, message: &Stanza) -> bool {
         let part = self
             .resource(sid)

@@ -1,8 +1,10 @@
-//! Flow control for stanzas that cause many stanzas in return: probes, joins of rooms and queries of archives.
+//! Flow control for stanzas that cause many stanzas in return: probes, joins of rooms and
+//! queries of archives.
 //!
-//! One login can cause tens of thousands of stanzas, which is more than any queue holds. So a client has a window of such
-//! requests in progress. The others wait in [`DeferredWork`] until answers have arrived and the client has read them. The
-//! connection is read meanwhile, so acknowledgements and messages do not wait.
+//! One login can cause tens of thousands of stanzas, which is more than any queue holds. So a
+//! client has a window of such requests in progress. The others wait in [`DeferredWork`] until
+//! answers have arrived and the client has read them. The connection is read meanwhile, so
+//! acknowledgements and messages do not wait.
 //!
 //! Requests and presence also wait there while the account is far over its rate limit for work.
 
@@ -27,9 +29,11 @@ use window::{Expected, WINDOW};
 
 /// The id of a [`ToSocket::ReportWritten`] that concerns no stored message.
 pub const REPORT_ID: u64 = 0;
-/// A client without stream management must have received this number of bytes before it causes more.
+/// A client without stream management must have received this number of bytes
+/// before it causes more.
 const UNREPORTED_BYTES_MAX: usize = 256 * 1024;
-/// A managed client causes no more stanzas while its unacknowledged bytes exceed their limit divided by this number.
+/// A managed client causes no more stanzas while its unacknowledged bytes exceed their limit
+/// divided by this number.
 const UNACKED_DIVISOR: usize = 4;
 /// The bytes of all deferred stanzas of an account.
 const DEFERRED_BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -57,7 +61,8 @@ fn is_lasting(stanza: &Stanza) -> bool {
     verb(stanza).is_some() || stanza.kind == Kind::Iq(IqType::Set) && !is_archive_query(stanza)
 }
 
-/// Whether the address is this bare address or one of its resources. Compares text, so it allocates nothing.
+/// Whether the address is this bare address or one of its resources. Compares text, so it
+/// allocates nothing.
 pub(super) fn belongs_to(jid: &Jid, bare: &BareJid) -> bool {
     jid.as_str()
         .strip_prefix(bare.as_str())
@@ -66,7 +71,8 @@ pub(super) fn belongs_to(jid: &Jid, bare: &BareJid) -> bool {
 
 /// Stanzas of clients.
 impl Session {
-    /// Returns a client's stanza if it can be handled now. Otherwise the stanza waits, or is refused because too many wait.
+    /// Returns a client's stanza if it can be handled now. Otherwise the stanza waits, or is
+    /// refused because too many wait.
     pub(super) fn pace(
         &mut self,
         sid: SessionId,
@@ -154,7 +160,8 @@ impl Session {
         self.transient.windows.entry(sid).wake_at(step.now);
     }
 
-    /// A message never waits. So the stanzas that wait for its room are handled first, if the client joins it (RFC 6120 §10.1).
+    /// A message never waits. So the stanzas that wait for its room are handled first, if the
+    /// client joins it (RFC 6120 §10.1).
     fn flush_deferred_join(&mut self, sid: SessionId, message: &Stanza, step: &mut Step<'_, Self>) {
         let Some(to) = &message.to else { return };
         while let Some(index) = self
@@ -176,7 +183,8 @@ impl Session {
         }
     }
 
-    /// Handles the deferred stanzas that have a lasting effect, because the session ends and they count as handled.
+    /// Handles the deferred stanzas that have a lasting effect, because the session ends and
+    /// they count as handled.
     pub(super) fn finish_deferred(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         for stanza in self.take_deferred(sid, step) {
             if is_lasting(&stanza) {
@@ -185,7 +193,8 @@ impl Session {
         }
     }
 
-    /// Refuses the deferred stanzas of a client that has lost its access. It must not change anything, such as the password.
+    /// Refuses the deferred stanzas of a client that has lost its access. It must not change
+    /// anything, such as the password.
     pub(super) fn refuse_deferred(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let stanzas = self.take_deferred(sid, step);
         if !stanzas.is_empty() {
@@ -235,8 +244,8 @@ impl Session {
 
 /// The progress of all deferred work.
 impl Session {
-    /// Continues the deferred work of all clients as far as possible. No step for a client's stanza may call this, because
-    /// such a step must have the same changes when it is repeated.
+    /// Continues the deferred work of all clients as far as possible. No step for a client's stanza
+    /// may call this, because such a step must have the same changes when it is repeated.
     pub(super) fn release_deferred(&mut self, step: &mut Step<'_, Self>) {
         for sid in self.transient.windows.sids() {
             self.transient.windows.entry(sid).begin_release(step.now);
@@ -295,7 +304,8 @@ impl Session {
             && self.has_read_enough(sid, step)
     }
 
-    /// Whether the client's backlog is small. Otherwise an acknowledgement or a report of the connection continues the work.
+    /// Whether the client's backlog is small. Otherwise an acknowledgement or a report of the
+    /// connection continues the work.
     fn has_read_enough(&mut self, sid: SessionId, step: &mut Step<'_, Self>) -> bool {
         let Some(Resource {
             socket, managed, ..

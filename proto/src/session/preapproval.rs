@@ -21,7 +21,8 @@ impl Session {
         (token.owner == self.address).then_some(token)
     }
 
-    /// A requester with a valid invitation becomes a contact. Otherwise the user is asked, as always (XEP-0379 §4.1).
+    /// A requester with a valid invitation becomes a contact. Otherwise the user is asked, as
+    /// always (XEP-0379 §4.1).
     pub(super) fn redeem(
         &mut self,
         token: Token,
@@ -44,7 +45,8 @@ impl Session {
                     .filter(|invitation| invitation.admits(&contact, step.date))
                 {
                     Some(invitation) if session.fits_roster(&contact, step) => {
-                        // A used invitation does not renew a subscription that either side has ended.
+                        // A used invitation does not renew a subscription that
+                        // either side has ended.
                         if invitation.used_by.is_some() {
                             return match session.roster.personal(&contact) {
                                 Some(_) => session.subscription_in(&stanza, step),

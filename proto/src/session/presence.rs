@@ -10,10 +10,12 @@ use crate::machine::{Effect, Env, LostAddresses, Machine, SessionId, Step};
 use crate::site::repair::is_check;
 use crate::stanza::{Condition, Kind, PresenceType, Stanza};
 
-/// The id of unavailable presence to rooms for a client that is gone. Rooms repeat it in their confirmation.
+/// The id of unavailable presence to rooms for a client that is gone. Rooms repeat it in
+/// their confirmation.
 const ENDED_SESSION_ID: &str = "gone";
 
-/// The presence with which the server leaves a room for a client that is gone. No client gets the confirmation.
+/// The presence with which the server leaves a room for a client that is gone. No client
+/// gets the confirmation.
 pub fn gone_presence(client: FullJid) -> Stanza {
     Stanza::presence(PresenceType::Unavailable)
         .with_from(client)
@@ -104,7 +106,8 @@ impl Session {
         } else {
             vec![]
         };
-        // Receivers of directed presence who do not get it as a contact or as a resource of the user (§4.6.3).
+        // Receivers of directed presence who do not get it as a contact or as a resource of
+        // the user (§4.6.3).
         let gets_broadcast = |jid: &&Jid| was_available && self.receives_broadcasts(jid);
         let directed = resource
             .directed
@@ -132,7 +135,8 @@ impl Session {
         }
     }
 
-    /// A client is gone: the server sends unavailable presence for it (§4.5.2) and releases its resource.
+    /// A client is gone: the server sends unavailable presence for it (§4.5.2) and
+    /// releases its resource.
     pub(super) fn close(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         self.finish_deferred(sid, step);
         self.notify_features(Some(sid), &Event::Closing, step);
@@ -156,8 +160,9 @@ impl Session {
         self.requeue_unconfirmed(step);
     }
 
-    /// Whether a room confirms the leave of an ended session. A new session with the same address would take the confirmation as
-    /// its own. Prosody repeats the id for the other occupants too, who need that presence.
+    /// Whether a room confirms the leave of an ended session. A new session with the same address
+    /// would take the confirmation as its own. Prosody repeats the id for the other occupants too,
+    /// who need that presence.
     pub(super) fn is_stale_leave_confirmation(stanza: &Stanza) -> bool {
         stanza.kind == Kind::Presence(PresenceType::Unavailable)
             && stanza.id.as_deref() == Some(ENDED_SESSION_ID)
@@ -230,7 +235,8 @@ impl Session {
         }
     }
 
-    /// Sends a contact unavailable presence for all resources, after the end of a subscription (§3.2.2).
+    /// Sends a contact unavailable presence for all resources, after the end of a
+    /// subscription (§3.2.2).
     pub fn send_unavailable_to(&mut self, contact: &Jid, step: &mut Step<'_, Self>) {
         for resource in self.available() {
             let gone = Stanza::presence(PresenceType::Unavailable).with_from(resource.jid.clone());
@@ -307,7 +313,8 @@ fn fanout(stanza: &Stanza, to: Vec<Jid>, step: &mut Step<'_, Session>) {
     }
 }
 
-/// The priority of a presence (§4.7.2.3): the nearest valid number, or 0. A refusal would leave the client offline.
+/// The priority of a presence (§4.7.2.3): the nearest valid number, or 0. A refusal would leave
+/// the client offline.
 fn priority(presence: &Stanza) -> i8 {
     let number: i64 = presence
         .child_text("priority")

@@ -23,7 +23,8 @@ pub struct QueuedMessages {
 }
 
 impl Session {
-    /// The unacknowledged messages (XEP-0198) of clients that are disconnected or slow to acknowledge. `None`: there are none.
+    /// The unacknowledged messages (XEP-0198) of clients that are disconnected or slow to
+    /// acknowledge. `None`: there are none.
     pub fn queued_messages(&self, clocks: Clocks) -> Option<QueuedMessages> {
         let (mut messages, mut since) = (0, clocks.now);
         for managed in self

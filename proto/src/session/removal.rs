@@ -57,9 +57,11 @@ impl Session {
         self.notify_features(None, &Event::Evicted(None), step);
     }
 
-    /// A request for an acknowledgement (XEP-0198) for each connected client that has unacknowledged stanzas.
+    /// A request for an acknowledgement (XEP-0198) for each connected client that has
+    /// unacknowledged stanzas.
     ///
-    /// A move sends them before it ends the sessions, because it delivers unacknowledged messages again.
+    /// A move sends them before it ends the sessions, because it delivers
+    /// unacknowledged messages again.
     pub fn ack_requests(&self) -> Vec<(SocketId, ToSocket)> {
         let clients = self
             .resources
@@ -71,7 +73,8 @@ impl Session {
             .collect()
     }
 
-    /// Ends all sessions before a move or a reload. Tokens, push registrations and sleeping devices stay.
+    /// Ends all sessions before a move or a reload. Tokens, push registrations and
+    /// sleeping devices stay.
     pub(super) fn end_for_move(&mut self, step: &mut Step<'_, Self>) {
         let reason = StreamError::with_text(
             StreamCondition::Reset,
@@ -117,7 +120,8 @@ impl Session {
         self.notify_features(None, &Event::Evicted(None), step);
     }
 
-    /// Clients have lost their access. Features are told first, because the end of a session can cause notifications.
+    /// Clients have lost their access. Features are told first, because the end of a session can
+    /// cause notifications.
     pub(super) fn revoke(&mut self, revocation: &Revocation, step: &mut Step<'_, Self>) {
         self.notify_features(None, &Event::Revoked(revocation), step);
         self.end_revoked(revocation, step);
@@ -148,7 +152,8 @@ impl Session {
         }
     }
 
-    /// Another account was removed. Its roster item goes too, because groups and pre-approvals are rights.
+    /// Another account was removed. Its roster item goes too, because groups and
+    /// pre-approvals are rights.
     pub(super) fn forget_account(&mut self, account: &BareJid, step: &mut Step<'_, Self>) {
         pubsub::forget(&mut Cx::of_account(self, step), account);
         self.persist_contact(account.clone(), None, None, step);
@@ -168,7 +173,8 @@ impl Session {
         self.notify_features(None, &Event::Evicted(Some(name)), step);
     }
 
-    /// The account was deleted (XEP-0077 §3.2): contacts and clients are told, and all its data is removed.
+    /// The account was deleted (XEP-0077 §3.2): contacts and clients are told, and all
+    /// its data is removed.
     pub(super) fn remove(&mut self, step: &mut Step<'_, Self>) {
         self.notify_features(None, &Event::Revoked(&Revocation::default()), step);
         let reason = StreamError::with_text(
@@ -200,7 +206,8 @@ impl Session {
                     .with_to(contact),
             );
         }
-        // The keys of the password were removed before (`records::closing`). Keys that exist now belong to a new account.
+        // The keys of the password were removed before (`records::closing`). Keys that exist now
+        // belong to a new account.
         let mut writes: Vec<_> = records::erasure_writes(&self.address).collect();
         writes.extend(pubsub::unindex(&Cx::of_account(self, step)));
         for (contact, _) in self

@@ -28,7 +28,8 @@ pub struct Resource {
     pub jid: FullJid,
     /// The connection.
     pub socket: SocketId,
-    /// The last available presence, broadcast or directed. `None` before the first one and after `unavailable`.
+    /// The last available presence, broadcast or directed. `None` before the first one and
+    /// after `unavailable`.
     pub presence: Option<Stanza>,
     /// The priority in that presence.
     pub priority: i8,
@@ -43,8 +44,8 @@ pub struct Resource {
 }
 
 impl Session {
-    /// The number of records in the state of the account: contacts, and stanzas that clients have not acknowledged. A service has
-    /// the nodes of its users.
+    /// The number of records in the state of the account: contacts, and stanzas that clients have
+    /// not acknowledged. A service has the nodes of its users.
     pub fn records(&self) -> usize {
         let managed = self
             .resources
@@ -116,9 +117,9 @@ impl Session {
 
 /// Binding of resources.
 impl Session {
-    /// A connection has logged in and requests a session. If another connection has that session, the requesting connection must
-    /// first confirm that it is still open. Requests can be delayed, so the client may have reconnected through another node
-    /// since.
+    /// A connection has logged in and requests a session. If another connection has that session,
+    /// the requesting connection must first confirm that it is still open. Requests can be delayed,
+    /// so the client may have reconnected through another node since.
     pub(super) fn handle_session_request(
         &mut self,
         socket: SocketId,
@@ -217,7 +218,8 @@ impl Session {
                 Err(error) => refuse(socket, error, step),
             };
         }
-        // The client has logged in, so the account may have been created after this machine was loaded.
+        // The client has logged in, so the account may have been created after this
+        // machine was loaded.
         step.query(
             AccountQuery::state(&self.address),
             move |session, reply, step| match reply {
@@ -273,8 +275,8 @@ impl Session {
                 step,
             );
         }
-        // Session numbers rise over all owners of the account. So a late input for an old session never matches a new
-        // one.
+        // Session numbers rise over all owners of the account. So a late input for an old session
+        // never matches a new one.
         let sid = self.sid_last.next_at(step.date.0);
         let resource = Resource {
             sid,

@@ -1,4 +1,5 @@
-//! Takes the roster item of an account that has returned from a backup: see [`crate::accounts::restored_contacts`].
+//! Takes the roster item of an account that has returned from a backup: see
+//! [`crate::accounts::restored_contacts`].
 
 use super::{Generation, Session};
 use crate::accounts::PendingOrder;
@@ -29,7 +30,8 @@ impl Session {
         ]);
     }
 
-    /// Adds the item, unless the user has blocked the account or has another item. The account then learns the subscriptions.
+    /// Adds the item, unless the user has blocked the account or has another item. The account then
+    /// learns the subscriptions.
     fn reconnect(
         &mut self,
         RestoredContact { account, item, .. }: &RestoredContact,

@@ -12,11 +12,13 @@ use crate::sm_queue::{self, AckTooHigh, Detached, SmQueue, UnackedStanza};
 use crate::stanza::{Facts, Kind, Stanza};
 use crate::stream::error::{StreamCondition, StreamError};
 
-/// Timeouts of at least this many seconds get up to 10 % jitter, so that sessions lost together do not expire together.
+/// Timeouts of at least this many seconds get up to 10 % jitter, so that sessions lost together do
+/// not expire together.
 const JITTER_FROM_SECONDS: u64 = 60;
 /// The maximum jitter, in milliseconds.
 const JITTER_MILLIS_MAX: u64 = 60_000;
-/// The time in which a guest can resume. It is short, because anybody can leave such sessions behind.
+/// The time in which a guest can resume. It is short, because anybody can leave
+/// such sessions behind.
 const GUEST_SECONDS_MAX: u32 = 120;
 /// The extension for a session whose stanzas are not stored yet: six hours.
 const UNSTORED_MILLIS_MAX: u64 = 6 * 3_600_000;
@@ -52,8 +54,8 @@ impl Session {
             (_, SmEvent::Written(pacing::REPORT_ID)) => self.transient.windows.written(sid),
             (_, SmEvent::Written(super::backlog::REPORT_ID)) => self.backlog_written(sid),
             (None, SmEvent::Written(id)) => self.on_written(sid, id, step),
-            // The stream lets a client request management once. If the session is managed already, the answer was lost
-            // with a node.
+            // The stream lets a client request management once. If the session is managed already,
+            // the answer was lost with a node.
             (_, SmEvent::Enable { resume, max }) => {
                 let answer = self.enable(sid, resume, max, step);
                 answer
@@ -109,8 +111,8 @@ impl Session {
         }
     }
 
-    /// The owner of the account has died. The connection continues with this owner, and gets the stanzas that it has
-    /// not written yet.
+    /// The owner of the account has died. The connection continues with this owner, and gets the
+    /// stanzas that it has not written yet.
     pub(super) fn reattach(
         &mut self,
         sid: SessionId,
@@ -130,7 +132,8 @@ impl Session {
         }
     }
 
-    /// Starts management of a client's stream, unless it is managed already. Returns the answer for the connection.
+    /// Starts management of a client's stream, unless it is managed already. Returns the answer
+    /// for the connection.
     pub(super) fn enable(
         &mut self,
         sid: SessionId,
@@ -186,7 +189,8 @@ impl Session {
         match managed.newly_acked(h) {
             Ok(0) => {}
             Ok(count) => {
-                // A deadline of a feature can depend on the acknowledgement, for example that of a push notification.
+                // A deadline of a feature can depend on the acknowledgement, for example that of a
+                // push notification.
                 if !step.out.is_unrecorded {
                     step.out.acked_bytes = managed
                         .queue
@@ -241,9 +245,11 @@ impl Session {
             return step.socket(socket, ToSocket::NotResumed(h));
         };
 
-        // The client has acknowledged more since it sent this request. The old `h` would give new stanzas numbers that it has counted.
+        // The client has acknowledged more since it sent this request. The old `h` would give new
+        // stanzas numbers that it has counted.
         if sm_queue::is_ahead(managed.acked(), h) {
-            // The session's own connection repeats its request after a failover, and has an answer already.
+            // The session's own connection repeats its request after a failover, and has
+            // an answer already.
             if resource.socket != socket {
                 step.socket(socket, ToSocket::NotResumed(Some(managed.inbound_handled)));
             }
@@ -267,8 +273,9 @@ impl Session {
                 StreamError::with_text(StreamCondition::Conflict, "resumed by another connection");
             step.socket(resource.socket, ToSocket::End(reason));
         }
-        // No connection has written the stanzas that were queued after the detachment. A client that counts them has seen
-        // newer state than this session has, and its count would remove them undelivered.
+        // No connection has written the stanzas that were queued after the detachment. A client
+        // that counts them has seen newer state than this session has, and its count would
+        // remove them undelivered.
         let written = managed
             .detached
             .map_or(managed.sent, |detached| detached.sent);
@@ -383,7 +390,8 @@ impl Session {
         self.close(sid, step);
     }
 
-    /// Keeps the count of handled stanzas of a session that ends. A client that tries to resume gets it, and repeats only the rest.
+    /// Keeps the count of handled stanzas of a session that ends. A client that tries to resume
+    /// gets it, and repeats only the rest.
     pub(super) fn record_expiry(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some((_, managed)) = self.managed(sid) else {
             return;
@@ -439,8 +447,8 @@ impl Session {
             .min()
     }
 
-    /// The sessions without a connection. A session whose stanzas wait for the store expires later, because its client would send
-    /// them again in a new session.
+    /// The sessions without a connection. A session whose stanzas wait for the store expires later,
+    /// because its client would send them again in a new session.
     fn detached(&self) -> impl Iterator<Item = (SessionId, Detached)> {
         self.resources.iter().filter_map(|resource| {
             let managed = resource.managed.as_ref()?;

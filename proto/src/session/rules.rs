@@ -1,4 +1,5 @@
-//! The [delivery rules](crate::rules) at an account: its contacts, and the presence that ends or returns after a change.
+//! The [delivery rules](crate::rules) at an account: its contacts, and the presence that ends or
+//! returns after a change.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +42,8 @@ impl Session {
         .decide(env.options)
     }
 
-    /// See [`Traffic::is_contact`]. The accounts of the sender and of the receiver give the same answer.
+    /// See [`Traffic::is_contact`]. The accounts of the sender and of the receiver
+    /// give the same answer.
     fn is_contact(&self, traffic: &Traffic<'_>, env: &Env<'_>) -> Option<bool> {
         let is_sender = self.is_own(traffic.from);
         let other = if is_sender { traffic.to } else { traffic.from }.to_bare();
@@ -108,7 +110,8 @@ impl Session {
         changed
     }
 
-    /// Ends the presence that the rules forbid now, and restores the presence that they permit again. Subscriptions stay.
+    /// Ends the presence that the rules forbid now, and restores the presence that they permit
+    /// again. Subscriptions stay.
     pub(super) fn follow_rules(&mut self, step: &mut Step<'_, Self>) {
         let [mut separated, mut restored] = self.record_separated(step);
         separated.retain(|contact| !step.features.hides_presence(self, contact));

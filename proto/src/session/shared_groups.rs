@@ -1,7 +1,9 @@
-//! Lets a session follow the shared groups: its clients get roster pushes, and presence starts and ends in both directions.
+//! Lets a session follow the shared groups: its clients get roster pushes, and presence starts and
+//! ends in both directions.
 //!
-//! Each session acts for its own user. It probes new contacts, which brings their presence and last items. It sends unavailable
-//! presence to former contacts. Nodes learn of a change at different times, so a probe can wait until its receiver knows the sender.
+//! Each session acts for its own user. It probes new contacts, which brings their presence and last
+//! items. It sends unavailable presence to former contacts. Nodes learn of a change at different
+//! times, so a probe can wait until its receiver knows the sender.
 
 use jid::{BareJid, Jid};
 
@@ -12,7 +14,8 @@ use crate::stanza::{Kind, PresenceType, Stanza};
 
 /// The id of the probes of an account with shared contacts.
 pub(super) const PROBE_ID: &str = "shared";
-/// The time for which such a probe waits for a change of the groups, in milliseconds. Nodes compare their groups more often.
+/// The time for which such a probe waits for a change of the groups, in milliseconds. Nodes compare
+/// their groups more often.
 const PROBE_WAIT_MILLIS: u64 = 10_000;
 /// The number of waiting probes. Further probes are answered at once.
 const EARLY_PROBES_MAX: usize = 8_192;
@@ -29,7 +32,8 @@ pub(super) struct GroupProgress {
     early: Option<Box<EarlyProbes>>,
 }
 
-/// Probes of senders that the account does not have as contacts yet, oldest first, with the end of their wait.
+/// Probes of senders that the account does not have as contacts yet, oldest first, with the
+/// end of their wait.
 #[derive(Clone, Debug, Default)]
 struct EarlyProbes {
     probes: Vec<(ClusterTime, Stanza)>,
@@ -44,8 +48,8 @@ impl GroupProgress {
 }
 
 impl Session {
-    /// Notices changed groups at the beginning of a step. The step for a stanza must not change the session for another reason, so
-    /// an account with clients continues in a timer.
+    /// Notices changed groups at the beginning of a step. The step for a stanza must not change the
+    /// session for another reason, so an account with clients continues in a timer.
     pub(super) fn notice_groups(&mut self, env: &Env<'_>) {
         let generation = env.options.generation();
         if generation == self.transient.groups.generation {
@@ -122,14 +126,16 @@ impl Session {
         }
     }
 
-    /// Sends unavailable presence after the end of a personal subscription, unless a group shares the contact.
+    /// Sends unavailable presence after the end of a personal subscription, unless a group
+    /// shares the contact.
     pub(super) fn withdraw_presence(&mut self, contact: &BareJid, step: &mut Step<'_, Self>) {
         if !self.roster.is_shared(contact) {
             self.send_unavailable_to(contact, step);
         }
     }
 
-    /// Handles a stanza from another address. A probe waits if its sender may have learned of a new group earlier.
+    /// Handles a stanza from another address. A probe waits if its sender may have learned of a
+    /// new group earlier.
     pub(super) fn receive_or_hold(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
         let is_unknown =
             |from: &Jid| from.domain() == self.address.domain() && !self.receives_broadcasts(from);

@@ -1,4 +1,5 @@
-//! The part of an account in the repair after a cut: see [`crate::site::repair`]. Without sites, none of this state exists.
+//! The part of an account in the repair after a cut: see [`crate::site::repair`]. Without sites,
+//! none of this state exists.
 
 mod shown;
 
@@ -18,13 +19,16 @@ use crate::site::{Location, SiteId};
 use crate::stanza::{Kind, PresenceType, Stanza};
 use crate::{ns, room};
 
-/// The size of the directed presence that a client keeps for one receiver, in bytes. A larger one is repeated without content.
+/// The size of the directed presence that a client keeps for one receiver, in bytes. A larger one
+/// is repeated without content.
 const DIRECTED_BYTES_MAX: usize = 1_024;
 
-/// The hosted rooms that have shown a client any occupant, so that the client must learn of the end of that occupancy.
+/// The hosted rooms that have shown a client any occupant, so that the client must learn of the end
+/// of that occupancy.
 ///
-/// The record begins with the client's first presence to or from a room at a site. Until then, all its rooms count as confirmed,
-/// because the client has entered them before the cluster became a site.
+/// The record begins with the client's first presence to or from a room at a site. Until
+/// then, all its rooms count as confirmed, because the client has entered them before the
+/// cluster became a site.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct JoinedRooms(Option<BTreeSet<BareJid>>);
 
@@ -167,7 +171,8 @@ impl Session {
         }
     }
 
-    /// Sends the presence of a client to its receivers at that site again, and checks its rooms there.
+    /// Sends the presence of a client to its receivers at that site again, and
+    /// checks its rooms there.
     fn refresh(&self, client: &Resource, site: SiteId, step: &mut Step<'_, Self>) {
         let (env, options) = (step.env, step.options);
         let is_there = |to: &Jid| is_local(&to.to_bare(), options) && options.is_at(to, site);
@@ -206,7 +211,8 @@ impl Session {
         }
     }
 
-    /// Tells clients that they are no longer in these rooms. A room that still exists gets unavailable presence.
+    /// Tells clients that they are no longer in these rooms. A room that still exists gets
+    /// unavailable presence.
     fn give_up_rooms(
         &mut self,
         is_lost: &dyn Fn(&BareJid) -> bool,
@@ -236,9 +242,11 @@ impl Session {
         }
     }
 
-    /// Whether the sender is a room that treats the receiver as an occupant. Always false without sites.
+    /// Whether the sender is a room that treats the receiver as an occupant. Always
+    /// false without sites.
     ///
-    /// After a cut, a client can get the presence for an earlier session. It must then also learn that this session has left.
+    /// After a cut, a client can get the presence for an earlier session. It must then also learn
+    /// that this session has left.
     pub(super) fn is_for_occupant(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
         let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
             return false;
@@ -258,7 +266,8 @@ impl Session {
             && !self.is_for_occupant(stanza, env)
     }
 
-    /// Begins the record of [`JoinedRooms`] if the client has none. It must precede each change of the client's rooms at a site.
+    /// Begins the record of [`JoinedRooms`] if the client has none. It must precede each change of
+    /// the client's rooms at a site.
     pub(super) fn begin_joined_rooms(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some(client) = self
             .resource(sid)
@@ -285,7 +294,8 @@ impl Session {
         }
     }
 
-    /// Records a presence that these clients are about to get. `false`: the presence tells them nothing, and is dropped.
+    /// Records a presence that these clients are about to get. `false`: the presence tells them
+    /// nothing, and is dropped.
     pub(super) fn track_presence(
         &mut self,
         sids: &[SessionId],
@@ -309,7 +319,8 @@ impl Session {
         };
         let (sid, room) = (client.sid, from.to_bare());
         let was_joined = client.has_joined(&room);
-        // The presence can belong to an earlier occupancy, in which case no confirmation follows it.
+        // The presence can belong to an earlier occupancy, in which case no
+        // confirmation follows it.
         let shows_first_occupant = is_available && from.is_full() && !was_joined;
         if !shows_first_occupant && !classify(presence).is_self_presence() {
             return true;
@@ -326,7 +337,8 @@ impl Session {
             step.route(check(client.jid.clone(), REMOVED_ID).with_to(from.clone()));
         }
         if is_joined != was_joined {
-            // A room may never have confirmed a departure. So the limit of directed presence bounds this state.
+            // A room may never have confirmed a departure. So the limit of directed presence
+            // bounds this state.
             let joined = client
                 .joined_rooms()
                 .filter(|it| it.len() > client.directed.len());
@@ -346,7 +358,8 @@ impl Session {
         is_available || was_joined || presence.id.as_deref() != Some(CHECK_ID)
     }
 
-    /// Keeps the directed presence of a client to an account of another site, so that a repair can repeat it.
+    /// Keeps the directed presence of a client to an account of another site, so that a
+    /// repair can repeat it.
     pub(super) fn keep_directed(
         &mut self,
         sid: SessionId,
@@ -376,7 +389,8 @@ impl Session {
             .for_each(|change| self.change_client::<SentPresence>(sid, change, step));
     }
 
-    /// Whether a client must skip its probe to a contact, because the link to that site is down. [`RepairStep::Probe`] sends it later.
+    /// Whether a client must skip its probe to a contact, because the link to that site is down.
+    /// [`RepairStep::Probe`] sends it later.
     pub(super) fn skips_probe(
         &mut self,
         sid: SessionId,

@@ -1,7 +1,7 @@
 //! Accounts with devices that stay in rooms without a session.
 //!
-//! Such an account has no timer, so its entity ends. Its owner keeps a [`Summary`] and a compressed snapshot, finds the account in
-//! [`SLEEPING`], and checks its rooms once an hour.
+//! Such an account has no timer, so its entity ends. Its owner keeps a [`Summary`] and a compressed
+//! snapshot, finds the account in [`SLEEPING`], and checks its rooms once an hour.
 
 use jid::BareJid;
 use muster_ids::Slot;
@@ -13,7 +13,8 @@ use crate::stanza::{IqType, Kind, Stanza};
 use crate::store::Write;
 
 crate::store::table! {
-    /// The accounts with devices that stay in rooms. A record is a [`partition_name`]. A field is a [`slot_prefix`] and an address.
+    /// The accounts with devices that stay in rooms. A record is a [`partition_name`]. A field is a
+    /// [`slot_prefix`] and an address.
     pub SLEEPING: Map<str, ()> = "sleeping-by-slot", Codec::EMPTY,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Paged];
     /// The same accounts in an old backup. A node moves them to [`SLEEPING`].
@@ -29,7 +30,8 @@ const CHECK_ID: &str = "check-devices";
 /// The name of the feature state that has the sleeping devices of an account.
 pub const STATE_NAME: &str = "sleepers";
 
-/// The facts about an account that its owner keeps while the account is not in memory. The account can always replace them.
+/// The facts about an account that its owner keeps while the account is not in memory. The account
+/// can always replace them.
 pub trait Summary: Send + Sync {
     /// The number of sleeping devices.
     fn devices(&self) -> usize;
@@ -37,7 +39,8 @@ pub trait Summary: Send + Sync {
     /// Whether the account would drop this stanza without any effect.
     fn ignores(&self, stanza: &Stanza) -> bool;
 
-    /// The stanzas of a check at this date. `None`: a deadline has passed, so the account must do the check.
+    /// The stanzas of a check at this date. `None`: a deadline has passed, so the account
+    /// must do the check.
     fn pings(&self, date: Timestamp) -> Option<Vec<Stanza>>;
 }
 
@@ -90,7 +93,8 @@ pub fn index_write(account: &BareJid, is_listed: bool) -> Write {
     SLEEPING.set_or_remove(partition, field.as_str(), is_listed.then_some(&()))
 }
 
-/// Tells an account to check the rooms and the deadlines of its sleeping devices. Only the server sends from its domain.
+/// Tells an account to check the rooms and the deadlines of its sleeping devices. Only the server
+/// sends from its domain.
 pub fn check_request(account: &BareJid) -> Stanza {
     Stanza::iq(IqType::Result, CHECK_ID, None)
         .with_from(account.to_domain())

@@ -1,4 +1,5 @@
-//! The shares of strangers in the queues of an account. Strangers cannot exhaust the space for the user and the contacts.
+//! The shares of strangers in the queues of an account. Strangers cannot exhaust the space for the
+//! user and the contacts.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +12,8 @@ use crate::machine::{Env, Machine, Step};
 use crate::stanza::Stanza;
 use crate::store::Write;
 
-/// Bytes of the subscription requests that wait for the user's answer; each login brings them again. Requests for a full
-/// roster fit.
+/// Bytes of the subscription requests that wait for the user's answer; each login brings them
+/// again. Requests for a full roster fit.
 const REQUESTS_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// One origin may use [`REQUESTS_BYTES_MAX`] divided by this number.
 const REQUESTS_DIVISOR: usize = 8;
@@ -24,13 +25,15 @@ const OFFLINE_DIVISOR: u64 = 100;
 pub enum Relation {
     /// An address in the roster, a client of the user, or the user's server.
     Contact,
-    /// An address to which a client sends its presence directly: mostly a room that the user has entered.
+    /// An address to which a client sends its presence directly: mostly a room that
+    /// the user has entered.
     Room,
     /// Any other address.
     Stranger,
 }
 
-/// The number of messages that each origin of strangers has stored since the offline store is half full.
+/// The number of messages that each origin of strangers has stored since the offline
+/// store is half full.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OfflineSenders(BTreeMap<String, u64>);
 
@@ -48,8 +51,9 @@ impl State for OfflineSenders {
 }
 
 impl Session {
-    /// The relation of a sender or receiver. The bare address of the account counts as a stranger, because strangers can cause its
-    /// messages: carbon copies, and requests to approve a subscription.
+    /// The relation of a sender or receiver. The bare address of the account counts as a
+    /// stranger, because strangers can cause its messages: carbon copies, and requests to
+    /// approve a subscription.
     pub fn relation(&self, other: Option<&Jid>) -> Relation {
         let Some(other) = other else {
             return Relation::Contact;
@@ -73,8 +77,8 @@ impl Session {
         self.relation(stanza.from.as_ref()) == Relation::Stranger
     }
 
-    /// Whether the offline store takes this message. Above its limit it has a reserve for contacts, who may use all of it.
-    /// Strangers who have not filled the store may use half of the reserve.
+    /// Whether the offline store takes this message. Above its limit it has a reserve for contacts,
+    /// who may use all of it. Strangers who have not filled the store may use half of the reserve.
     pub(super) fn fits_offline_store(&self, message: &Stanza, env: &Env<'_>) -> bool {
         let max = env.options.limits.offline_messages_max as u64;
         match self.offline.count.checked_sub(max) {
@@ -87,7 +91,8 @@ impl Session {
         }
     }
 
-    /// Counts a message that is about to be stored. Returns the write of the new numbers, if they have changed.
+    /// Counts a message that is about to be stored. Returns the write of the new numbers, if
+    /// they have changed.
     pub(super) fn count_sender(
         &mut self,
         message: &Stanza,
@@ -123,7 +128,8 @@ impl Session {
         .then_some(origin)
     }
 
-    /// Whether one more subscription request of this sender can wait for the user's answer. Contacts have 50 % more space.
+    /// Whether one more subscription request of this sender can wait for the user's answer.
+    /// Contacts have 50 % more space.
     pub(super) fn fits_subscription_request(&self, from: &Jid, env: &Env<'_>) -> bool {
         let (origin, count_max) = (
             env.options.quota_key(from),

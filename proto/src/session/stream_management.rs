@@ -33,10 +33,11 @@ pub enum SmEvent {
     AckRequested(u32),
     /// Whether the client is in use (XEP-0352). Clients without stream management send this too.
     Active(bool),
-    /// All stanzas before [`ToSocket::ReportWritten`](crate::machine::ToSocket::ReportWritten) with this id were
-    /// written to the connection. Clients without stream management report this too.
+    /// All stanzas before [`ToSocket::ReportWritten`](crate::machine::ToSocket::ReportWritten) with
+    /// this id were written to the connection. Clients without stream management report this too.
     Written(u64),
-    /// The peer sends nothing more. Its connection waits until this event and all earlier ones are safe.
+    /// The peer sends nothing more. Its connection waits until this event and all
+    /// earlier ones are safe.
     Closing,
 }
 
@@ -91,7 +92,8 @@ pub(crate) fn guest_of(id: &str, domain: &str, secret: &[u8; 32]) -> Option<Bare
     bool::from(is_signed).then_some(guest)
 }
 
-/// The number of the session and the nonce in an id. The id of a device password or the parts of a guest can follow.
+/// The number of the session and the nonce in an id. The id of a device password or the parts of
+/// a guest can follow.
 pub fn parse_resumption_id(id: &str) -> Option<(SessionId, u64)> {
     let bytes: [u8; 16] = STANDARD
         .decode(id.split([ID_START, GUEST_SEPARATOR]).next()?)

@@ -1,7 +1,9 @@
-//! Messages that the HTTP API submits in the name of a user. They pass the same filters and hooks as those of a client.
+//! Messages that the HTTP API submits in the name of a user. They pass the same filters and hooks
+//! as those of a client.
 //!
-//! An *envelope* brings a message to the session entity of its sender. It has the id and the children of the message, and is
-//! from and to the account. So only a site that can speak for the account can submit a message.
+//! An *envelope* brings a message to the session entity of its sender. It has the id and the
+//! children of the message, and is from and to the account. So only a site that can speak for the
+//! account can submit a message.
 
 use std::collections::VecDeque;
 
@@ -19,10 +21,12 @@ use crate::{ns, write_queue};
 
 /// The internal child of an envelope. Its attributes are the receiver and the type of the message.
 const SUBMIT: &str = "submit";
-/// The number of refused messages that an account remembers. Its entity keeps equally many idempotency keys.
+/// The number of refused messages that an account remembers. Its entity keeps equally
+/// many idempotency keys.
 const REFUSED_MAX: usize = 4_096;
 
-/// Hashes of the ids of submitted messages that their receivers have refused, oldest first. They are not stored.
+/// Hashes of the ids of submitted messages that their receivers have refused, oldest first.
+/// They are not stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RefusedSubmissions(VecDeque<u64>);
 
@@ -55,7 +59,8 @@ pub fn envelope(account: &BareJid, mut message: Stanza) -> Stanza {
 }
 
 impl Session {
-    /// The message in an [`envelope`], with its sender. `None`: the stanza is no envelope of this account.
+    /// The message in an [`envelope`], with its sender. `None`: the stanza is no
+    /// envelope of this account.
     pub fn submitted(&self, stanza: &Stanza, env: &Env<'_>) -> Option<Stanza> {
         if !stanza.trace.is_awaited()
             || stanza.is_answer()
@@ -81,7 +86,8 @@ impl Session {
         Some(message.with_to(to))
     }
 
-    /// The newest client that is in a room, or else a device that sleeps there. A room knows occupants only by full addresses.
+    /// The newest client that is in a room, or else a device that sleeps there. A room knows
+    /// occupants only by full addresses.
     fn device_in(&self, room: &BareJid, env: &Env<'_>) -> Option<FullJid> {
         let client = self
             .resources
@@ -92,7 +98,8 @@ impl Session {
             .or_else(|| (env.features.sleep_hooks()?.device_in)(self, room))
     }
 
-    /// Whether a stanza belongs to a new attempt after a refusal, although its idempotency key is known.
+    /// Whether a stanza belongs to a new attempt after a refusal, although its
+    /// idempotency key is known.
     pub fn is_new_attempt(&self, stanza: &Stanza) -> bool {
         let is_refused = || {
             self.features
@@ -113,7 +120,8 @@ impl Session {
             .is_some_and(|it| !it.0.is_empty())
     }
 
-    /// Sends the message in an envelope, or records a refusal. Returns whether the stanza was an envelope.
+    /// Sends the message in an envelope, or records a refusal. Returns whether the
+    /// stanza was an envelope.
     pub(super) fn handle_awaited(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) -> bool {
         let refused = |is_added| {
             Change::Feature(FeatureChange::new::<RefusedSubmissions>(&(

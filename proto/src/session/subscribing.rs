@@ -1,7 +1,7 @@
 //! Handles outbound and inbound subscription stanzas (RFC 6121 §3).
 //!
-//! A subscription stanza and the roster push that belongs to it are sent at once, so that nothing overtakes them (RFC 6120 §10.1).
-//! Neither waits for the store.
+//! A subscription stanza and the roster push that belongs to it are sent at once, so that nothing
+//! overtakes them (RFC 6120 §10.1). Neither waits for the store.
 
 use jid::BareJid;
 
@@ -16,7 +16,8 @@ use crate::stanza::{Condition, ErrorType, PresenceType, Stanza, StanzaError};
 const REQUEST_BYTES_MAX: usize = 2 * 1024;
 
 impl Session {
-    /// The personal subscription state between the user and a contact. Shared groups do not change it.
+    /// The personal subscription state between the user and a contact. Shared
+    /// groups do not change it.
     pub fn subscription_state(&self, contact: &BareJid) -> State {
         let pending_in = self.requests.contains_key(contact);
         match self.roster.personal(contact) {
@@ -52,7 +53,8 @@ impl Session {
         }
         stanza.to = Some(contact.clone().into());
         let before = self.subscription_state(&contact);
-        // Clients request and approve subscriptions by themselves. That must not make the subscription of a group permanent.
+        // Clients request and approve subscriptions by themselves. That must not make the
+        // subscription of a group permanent.
         let is_redundant =
             verb == Verb::Subscribe || (verb == Verb::Subscribed && !before.pending_in);
         if is_redundant && self.roster.is_shared(&contact) {
@@ -80,8 +82,8 @@ impl Session {
         self.persist_contact(contact, item, request, step);
     }
 
-    /// A subscription stanza of the user could not be delivered (RFC 6121 §3.1.2). The server had replaced the client's
-    /// address by the account's, so every client gets the error.
+    /// A subscription stanza of the user could not be delivered (RFC 6121 §3.1.2). The server had
+    /// replaced the client's address by the account's, so every client gets the error.
     pub(super) fn subscription_failed(&mut self, error: &Stanza, step: &mut Step<'_, Self>) {
         for sid in self.sids() {
             self.deliver(sid, error.clone(), step);
@@ -100,7 +102,8 @@ impl Session {
         {
             return; // after a temporary error, the next login repeats the request
         }
-        // The roster has no trace of a request that was not delivered, unless the user named the contact or put it into a group.
+        // The roster has no trace of a request that was not delivered, unless the user named the
+        // contact or put it into a group.
         let item = self.item_for_state(
             &contact,
             State {
@@ -192,7 +195,8 @@ impl Session {
         step.route(yes.with_to(contact.clone()));
     }
 
-    /// Requests go to available resources (§3.1.3); the other types also go to interested resources (§3.1.6).
+    /// Requests go to available resources (§3.1.3); the other types also go to interested
+    /// resources (§3.1.6).
     fn deliver_subscription(&mut self, verb: Verb, stanza: &Stanza, step: &mut Step<'_, Self>) {
         let is_for_roster = verb != Verb::Subscribe;
         let receivers = self

@@ -1,8 +1,10 @@
-//! Makes the subscriptions between two accounts agree, after the recovery of a site has lost changes of one of them.
+//! Makes the subscriptions between two accounts agree, after the recovery of a site has lost
+//! changes of one of them.
 //!
-//! An account sends its state in a *comparison*. If the states disagree, the other account answers with its own state.
-//! The account at the site with the later recovery adopts that answer, unless its own state has changed meanwhile.
-//! A branch can only end a subscription in this way, because it could invent an approval.
+//! An account sends its state in a *comparison*. If the states disagree, the other account answers
+//! with its own state. The account at the site with the later recovery adopts that answer, unless
+//! its own state has changed meanwhile. A branch can only end a subscription in this way, because
+//! it could invent an approval.
 
 use jid::{BareJid, Jid};
 
@@ -15,7 +17,8 @@ use crate::site::SiteId;
 use crate::stanza::{IqType, Kind, PresenceType, Stanza};
 use crate::xml::{Build, el};
 
-/// The comparison that an account with the state `own` sends. `seen` is the state of the contact that it corrects.
+/// The comparison that an account with the state `own` sends. `seen` is the state of the
+/// contact that it corrects.
 ///
 /// The stanza is a result, because a result waits during a cut and causes no error.
 pub fn comparison(account: &BareJid, contact: &BareJid, own: State, seen: Option<State>) -> Stanza {
@@ -132,7 +135,8 @@ impl Session {
         }
     }
 
-    /// Changes the state to `wanted`. The contact gets a cancellation for each part that the account refuses.
+    /// Changes the state to `wanted`. The contact gets a cancellation for each part that
+    /// the account refuses.
     fn adopt_subscription(
         &mut self,
         contact: &BareJid,

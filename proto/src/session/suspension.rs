@@ -7,7 +7,8 @@ use crate::accounts::{AccountQuery, PendingOrder, StateChange};
 use crate::hooks::{FeatureChange, State};
 use crate::machine::{Machine, Step};
 
-/// A replicated copy of [`Credentials::disabled`](crate::sasl::Credentials::disabled). It is not stored, because each load reads the credentials.
+/// A replicated copy of [`Credentials::disabled`](crate::sasl::Credentials::disabled). It is not
+/// stored, because each load reads the credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Disabled(bool);
 
@@ -28,8 +29,9 @@ impl Session {
             .is_some_and(|disabled| disabled.0)
     }
 
-    /// Reads whether the account is disabled, and ends its sessions if it is. Then confirms the `change`.
-    /// After an error of the store, the record of the change remains, and a node repeats the order.
+    /// Reads whether the account is disabled, and ends its sessions if it is. Then confirms the
+    /// `change`. After an error of the store, the record of the change remains, and a node
+    /// repeats the order.
     pub(super) fn check_state(&self, change: Option<StateChange>, step: &mut Step<'_, Self>) {
         step.query(
             AccountQuery::state(&self.address),

@@ -1,5 +1,5 @@
-//! The state of a session that is not replicated, and the end of each step: it counts pending queries and delivers answers to the
-//! account's clients.
+//! The state of a session that is not replicated, and the end of each step: it counts pending
+//! queries and delivers answers to the account's clients.
 
 use super::Session;
 use super::budget::Budget;
@@ -18,7 +18,8 @@ use crate::stanza::Stanza;
 pub(crate) struct TransientState {
     /// The number of open queries to the store.
     pub(super) pending_queries: usize,
-    /// The number of writes of a former owner that are being repeated. They can contain stored messages.
+    /// The number of writes of a former owner that are being repeated. They can
+    /// contain stored messages.
     pub(super) repeated_writes: usize,
     /// Until this time connections may repeat the stanzas that a former owner has not confirmed.
     pub(super) repetitions_until: ClusterTime,
@@ -36,7 +37,8 @@ pub(crate) struct TransientState {
     pub(super) share: Option<SharedDelivery>,
     /// Sessions whose queue exceeds its limit. They end with this step.
     pub(super) overflowing: Vec<SessionId>,
-    /// Whether the machine comes from the store and has not finished its first input. The load began after that input was sent.
+    /// Whether the machine comes from the store and has not finished its first input. The load
+    /// began after that input was sent.
     pub(super) is_just_loaded: bool,
     /// The state of features that is not replicated.
     features: Transient,
@@ -62,7 +64,8 @@ impl TransientState {
 }
 
 impl PartialEq for TransientState {
-    /// All values are equal, so that operations in progress make no difference between two sessions.
+    /// All values are equal, so that operations in progress make no difference
+    /// between two sessions.
     fn eq(&self, _: &Self) -> bool {
         true
     }
@@ -79,7 +82,8 @@ impl Session {
         &self.transient.features
     }
 
-    /// Removes the state that a snapshot lacks. The result puts it into a copy from a snapshot. `None`: probes wait for a group.
+    /// Removes the state that a snapshot lacks. The result puts it into a copy from a snapshot.
+    /// `None`: probes wait for a group.
     pub fn take_transient(&mut self) -> Option<impl FnOnce(&mut Self) + use<>> {
         if self.transient.groups.next_timer().is_some() {
             return None;
@@ -92,7 +96,8 @@ impl Session {
         Some(move |session: &mut Self| session.transient = transient)
     }
 
-    /// Ends a step whose effects start at index `first`: charges broadcasts, delivers local answers and counts pending queries.
+    /// Ends a step whose effects start at index `first`: charges broadcasts, delivers local answers
+    /// and counts pending queries.
     pub(super) fn finish_step(&mut self, first: usize, step: &mut Step<'_, Self>) {
         self.deliver_unwritten(step);
         self.end_overflowing(step);
@@ -133,7 +138,8 @@ impl Session {
         self.end_overflowing(step);
     }
 
-    /// An answer to a client of this account is delivered directly. So it stays in order with roster pushes.
+    /// An answer to a client of this account is delivered directly. So it stays in order
+    /// with roster pushes.
     fn sid_of_answered(&self, stanza: &Stanza) -> Option<SessionId> {
         let to = stanza.to.as_ref().filter(|_| stanza.is_answer())?;
         self.resources

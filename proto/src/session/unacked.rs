@@ -1,5 +1,5 @@
-//! Unacknowledged stanzas of managed clients: their limits, and their delivery when the client does not return
-//! (XEP-0198 §4).
+//! Unacknowledged stanzas of managed clients: their limits, and their delivery when the client does
+//! not return (XEP-0198 §4).
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -22,8 +22,8 @@ pub(super) struct SharedDelivery {
 }
 
 impl Session {
-    /// Marks everything that the closure delivers as copies of one message. If one client has a copy, the copies of disconnected
-    /// clients are not delivered again.
+    /// Marks everything that the closure delivers as copies of one message. If one client has a
+    /// copy, the copies of disconnected clients are not delivered again.
     pub(super) fn with_shared_delivery<T>(
         &mut self,
         step: &mut Step<'_, Self>,
@@ -42,7 +42,8 @@ impl Session {
         result
     }
 
-    /// Sends a stanza to the connection of a client, if there is one, and queues it until it is acknowledged.
+    /// Sends a stanza to the connection of a client, if there is one, and queues it until
+    /// it is acknowledged.
     pub fn write(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
         if step.features.withholds(self, &stanza, step) {
             return;
@@ -86,8 +87,8 @@ impl Session {
         }
     }
 
-    /// Like [`Session::write`], for a stanza that was held back. Its acknowledgement does not confirm the message that is
-    /// being delivered in this step.
+    /// Like [`Session::write`], for a stanza that was held back. Its acknowledgement does not
+    /// confirm the message that is being delivered in this step.
     pub fn write_held(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
         let current = (
             self.transient.share.take(),
@@ -97,8 +98,8 @@ impl Session {
         (self.transient.share, self.transient.delivery.id) = current;
     }
 
-    /// Removes the stanzas that a resuming client may not get any more. The client has received none of its queue, so the
-    /// other stanzas can have new numbers.
+    /// Removes the stanzas that a resuming client may not get any more. The client has received
+    /// none of its queue, so the other stanzas can have new numbers.
     pub(super) fn remove_withheld(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some((_, managed)) = self.managed(sid) else {
             return;
@@ -146,9 +147,11 @@ impl Session {
         })
     }
 
-    /// The stanzas and bytes of strangers that do not count against the limit of a queue. The result is capped at that limit.
+    /// The stanzas and bytes of strangers that do not count against the limit of a queue. The
+    /// result is capped at that limit.
     fn share_of_strangers(&self, managed: &SmQueue, env: &Env<'_>) -> (usize, usize) {
-        // Strangers are not refused while the client is connected, so the plain limit applies to their stanzas then.
+        // Strangers are not refused while the client is connected, so the plain limit applies to
+        // their stanzas then.
         let is_flooded = managed.is_attached()
             && managed
                 .queue
@@ -171,7 +174,8 @@ impl Session {
         )
     }
 
-    /// Whether the queue of a disconnected client is full. Stanzas of strangers are refused then, so that they cannot end its session.
+    /// Whether the queue of a disconnected client is full. Stanzas of strangers are refused then,
+    /// so that they cannot end its session.
     pub(crate) fn has_full_queue(&self, env: &Env<'_>) -> bool {
         self.resources
             .iter()
@@ -191,7 +195,8 @@ impl Session {
         }
     }
 
-    /// Delivers the unacknowledged stanzas of an ended session again, in order, as if the session had never existed.
+    /// Delivers the unacknowledged stanzas of an ended session again, in order, as if the session
+    /// had never existed.
     pub(super) fn redeliver(&mut self, unacked: Vec<UnackedStanza>, step: &mut Step<'_, Self>) {
         for queued in unacked {
             let is_held = |share| {
@@ -232,14 +237,15 @@ impl Session {
                 Kind::Iq(_) if stanza.is_request() && stanza.from.is_some() => {
                     step.refuse(&stanza, Condition::ServiceUnavailable);
                 }
-                // Other answers and notifications without a receiver need no error, also if they come from a room that the
-                // client has left.
+                // Other answers and notifications without a receiver need no error, also if they
+                // come from a room that the client has left.
                 Kind::Message(_) | Kind::Presence(_) | Kind::Iq(_) => {}
             }
         }
     }
 
-    /// The messages that no client has confirmed and that are not stored offline, each once and with its date.
+    /// The messages that no client has confirmed and that are not stored offline, each once
+    /// and with its date.
     pub fn undelivered(&self, clocks: Clocks) -> Vec<Stanza> {
         let (mut copy_groups, domain) = (BTreeSet::new(), self.address.domain().as_str());
         let message = |queued: &UnackedStanza| {

@@ -1,7 +1,9 @@
-//! Stanzas for an account that is not in memory. Most contacts are offline, and the traffic of the others must not load them.
+//! Stanzas for an account that is not in memory. Most contacts are offline, and the traffic of the
+//! others must not load them.
 //!
-//! Such an account has no client. Presence of other servers and of rooms loads it, because the account stores the capabilities of
-//! remote contacts and the rooms of sleeping devices. A [`Summary`](super::sleeping::Summary) avoids most loads by rooms.
+//! Such an account has no client. Presence of other servers and of rooms loads it, because the
+//! account stores the capabilities of remote contacts and the rooms of sleeping devices. A
+//! [`Summary`](super::sleeping::Summary) avoids most loads by rooms.
 
 use jid::Jid;
 
@@ -10,7 +12,8 @@ use crate::pubsub::last;
 use crate::registries::Registries;
 use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
 
-/// A probe that needs only presence does not load an offline member of a group with more members than this.
+/// A probe that needs only presence does not load an offline member of a group with more
+/// members than this.
 const LOADED_GROUP_MAX: usize = 100;
 
 /// The handling of a stanza for an account that is not in memory.
@@ -71,7 +74,8 @@ fn share_large_group(from: &Jid, to: &Jid, options: &Options) -> bool {
         .any(|list| list.members().len() > LOADED_GROUP_MAX && list.member(&sender).is_some())
 }
 
-/// A sender on the blacklist of the domain gets an error. The absence of that error would reveal that the user is offline.
+/// A sender on the blacklist of the domain gets an error. The absence of that error would reveal
+/// that the user is offline.
 fn is_blacklisted(from: &Jid, to: &Jid, registries: &Registries) -> bool {
     let settings = &registries.runtime_settings;
     settings.has_lists()

@@ -1,7 +1,8 @@
-//! The changes of a session that need no frame to the backup node, and their recovery after a failover.
+//! The changes of a session that need no frame to the backup node, and their
+//! recovery after a failover.
 //!
-//! The node of a connection can keep the second copy of its counters, and of the stanzas that end with the session.
-//! Contacts can repeat the presence that was held back for an inactive client.
+//! The node of a connection can keep the second copy of its counters, and of the stanzas that end
+//! with the session. Contacts can repeat the presence that was held back for an inactive client.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +43,8 @@ impl Session {
         clients.map(|client| (client.sid, client.socket))
     }
 
-    /// Divides the changes of a step among the nodes of `clients`. `None`: the backup node needs the changes now.
+    /// Divides the changes of a step among the nodes of `clients`. `None`: the backup node
+    /// needs the changes now.
     pub fn unreplicated_outputs(
         &self,
         out: &Out<Self>,
@@ -80,8 +82,8 @@ impl Session {
         may_wait.then(|| clients.iter().filter_map(output_of).collect())
     }
 
-    /// Adds an applied change to those that the replica lacks, and removes those that it supersedes.
-    /// Returns the bytes of the removed stanzas.
+    /// Adds an applied change to those that the replica lacks, and removes those that it
+    /// supersedes. Returns the bytes of the removed stanzas.
     pub fn defer_change(&self, deferred: &mut Vec<Change>, change: Change) -> usize {
         let Change::Acked(sid, _) = change else {
             if let Change::InboundHandled(sid, _) = change {
@@ -116,7 +118,8 @@ impl Session {
         bytes
     }
 
-    /// Completes the replica of a dead owner, before a new backup node gets it. Returns the work for a later step.
+    /// Completes the replica of a dead owner, before a new backup node gets it. Returns the
+    /// work for a later step.
     ///
     /// A session whose copy is missing ends, because its counters are unknown.
     pub fn recover(
@@ -203,7 +206,8 @@ impl Session {
                 .is_some_and(|from| is_local_contact(from, step))
     }
 
-    /// A client has become active. It probes its contacts if a failover may have lost their presence.
+    /// A client has become active. It probes its contacts if a failover may have
+    /// lost their presence.
     pub(super) fn refresh_presence(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some(client) = self
             .resource(sid)

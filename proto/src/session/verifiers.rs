@@ -1,4 +1,5 @@
-//! The verifiers of sessions ([`crate::sasl::verifier`]). Connections set and search them by requests in the name of the server.
+//! The verifiers of sessions ([`crate::sasl::verifier`]). Connections set and search them by
+//! requests in the name of the server.
 //!
 //! A verifier is replicated with its resource and ends with it. It is never stored.
 
@@ -62,7 +63,8 @@ fn json(value: &impl Serialize) -> String {
 }
 
 impl Session {
-    /// Handles a [`VerifierRequest`] of the server, and returns the result. `None`: the stanza is no such request.
+    /// Handles a [`VerifierRequest`] of the server, and returns the result. `None`: the stanza
+    /// is no such request.
     pub(super) fn answer_verifier_request(
         &mut self,
         iq: &Stanza,

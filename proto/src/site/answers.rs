@@ -1,4 +1,5 @@
-//! Answers to requests of the server itself. Every site serves the hosted domains, so the id of such a request names the asking site.
+//! Answers to requests of the server itself. Every site serves the hosted domains, so the id of
+//! such a request names the asking site.
 
 use super::SiteId;
 use crate::registries::Registries;

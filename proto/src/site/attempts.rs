@@ -1,8 +1,9 @@
 //! The stored attempts of an inbox to deliver messages to rooms.
 //!
-//! A room sends a message to its occupants before it has stored the [receipt](super::receipts), and a temporary room stores none.
-//! A room that has lost its state would send a repeated entry again, to occupants who can have it already.
-//! So an inbox stores each attempt first. If the room can have lost its state since, the sender of a repeated entry gets an error.
+//! A room sends a message to its occupants before it has stored the [receipt](super::receipts), and
+//! a temporary room stores none. A room that has lost its state would send a repeated entry again,
+//! to occupants who can have it already. So an inbox stores each attempt first. If the room can
+//! have lost its state since, the sender of a repeated entry gets an error.
 
 use muster_ids::Incarnation;
 use serde::{Deserialize, Serialize};
@@ -11,7 +12,8 @@ use super::link::Cursor;
 use crate::store::{Select, Write, table};
 
 table! {
-    /// The attempts of an inbox. Each connection uses its own fields, so a late write replaces no newer attempt.
+    /// The attempts of an inbox. Each connection uses its own fields, so a late write
+    /// replaces no newer attempt.
     SITE_ATTEMPTS: Map<str, Attempt> = "site-attempts", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
 }
@@ -84,7 +86,8 @@ impl Attempts {
         writes
     }
 
-    /// The writes that remove the attempts of this connection. The stored cursor must cover all entries that it has routed.
+    /// The writes that remove the attempts of this connection. The stored cursor must cover all
+    /// entries that it has routed.
     pub fn finish(self) -> Vec<Write> {
         self.own
             .iter()

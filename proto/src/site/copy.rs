@@ -1,8 +1,9 @@
-//! The copy that each site keeps of the primary site's settings, domains, shared groups and delivery rules.
+//! The copy that each site keeps of the primary site's settings, domains, shared groups
+//! and delivery rules.
 //!
-//! The copy has the keys and revisions of the original, so nodes read it as they would read their own data. A revision is written
-//! after its data, so the next pass completes an interrupted one. Revisions are compared for equality, so the copy also follows a
-//! primary site that was restored.
+//! The copy has the keys and revisions of the original, so nodes read it as they would read their
+//! own data. A revision is written after its data, so the next pass completes an interrupted one.
+//! Revisions are compared for equality, so the copy also follows a primary site that was restored.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,8 @@ use crate::runtime_settings::{NodeBroadcast, SETTINGS};
 use crate::store::catalogue::Table;
 use crate::store::{CLUSTER, FieldRange, Page, Query, Reply, Select, Store, StoreError, Write};
 
-/// The number of fields in one query or one batch of writes. The log of the domains has fewer entries.
+/// The number of fields in one query or one batch of writes. The log of the domains
+/// has fewer entries.
 const PAGE_SIZE: usize = 512;
 /// The number of maps that are read from the primary site at once.
 pub const READS_AT_ONCE: usize = 32;
@@ -105,7 +107,8 @@ pub async fn settings(site: &impl CopyEnvironment, domains: &[String]) -> Result
     Ok(())
 }
 
-/// Copies the domains that were added at run time, with their settings and the log of their changes.
+/// Copies the domains that were added at run time, with their settings and the
+/// log of their changes.
 ///
 /// # Errors
 /// As [`settings`].
@@ -150,7 +153,8 @@ pub async fn domains(site: &impl CopyEnvironment) -> Result<(), StoreError> {
                 .collect()
         }
     };
-    // No original has this entry. So the pass after an interruption compares all records, whatever happens to the original.
+    // No original has this entry. So the pass after an interruption compares all records, whatever
+    // happens to the original.
     let unfinished = position.first().map_or(1, |(id, _)| id + 1);
     site.write(vec![DOMAIN_CHANGES.append(CLUSTER, unfinished, &None)])
         .await?;
@@ -196,7 +200,8 @@ pub async fn rules(site: &impl CopyEnvironment) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Copies the shared groups whose revisions differ. Without a change this takes one query at each site.
+/// Copies the shared groups whose revisions differ. Without a change this takes one
+/// query at each site.
 ///
 /// # Errors
 /// As [`settings`].
@@ -206,7 +211,8 @@ pub async fn groups(site: &impl CopyEnvironment) -> Result<(), StoreError> {
         &fields(GROUP_DOMAINS.table, CLUSTER).read(site).await?,
         &revisions,
     ) {
-        // No original has the empty revision. So the next pass returns to this domain, whatever happens to the original.
+        // No original has the empty revision. So the next pass returns to this domain, whatever
+        // happens to the original.
         site.write(vec![GROUP_DOMAINS.set(CLUSTER, &domain, &vec![])])
             .await?;
         if groups_of(site, &domain).await? {
@@ -221,7 +227,8 @@ pub async fn groups(site: &impl CopyEnvironment) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Copies the changed groups of a domain. Returns `false` if the settings of one have changed meanwhile.
+/// Copies the changed groups of a domain. Returns `false` if the settings of one have
+/// changed meanwhile.
 async fn groups_of(site: &impl CopyEnvironment, domain: &str) -> Result<bool, StoreError> {
     let revisions = original(site, fields(GROUP_REVISIONS.table, domain)).await?;
     let own = fields(GROUP_REVISIONS.table, domain).read(site).await?;
@@ -263,7 +270,8 @@ async fn groups_of(site: &impl CopyEnvironment, domain: &str) -> Result<bool, St
     Ok(is_complete)
 }
 
-/// Members leave before the group gets its new settings, and join afterwards. So no account has a role that it never had.
+/// Members leave before the group gets its new settings, and join afterwards. So no account has a
+/// role that it never had.
 async fn store_group(
     site: &impl CopyEnvironment,
     id: &GroupId,
@@ -357,7 +365,8 @@ mod tests {
     }
 
     impl Secondary {
-        /// Gives the primary site one domain and one group of this name, with a member of this name.
+        /// Gives the primary site one domain and one group of this name, with a
+        /// member of this name.
         fn replace_original(&self, name: &str, group: &str) {
             let set = |table: &'static Table, owner: &str, field: &str| {
                 table.map().set(owner, field, &name.into())

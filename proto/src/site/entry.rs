@@ -1,7 +1,8 @@
 //! The entries of the logs between sites, and the treatment of each class of entries during a cut.
 //!
-//! An entry has the same bytes in the store and on the link: its [`Header`] as JSON, a line feed, and its [`Content`] as JSON.
-//! The children of a stanza are XML text. Readers ignore unknown fields, so sites of different versions understand each other.
+//! An entry has the same bytes in the store and on the link: its [`Header`] as JSON, a line feed,
+//! and its [`Content`] as JSON. The children of a stanza are XML text. Readers ignore unknown
+//! fields, so sites of different versions understand each other.
 
 use std::time::Duration;
 
@@ -28,7 +29,8 @@ table! {
 
 /// The maximum size of the content of an entry, in bytes.
 pub const CONTENT_BYTES_MAX: usize = 8 << 20;
-/// The size of a stanza times the number of its receivers in one entry, in bytes. More receivers get further entries.
+/// The size of a stanza times the number of its receivers in one entry, in bytes. More receivers
+/// get further entries.
 pub const FANOUT_BYTES_MAX: usize = 32 << 20;
 /// A request that has waited for this time is answered with `remote-server-timeout`.
 pub const REQUEST_AGE_MAX: Duration = Duration::from_secs(30);
@@ -77,15 +79,18 @@ pub enum Content {
 pub enum Class {
     /// A chat state. It is dropped while the link is down.
     Typing,
-    /// Presence between two hosted accounts. It is dropped while the link is down, and sent again afterwards.
+    /// Presence between two hosted accounts. It is dropped while the link is down, and
+    /// sent again afterwards.
     Broadcast,
-    /// Other presence, and the messages that a room sends to its occupants. They wait. After a loss, the sites compare their state.
+    /// Other presence, and the messages that a room sends to its occupants. They wait. After a
+    /// loss, the sites compare their state.
     Presence,
     /// A request. It is refused while the link is down, and waits at most [`REQUEST_AGE_MAX`].
     Request,
     /// A message, a notification or a subscription. It waits, or returns as an error.
     Message,
-    /// An error or a result. It can exceed the limit of the link by a factor of two, and never expires.
+    /// An error or a result. It can exceed the limit of the link by a factor of two,
+    /// and never expires.
     Answer,
     /// An order or a notice. It is never refused and never expires.
     #[default]
@@ -122,7 +127,8 @@ pub struct Header {
     pub class: Class,
     /// The slot of its sender.
     pub slot: Slot,
-    /// The totals of all earlier entries. So the size of a backlog follows from its first and its last entry.
+    /// The totals of all earlier entries. So the size of a backlog follows from its first
+    /// and its last entry.
     pub before: Totals,
 }
 
@@ -195,7 +201,8 @@ impl Refusal {
         }
     }
 
-    /// The error for the sender of an entry for that site. Its type is always `wait`, so a room keeps the occupant.
+    /// The error for the sender of an entry for that site. Its type is always `wait`, so a room
+    /// keeps the occupant.
     pub fn error(self, site: SiteId, registries: &Registries) -> StanzaError {
         let table = registries.sites.table();
         let site = table.as_ref().map_or("unknown", |table| table.name(site));
@@ -243,8 +250,8 @@ pub(super) fn is_account(address: &Jid, registries: &Registries) -> bool {
 
 /// Whether the stanza is a request that waits at most [`REQUEST_AGE_MAX`].
 ///
-/// Only the server sends a request from the bare address of an account to a room. Such a request waits like a message,
-/// because nobody repeats it.
+/// Only the server sends a request from the bare address of an account to a room. Such a request
+/// waits like a message, because nobody repeats it.
 pub fn is_urgent_request(stanza: &Stanza, options: &Options) -> bool {
     let is_of_account = stanza
         .from
@@ -288,7 +295,8 @@ impl Class {
 
     /// Whether a stanza of this class is dropped while the link is down.
     ///
-    /// A probe is kept, because only its session can repeat it. That session skips its probes during a cut.
+    /// A probe is kept, because only its session can repeat it. That session skips its
+    /// probes during a cut.
     pub fn is_transient(self, stanza: &Stanza) -> bool {
         matches!(self, Self::Typing | Self::Broadcast)
             && stanza.kind != Kind::Presence(PresenceType::Probe)
@@ -345,7 +353,8 @@ impl Content {
             .unwrap_or(Class::Broadcast)
     }
 
-    /// The error that the sender gets if this content is not delivered. Broadcasts and notifications get none.
+    /// The error that the sender gets if this content is not delivered. Broadcasts and
+    /// notifications get none.
     pub fn error(&self, class: Class, error: StanzaError) -> Option<Stanza> {
         let Self::Stanza(stanza) = self else {
             return None;
@@ -363,7 +372,8 @@ impl Content {
         }
     }
 
-    /// Removes the repeated body from an error for a room. Otherwise it would cross the link again for each occupant that has left.
+    /// Removes the repeated body from an error for a room. Otherwise it would cross the link again
+    /// for each occupant that has left.
     pub fn shorten_error(&mut self, options: &Options) {
         if let Self::Stanza(stanza) = self
             && stanza.kind == Kind::Message(MessageType::Error)
@@ -404,7 +414,8 @@ impl Content {
     }
 }
 
-/// The write that keeps an unreadable entry for the operator. It can replace an older one of the same outbox or inbox.
+/// The write that keeps an unreadable entry for the operator. It can replace an older one of the
+/// same outbox or inbox.
 pub fn set_aside(owner: &str, number: u64, entry: &[u8]) -> Write {
     let kept = entry[..entry.len().min(SET_ASIDE_BYTES_MAX)].to_vec();
     SITE_UNREADABLE.set(owner, &(number % SET_ASIDE_MAX).to_string(), &kept)

@@ -1,6 +1,7 @@
 //! The first message of each side on a connection between sites, and the reasons to refuse a site.
 //!
-//! Greetings are JSON. Every version must be able to read the fields below, so that it can name the reason of a refusal.
+//! Greetings are JSON. Every version must be able to read the fields below, so that it can name the
+//! reason of a refusal.
 
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,8 @@ use subtle::ConstantTimeEq;
 use super::{SITES_MAX, Site, SiteId, SiteTable};
 use crate::options::Options;
 
-/// The version of the protocol between sites. An addition needs no new version: it is a new capability.
+/// The version of the protocol between sites. An addition needs no new version: it
+/// is a new capability.
 pub const PROTOCOL: u32 = 1;
 /// The oldest version of the protocol that this build speaks.
 pub const PROTOCOL_MIN: u32 = 1;
@@ -184,11 +186,13 @@ impl SiteProfile {
 }
 
 impl SiteTable {
-    /// Checks that the sender of the table `theirs` is a current site. Only then may its table be merged.
-    /// `dialled` is the site that this one wanted to reach. A simulation has no certificates.
+    /// Checks that the sender of the table `theirs` is a current site. Only then may its
+    /// table be merged. `dialled` is the site that this one wanted to reach. A simulation
+    /// has no certificates.
     ///
     /// # Errors
-    /// The sender is another site than it claims, is outdated, or has a table that conflicts with this one.
+    /// The sender is another site than it claims, is outdated, or has a table that
+    /// conflicts with this one.
     pub fn authenticate(
         &self,
         theirs: &Self,
@@ -228,7 +232,8 @@ impl SiteTable {
             )));
         }
         let Some(known) = self.get(theirs.me) else {
-            // A site that this table lacks is new. The certificate of an earlier site of that name does not prove this.
+            // A site that this table lacks is new. The certificate of an earlier site of that name
+            // does not prove this.
             let mut earlier = self.sites.iter().filter(|site| site.name == *name);
             return match certificate
                 .is_some_and(|it| earlier.any(|site| it.serial <= site.certificate))

@@ -1,7 +1,9 @@
-//! The inbox of one partition: it decides when each received entry is routed, and when the cursor advances.
+//! The inbox of one partition: it decides when each received entry is routed, and when
+//! the cursor advances.
 //!
-//! Entries are routed in order. Only the stored cursors and [attempts](super::attempts) outlive a connection, so an inbox needs no replica.
-//! The outbox repeats all entries behind the cursor, and their receivers recognise them by their ids.
+//! Entries are routed in order. Only the stored cursors and [attempts](super::attempts) outlive a
+//! connection, so an inbox needs no replica. The outbox repeats all entries behind the cursor, and
+//! their receivers recognise them by their ids.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,7 +19,8 @@ table! {
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
 }
 
-/// The number of open entries, and the distance of their numbers. It limits the numbers that a delivery tracker keeps.
+/// The number of open entries, and the distance of their numbers. It limits the numbers that a
+/// delivery tracker keeps.
 const OPEN_MAX: u64 = 64;
 /// No further entry is routed while the open ones have this size.
 const OPEN_BYTES_MAX: usize = 256 * 1024;
@@ -60,7 +63,8 @@ pub struct Inbox {
     cursors: Vec<Cursor>,
     waiting: VecDeque<Received>,
     waiting_bytes: usize,
-    /// The routed entries that are not safe yet, by number: the time of routing and the size. All have the same producer.
+    /// The routed entries that are not safe yet, by number: the time of routing and the size. All
+    /// have the same producer.
     open: BTreeMap<u64, (Duration, usize)>,
     /// The last routed entry, and whether it is a notice.
     routed: Option<(Cursor, bool)>,
@@ -138,7 +142,8 @@ impl Inbox {
         Some(entry)
     }
 
-    /// The last waiting entry that shares an [attempt](super::attempts) with the one from [`Inbox::next`].
+    /// The last waiting entry that shares an [attempt](super::attempts) with the one
+    /// from [`Inbox::next`].
     pub fn end_of_attempt(&self, first: Cursor) -> Cursor {
         let limit = Cursor {
             number: first.number.saturating_add(OPEN_MAX - 1),
@@ -159,7 +164,8 @@ impl Inbox {
             .is_some_and(|entry| self.needs_stored_cursor(entry))
     }
 
-    /// A notice must not be repeated after later stanzas, and a receiver stores the id of one producer only.
+    /// A notice must not be repeated after later stanzas, and a receiver stores the id of
+    /// one producer only.
     fn needs_stored_cursor(&self, entry: &Received) -> bool {
         self.routed.is_some_and(|(last, is_notice)| {
             last.producer != entry.cursor.producer || is_notice && !entry.is_notice()
@@ -192,7 +198,8 @@ impl Inbox {
         self.open.remove(&number);
     }
 
-    /// The time for which the oldest open stanza or order has been open. A notice can take any time.
+    /// The time for which the oldest open stanza or order has been open. A notice
+    /// can take any time.
     pub fn open_time(&self, now: Duration) -> Duration {
         let oldest = self
             .open
@@ -227,7 +234,8 @@ impl Inbox {
     }
 }
 
-/// Stores a cursor from [`Inbox::unstored`] by compare-and-set. So the late write of an earlier connection moves no cursor back.
+/// Stores a cursor from [`Inbox::unstored`] by compare-and-set. So the late write of an earlier
+/// connection moves no cursor back.
 ///
 /// # Errors
 /// The store has failed.

@@ -1,7 +1,8 @@
 //! The limits of a link, and the frames on the connection of one partition.
 //!
-//! The inbox sends a [`Confirmation`] with all its cursors first. The outbox then sends [`Batch`]es from that position on,
-//! and the inbox confirms each cursor that it has stored. Empty frames of both kinds are heartbeats.
+//! The inbox sends a [`Confirmation`] with all its cursors first. The outbox then sends [`Batch`]es
+//! from that position on, and the inbox confirms each cursor that it has stored. Empty frames of
+//! both kinds are heartbeats.
 
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ crate::with_defaults! {
         pub sender_bytes_max: u64 = 64 << 20,
         /// The seconds after which a waiting message returns as an error.
         pub backlog_seconds_max: u64 = 7 * 86_400,
-        /// The seconds for which confirmed entries are kept, for a site that loses its newest data. A cut does not count.
+        /// The seconds for which confirmed entries are kept, for a site that loses its newest data.
+        /// A cut does not count.
         pub replay_seconds: u64 = 3_600,
     }
 }
@@ -42,7 +44,8 @@ impl LinkLimits {
 /// The id of an entry. As a position, it stands for this entry and all earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
-    /// A random number. An outbox takes a new one whenever it is loaded, because a restored store has forgotten used numbers.
+    /// A random number. An outbox takes a new one whenever it is loaded, because a restored store
+    /// has forgotten used numbers.
     pub producer: u64,
     /// The number of the entry. Numbers rise, and can have gaps.
     pub number: u64,
@@ -69,7 +72,8 @@ pub struct Confirmation {
 pub struct Batch {
     /// The producer of all entries.
     pub producer: u64,
-    /// The wall clock of the sender. The age of an entry follows from it, so the clocks of two sites are never compared.
+    /// The wall clock of the sender. The age of an entry follows from it, so the clocks of two
+    /// sites are never compared.
     pub now: Timestamp,
     /// The milliseconds since the sender opened the connection.
     pub elapsed: u64,
@@ -110,18 +114,22 @@ impl Batch {
     }
 }
 
-/// Measures how much longer than usual a batch was on its way, for example in the buffers of a stalled connection.
+/// Measures how much longer than usual a batch was on its way, for example in the buffers of a
+/// stalled connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TransitTime {
-    /// The lowest difference between the two ends' times since the connection began, in microseconds, and the last sender's time.
+    /// The lowest difference between the two ends' times since the connection began, in
+    /// microseconds, and the last sender's time.
     fastest: Option<(i128, u64)>,
 }
 
 impl TransitTime {
-    /// The additional delay of a batch with this [`Batch::elapsed`]. `now` is the receiver's time since the connection began.
+    /// The additional delay of a batch with this [`Batch::elapsed`]. `now` is the receiver's time
+    /// since the connection began.
     pub fn excess(&mut self, elapsed: u64, now: Duration) -> Duration {
         let difference = now.as_micros().cast_signed() - i128::from(elapsed) * 1_000;
-        // The lowest difference rises by a thousandth of the time, because two clocks can run at different speeds.
+        // The lowest difference rises by a thousandth of the time, because two clocks can run
+        // at different speeds.
         let aged = self
             .fastest
             .map(|(fastest, at)| fastest + i128::from(elapsed.saturating_sub(at)));

@@ -1,4 +1,5 @@
-//! Changes of the table of sites: by the primary site, by a recovery, and by merging the copies of two sites.
+//! Changes of the table of sites: by the primary site, by a recovery, and by merging the
+//! copies of two sites.
 
 use super::{SITES_MAX, Site, SiteId, SiteTable};
 use crate::sasl::Hash;
@@ -77,7 +78,8 @@ impl Site {
         u64::from_be_bytes(std::array::from_fn(|at| digest[at]))
     }
 
-    /// Takes the newer facts of another copy of this entry. The result does not depend on the order of merges.
+    /// Takes the newer facts of another copy of this entry. The result does not depend on
+    /// the order of merges.
     fn merge(&mut self, other: &Self) {
         if (other.generation, other.revision, &other.addresses)
             > (self.generation, self.revision, &self.addresses)
@@ -158,8 +160,8 @@ impl SiteTable {
 
     /// Raises the own generation, and returns it. `now_seconds` is the Unix time.
     ///
-    /// An old backup does not know the latest generation, and two copies of a store must get different ones.
-    /// So the generation is at least the time.
+    /// An old backup does not know the latest generation, and two copies of a store must get
+    /// different ones. So the generation is at least the time.
     pub fn recover(&mut self, now_seconds: u64) -> u64 {
         let Some(own) = self.sites.get_mut(usize::from(self.me.0)) else {
             return 0;
@@ -175,10 +177,11 @@ impl SiteTable {
         pairs.find(|(one, other)| one.name != other.name || one.prefix != other.prefix)
     }
 
-    /// The part of a branch's copy that this site believes: the entry of that branch, and the sites up to it if they are new.
+    /// The part of a branch's copy that this site believes: the entry of that branch, and the sites
+    /// up to it if they are new.
     ///
-    /// A recovered primary site (`is_recovered`) has lost changes, so it takes the entries of all branches.
-    /// `is_proven`: the copy has the proof for its generation of this site.
+    /// A recovered primary site (`is_recovered`) has lost changes, so it takes the entries of all
+    /// branches. `is_proven`: the copy has the proof for its generation of this site.
     pub fn credible(
         &self,
         theirs: &Self,
@@ -207,7 +210,8 @@ impl SiteTable {
         credible
     }
 
-    /// Takes the newer facts of another site's copy. A copy with a [`SiteTable::conflict`] is ignored.
+    /// Takes the newer facts of another site's copy. A copy with a
+    /// [`SiteTable::conflict`] is ignored.
     pub fn merge(&mut self, other: &Self) {
         if self.conflict(other).is_some() {
             return;

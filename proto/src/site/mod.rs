@@ -1,6 +1,8 @@
-//! Sites: several clusters that serve the same domains. `docs/sites.md` describes them for operators.
+//! Sites: several clusters that serve the same domains. `docs/sites.md` describes
+//! them for operators.
 //!
-//! Each site has its own view, leases and store. Every account and room has one home site, which stores and runs it.
+//! Each site has its own view, leases and store. Every account and room has one home site, which
+//! stores and runs it.
 
 mod answers;
 pub mod attempts;
@@ -37,7 +39,8 @@ pub const SITES_MAX: usize = 64;
 /// The number of ordered logs from one site to another.
 pub const PARTITIONS: u8 = 16;
 
-/// The position of a site in the [`SiteTable`]. It is the same at all sites, and is never used again.
+/// The position of a site in the [`SiteTable`]. It is the same at all sites, and
+/// is never used again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SiteId(pub u8);
 
@@ -77,7 +80,8 @@ struct SitesState {
 }
 
 impl Sites {
-    /// Whether this cluster is a site. The check is one load, so that a cluster without sites pays nothing else.
+    /// Whether this cluster is a site. The check is one load, so that a cluster without sites
+    /// pays nothing else.
     #[inline]
     pub fn is_enabled(&self) -> bool {
         self.0.known.load(Ordering::Acquire) != 0

@@ -46,7 +46,8 @@ pub fn unanswered_elements(sites: &[String]) -> impl Iterator<Item = Element> {
 }
 
 impl ReplyPart {
-    /// The part of this site's reply that follows the field `after`. `None`: such a reply does not cross links.
+    /// The part of this site's reply that follows the field `after`. `None`: such a reply
+    /// does not cross links.
     pub fn of(reply: Reply, after: Option<&str>) -> Option<Self> {
         Some(match reply {
             Reply::Document(value) => Self::Document(value.map(|value| STANDARD.encode(value))),

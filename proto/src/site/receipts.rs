@@ -1,9 +1,11 @@
 //! The stored ids of messages from other sites.
 //!
-//! A delivery tracker is in memory, so it recognises no repeated entry after a restart of the whole site. Therefore an account or a room
-//! stores the id of the entry in the batch that stores its message. It keeps one id for each site and partition.
+//! A delivery tracker is in memory, so it recognises no repeated entry after a restart of the whole
+//! site. Therefore an account or a room stores the id of the entry in the batch that stores its
+//! message. It keeps one id for each site and partition.
 //!
-//! That batch also has the events of the step. For a message of a room, a journal's record is the only copy that an account stores.
+//! That batch also has the events of the step. For a message of a room, a journal's record is the
+//! only copy that an account stores.
 
 use super::link::Cursor;
 use super::{Partition, SiteId};
@@ -15,7 +17,8 @@ use crate::site::homes::held::MOVE_HELD;
 use crate::store::{Map, Select, Write, table};
 
 table! {
-    /// The last entry that an account has stored only among its waiting messages or its events, for each site and partition.
+    /// The last entry that an account has stored only among its waiting messages or its events, for
+    /// each site and partition.
     pub SITE_RECEIVED: Map<str, Cursor> = "site-received", Codec::JSON,
     owner: Account, removal: Erase, moved: No, readers: None, damaged: Skip;
     /// The same for the archive of an account or a room. It is in the store of the archives.
@@ -27,7 +30,8 @@ fn field(site: SiteId, partition: Partition) -> String {
     format!("{}-{}", site.0, partition.0)
 }
 
-/// The table for the id of the message that this write adds to a log. It is in the same store as the message.
+/// The table for the id of the message that this write adds to a log. It is in the same
+/// store as the message.
 fn table_for(write: &Write) -> Option<Map<str, Cursor>> {
     let Write::Append(log, ..) = write else {
         return None;
@@ -40,7 +44,8 @@ fn table_for(write: &Write) -> Option<Map<str, Cursor>> {
         .then_some(SITE_RECEIVED)
 }
 
-/// Joins the writes of a step that store the message or events into one batch, and adds its id. Returns whether the step stores the message.
+/// Joins the writes of a step that store the message or events into one batch, and adds its id.
+/// Returns whether the step stores the message.
 pub fn record<M: Machine>(effects: &mut [Effect<M>], receiver: &str, arrival: &Arrival) -> bool {
     let is_joined =
         |write: &Write| table_for(write).is_some() || write.key().collection == EVENTS.name;

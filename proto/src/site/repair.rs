@@ -1,11 +1,14 @@
 //! The repair of presence and rooms after a cut, and after a site has lost its live state.
 //!
-//! Every step compares present states, so a step can be repeated, and needs no order with other stanzas.
+//! Every step compares present states, so a step can be repeated, and needs no order
+//! with other stanzas.
 //!
-//! - Sessions *doubt* the clients of the other site that they show as available. That site broadcasts its presence again.
-//!   A client that is still doubted after [`DOUBT_MILLIS`] becomes unavailable.
-//! - Sessions and rooms *check* each other with probes. Only a side that disagrees answers, and the occupant leaves with status 333.
-//!   Each repair also checks the addresses that have moved. A room checks all its occupants at the end of its move.
+//! - Sessions *doubt* the clients of the other site that they show as available. That site
+//!   broadcasts its presence again. A client that is still doubted after [`DOUBT_MILLIS`]
+//!   becomes unavailable.
+//! - Sessions and rooms *check* each other with probes. Only a side that disagrees answers, and the
+//!   occupant leaves with status 333. Each repair also checks the addresses that have moved. A room
+//!   checks all its occupants at the end of its move.
 
 use jid::Jid;
 
@@ -15,8 +18,8 @@ use crate::options::Options;
 use crate::stanza::{Kind, PresenceType, Stanza};
 
 crate::store::table! {
-    /// By another site and a bucket of the home registry: the generations of this site and of that one, at the last comparison of
-    /// subscriptions. See [`crate::session::subscription_repair`].
+    /// By another site and a bucket of the home registry: the generations of this site and of that
+    /// one, at the last comparison of subscriptions. See [`crate::session::subscription_repair`].
     pub SITE_COMPARED: Map<str, [u64; 2]> = "site-compared", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
 }
@@ -25,11 +28,13 @@ crate::store::table! {
 pub const DOUBT_MILLIS: u64 = 20_000;
 /// The id of a check between a client and a room, and of the unavailable presence that answers it.
 pub(crate) const CHECK_ID: &str = "site-check";
-/// The id of the probe with which an account tells a room of another site that a client knows of its removal.
+/// The id of the probe with which an account tells a room of another site that a client
+/// knows of its removal.
 pub(crate) const REMOVED_ID: &str = "site-removed";
 /// The id of the unavailable presence that precedes each new occupancy of a client of another site.
 pub(crate) const NEW_OCCUPANCY_ID: &str = "site-new-occupancy";
-/// The id of the check of a sleeping device. Such a device has no list of occupants that could be outdated.
+/// The id of the check of a sleeping device. Such a device has no list of occupants that
+/// could be outdated.
 pub const SLEEPER_CHECK_ID: &str = "site-check-asleep";
 
 /// One step of a repair, for a session or a room.
@@ -44,17 +49,21 @@ pub struct Repair {
 /// The steps of a repair. A function selects addresses of the other site.
 #[derive(Clone)]
 pub enum RepairStep {
-    /// Doubt the presence of these accounts. While the link is down, they become unavailable at once.
+    /// Doubt the presence of these accounts. While the link is down, they become
+    /// unavailable at once.
     Doubt(LostAddresses),
     /// Send presence and checks to the site.
     Refresh,
-    /// Send the probes that clients have skipped while the link was down, so that they get the last items of their contacts.
+    /// Send the probes that clients have skipped while the link was down, so that they get the last
+    /// items of their contacts.
     Probe,
     /// Stanzas of these rooms were lost. Clients leave them, and are told to enter again.
     LeaveRooms(LostAddresses),
-    /// The site was recovered without the occupants of its rooms. Clients leave these rooms, and are told to enter again.
+    /// The site was recovered without the occupants of its rooms. Clients leave these rooms, and
+    /// are told to enter again.
     ///
-    /// A check is not enough. The answer to a client that is still entering can be lost, and a replay gets no answer.
+    /// A check is not enough. The answer to a client that is still entering can be lost, and a
+    /// replay gets no answer.
     Recovered,
     /// The site was removed with these accounts and rooms.
     Forget(LostAddresses),
@@ -85,12 +94,14 @@ impl Options {
         self.location(address) == Location::Here
     }
 
-    /// Whether that site may have run the address when it lost its state. A move can begin or end before the repair.
+    /// Whether that site may have run the address when it lost its state. A move can begin or end
+    /// before the repair.
     pub fn may_have_been_at(&self, address: &Jid, site: SiteId) -> bool {
         self.home(address) == site || self.sites.homes().has_moved(address.to_bare().as_str())
     }
 
-    /// Whether a room must be checked in a repair with that site. The record of a lost temporary room may be gone already.
+    /// Whether a room must be checked in a repair with that site. The record of a lost temporary
+    /// room may be gone already.
     pub fn may_be_room_of(&self, occupant: &Jid, site: SiteId) -> bool {
         self.conference(occupant.domain().as_str()).is_some()
             && (self.may_have_been_at(occupant, site)

@@ -1,7 +1,7 @@
 //! A *replay* is an entry that a site has confirmed, and gets again after its recovery.
 //!
-//! A replay only restores the data of that site. Its sender and all other sites have already got its effects.
-//! So a replay causes no error, and no message that leaves the site.
+//! A replay only restores the data of that site. Its sender and all other sites have already got
+//! its effects. So a replay causes no error, and no message that leaves the site.
 
 use jid::Jid;
 
@@ -12,7 +12,8 @@ use crate::options::Options;
 use crate::session::subscription::Verb;
 use crate::stanza::{Kind, MessageType, Stanza};
 
-/// Whether this receiver needs the replay of a stanza. Components and other servers have lost nothing, and all sessions have ended.
+/// Whether this receiver needs the replay of a stanza. Components and other servers have lost
+/// nothing, and all sessions have ended.
 fn needs_replay(to: &Jid, stanza: &Stanza, options: &Options) -> bool {
     match stanza.kind {
         _ if options.host(to.domain().as_str()).is_none() => false,

@@ -6,7 +6,8 @@ use super::SiteId;
 use crate::store::{CLUSTER, Write, table};
 
 table! {
-    /// The table of sites, with the owner [`CLUSTER`]. Other owners hold the keys of this site as bytes.
+    /// The table of sites, with the owner [`CLUSTER`]. Other owners hold the keys of
+    /// this site as bytes.
     pub SITES: Document<SiteTable> = "sites", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Fail, flags: [Access];
 }
@@ -30,13 +31,15 @@ pub struct SiteTable {
 pub struct Site {
     /// Its name: lower-case letters, digits and hyphens.
     pub name: String,
-    /// The site is the registrar of all names that begin with this text, such as `tokyo-`. It never changes.
+    /// The site is the registrar of all names that begin with this text, such as
+    /// `tokyo-`. It never changes.
     pub prefix: String,
     /// Where other sites reach its nodes, each as `host:port`.
     pub addresses: Vec<String>,
     /// Rises with each recovery. Peers refuse a lower one.
     pub generation: u64,
-    /// Shows the old nodes of the primary site that a copy of their store has this generation: see [`Site::proof_of`].
+    /// Shows the old nodes of the primary site that a copy of their store has this generation: see
+    /// [`Site::proof_of`].
     #[serde(default)]
     pub proof: u64,
     /// The site was removed. Its position stays in use.
@@ -85,7 +88,8 @@ impl SiteTable {
             .map(|(id, _)| id)
     }
 
-    /// The site that grants this local part: the site whose prefix it has, or else the primary site.
+    /// The site that grants this local part: the site whose prefix it has, or
+    /// else the primary site.
     pub fn registrar(&self, localpart: &str) -> SiteId {
         let has_prefix =
             |site: &Site| !site.prefix.is_empty() && localpart.starts_with(&site.prefix);

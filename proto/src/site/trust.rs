@@ -1,6 +1,8 @@
-//! What a site accepts from a *branch*: a site other than the primary one. A branch can run a modified program.
+//! What a site accepts from a *branch*: a site other than the primary one. A branch can run
+//! a modified program.
 //!
-//! The receiving site decides. `from` is always the site that the certificate of the connection names.
+//! The receiving site decides. `from` is always the site that the certificate of
+//! the connection names.
 
 use jid::{BareJid, Jid};
 
@@ -11,7 +13,8 @@ use crate::machine::Order;
 use crate::options::{HostKind, Options};
 use crate::stanza::{IqType, Kind, MessageType, PresenceType, Stanza};
 
-/// A stanza of a branch can have this multiple of `limits.stanza_bytes_max`, because escapes and wrappers enlarge it.
+/// A stanza of a branch can have this multiple of `limits.stanza_bytes_max`, because escapes and
+/// wrappers enlarge it.
 const GROWTH_MAX: usize = 8;
 
 /// The sites that may send a request or a notice. The primary site may send everything.
@@ -28,7 +31,8 @@ pub enum Senders<'a> {
 }
 
 impl Content {
-    /// The account whose rights this entry ends. Every site sends such entries after the removal of an account.
+    /// The account whose rights this entry ends. Every site sends such entries after the
+    /// removal of an account.
     pub fn forgotten_account(&self) -> Option<BareJid> {
         match self {
             Self::Order {
@@ -72,7 +76,8 @@ impl Options {
         )
     }
 
-    /// The site that checks the logins of an account. A branch cannot name another site by releasing the name.
+    /// The site that checks the logins of an account. A branch cannot name another site by
+    /// releasing the name.
     pub(crate) fn authenticating_site(&self, account: &BareJid) -> SiteId {
         self.sites
             .homes()
@@ -80,7 +85,8 @@ impl Options {
             .map_or_else(|| self.home(account), |record| record.home)
     }
 
-    /// Whether a site is the home of an address. The record of a new home can arrive late, but a role needs the record.
+    /// Whether a site is the home of an address. The record of a new home can arrive late, but a
+    /// role needs the record.
     fn may_be_home(&self, site: SiteId, address: &BareJid) -> bool {
         let is_open = || match self.home_record(address) {
             Some(record) => record.home != self.sites.me() && self.is_moving(address),
@@ -89,7 +95,8 @@ impl Options {
         self.authenticating_site(address) == site || (is_open() && !self.has_role(address))
     }
 
-    /// Whether an address can be an account or a room. Its domain can be so new that this site lacks it.
+    /// Whether an address can be an account or a room. Its domain can be so new that
+    /// this site lacks it.
     fn can_have_record(&self, address: &BareJid) -> bool {
         let domain = address.domain().as_str();
         address.node().is_some()
@@ -101,7 +108,8 @@ impl Options {
             && !self.sites.homes().is_adopting()
     }
 
-    /// Whether a site may send this record. A branch neither takes a name from another home, nor passes on one with a role.
+    /// Whether a site may send this record. A branch neither takes a name from another home, nor
+    /// passes on one with a role.
     pub fn accepts_record(
         &self,
         from: SiteId,
@@ -132,7 +140,8 @@ impl Options {
 
     /// Whether a recovered site believes a record that [`Options::accepts_record`] refuses.
     ///
-    /// The site has lost its last moves and removals, and can learn them from any branch. A name with a role can only stay here.
+    /// The site has lost its last moves and removals, and can learn them from any branch. A name
+    /// with a role can only stay here.
     pub fn accepts_lost_record(
         &self,
         HomeEntry {
@@ -152,7 +161,8 @@ impl Options {
             }
     }
 
-    /// Whether a site may send an entry of this size. A result can be a long list, so only the limits of the decoder apply to it.
+    /// Whether a site may send an entry of this size. A result can be a long list, so only the
+    /// limits of the decoder apply to it.
     pub fn accepts_size(&self, from: SiteId, content: &Content) -> bool {
         let Some(stanza) = content.stanza().filter(|_| !self.trusts(from)) else {
             return true;

@@ -1,4 +1,5 @@
-//! Parsing in batches. One read can contain a thousand small stanzas, and each can cause hundreds of copies.
+//! Parsing in batches. One read can contain a thousand small stanzas, and each can cause
+//! hundreds of copies.
 
 use super::framing::StreamStep;
 use super::{Effect, State, Stream};
@@ -35,12 +36,14 @@ impl Stream {
         self
     }
 
-    /// Whether bytes wait for the next batch. [`super::Input::Bytes`] without bytes parses that batch.
+    /// Whether bytes wait for the next batch. [`super::Input::Bytes`] without bytes
+    /// parses that batch.
     pub fn has_unparsed(&self) -> bool {
         !self.pending.is_empty() && matches!(self.state, State::Open(_))
     }
 
-    /// The connection is about to end, so messages no longer count for a batch. Returns whether they did until now.
+    /// The connection is about to end, so messages no longer count for a batch. Returns whether
+    /// they did until now.
     pub fn stop_batching_messages(&mut self) -> bool {
         std::mem::replace(&mut self.batching, Batching::AllButMessages) == Batching::All
     }

@@ -49,7 +49,8 @@ impl Stream {
         }
     }
 
-    /// The requested resource with the ids by which a revocation finds the session. `None`: the session chooses a name.
+    /// The requested resource with the ids by which a revocation finds the session. `None`: the
+    /// session chooses a name.
     fn resource_for(&mut self, requested: Option<String>, env: &Env<'_>) -> Option<String> {
         let device = self
             .presented_tokens
@@ -117,7 +118,8 @@ impl Stream {
         Ok(State::Open(jid))
     }
 
-    /// Handles the idle timeout: pings the client, or ends the stream if the previous ping got no answer.
+    /// Handles the idle timeout: pings the client, or ends the stream if the previous
+    /// ping got no answer.
     pub(super) fn handle_idle_timeout(
         &mut self,
         state: State,
@@ -160,8 +162,9 @@ impl Stream {
         Ok(State::Open(jid))
     }
 
-    /// Ends the stream of a client that names another account as sender (RFC 6120 §4.9.3.9). A wrong resource is no error, because
-    /// the server overrides `from` (§8.1.2.1). Clients send such a resource when they resume a session after a restart.
+    /// Ends the stream of a client that names another account as sender (RFC 6120 §4.9.3.9). A
+    /// wrong resource is no error, because the server overrides `from` (§8.1.2.1). Clients send
+    /// such a resource when they resume a session after a restart.
     pub(super) fn check_from(&self, jid: &FullJid, stanza: &Stanza) -> Result<(), StreamError> {
         match stanza.from.as_ref().filter(|_| self.is_client()) {
             Some(from)
@@ -209,7 +212,8 @@ fn resource(stanza: &Stanza, account: &BareJid) -> Result<Option<String>, Stanza
         .map(minidom::Element::text);
     match request.filter(|request| !request.is_empty()) {
         None => Ok(None),
-        // The resource is normalised here, so that an invalid one never reaches the session (RFC 6120 §7.7.2.1).
+        // The resource is normalised here, so that an invalid one never reaches the session
+        // (RFC 6120 §7.7.2.1).
         Some(request) => match account.with_resource_str(&request) {
             Ok(jid) => Ok(Some(jid.resource().as_str().to_owned())),
             Err(error) => Err(StanzaError {

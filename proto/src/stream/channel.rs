@@ -10,7 +10,8 @@ pub enum Channel {
     Clear,
     /// No TLS ever, on a loopback listener: login by any mechanism is allowed.
     Plain,
-    /// TLS is active, by STARTTLS or from the first byte (XEP-0368). The [`TlsInfo`] is dropped after the login.
+    /// TLS is active, by STARTTLS or from the first byte (XEP-0368). The [`TlsInfo`] is
+    /// dropped after the login.
     Tls(Option<Box<TlsInfo>>),
 }
 
@@ -24,14 +25,16 @@ impl Channel {
 /// The properties of a TLS connection that the login needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TlsInfo {
-    /// 32 bytes of keying material, label `EXPORTER-Channel-Binding`, empty context (RFC 9266); only with TLS 1.3, or with
-    /// 1.2 and the extended master secret.
+    /// 32 bytes of keying material, label `EXPORTER-Channel-Binding`, empty context (RFC 9266);
+    /// only with TLS 1.3, or with 1.2 and the extended master secret.
     pub exporter: Option<Vec<u8>>,
-    /// The first Finished message of the handshake (RFC 5929 §3), unless another connection can have the same.
+    /// The first Finished message of the handshake (RFC 5929 §3), unless another connection
+    /// can have the same.
     pub unique: Option<Vec<u8>>,
     /// The hash of this server's certificate (RFC 5929 §4).
     pub server_end_point: Option<Vec<u8>>,
-    /// The accounts that the client's verified certificate names (`id-on-xmppAddr`, RFC 6120 §13.7.1.4).
+    /// The accounts that the client's verified certificate names (`id-on-xmppAddr`,
+    /// RFC 6120 §13.7.1.4).
     pub client_identities: Vec<BareJid>,
     /// The host names in the verified certificate of the other side.
     pub server_names: Vec<String>,
@@ -59,8 +62,9 @@ impl TlsInfo {
 
     /// The data of a channel binding that a client has chosen.
     ///
-    /// `tls-unique` is the default of SCRAM (RFC 5802 §6.1). TLS 1.3 does not define it (RFC 9266 §1), so it is not offered there.
-    /// Older clients use it anyway, and the Finished message of TLS 1.3 is unique too.
+    /// `tls-unique` is the default of SCRAM (RFC 5802 §6.1). TLS 1.3 does not define it
+    /// (RFC 9266 §1), so it is not offered there. Older clients use it anyway, and the Finished
+    /// message of TLS 1.3 is unique too.
     pub fn binding(&self, name: &str) -> Option<&[u8]> {
         match name {
             "tls-unique" => self.unique.as_deref(),

@@ -1,10 +1,12 @@
 //! The planned close of a stream, after which both sides agree on the stanzas that have arrived.
 //!
-//! The stream writes no further stanza, and the session keeps those for the next connection. The peer confirms the written ones.
-//! Then it gets its last acknowledgement (XEP-0198 §4) and the closing tag. The stream reads until the peer's tag (RFC 6120 §4.4).
+//! The stream writes no further stanza, and the session keeps those for the next connection. The
+//! peer confirms the written ones. Then it gets its last acknowledgement (XEP-0198 §4) and the
+//! closing tag. The stream reads until the peer's tag (RFC 6120 §4.4).
 //!
-//! No acknowledgement can follow the closing tag, so a peer with stream management repeats or returns its later stanzas.
-//! The stream ignores those. A managed client only needs its acknowledgement, because a resumption settles the rest.
+//! No acknowledgement can follow the closing tag, so a peer with stream management repeats or
+//! returns its later stanzas. The stream ignores those. A managed client only needs its
+//! acknowledgement, because a resumption settles the rest.
 
 use super::framing::{Framing, StreamStep};
 use super::{Effect, Input, Profile, State, Stream, StreamError};
@@ -15,11 +17,14 @@ use crate::session::SmEvent;
 
 /// The time in which the peer must confirm the written stanzas.
 const CONFIRM_MILLIS_MAX: u64 = 5_000;
-/// The time for which the stream waits for a moment at which all stanzas of the peer are acknowledged.
+/// The time for which the stream waits for a moment at which all stanzas of the
+/// peer are acknowledged.
 const PAUSE_MILLIS_MAX: u64 = 1_000;
-/// The time in which the session must acknowledge a further stanza of another server. An overloaded session can need longer for all.
+/// The time in which the session must acknowledge a further stanza of another server. An overloaded
+/// session can need longer for all.
 const ACK_MILLIS_MAX: u64 = 3_000;
-/// The time in which the session must acknowledge all stanzas of a client, which gets no stanzas meanwhile.
+/// The time in which the session must acknowledge all stanzas of a client, which gets no
+/// stanzas meanwhile.
 const CLIENT_ACK_MILLIS_MAX: u64 = 1_000;
 /// The silence after which the stream no longer waits for the closing tag of the peer.
 const SILENCE_MILLIS_MAX: u64 = 3_000;
@@ -43,7 +48,8 @@ pub(super) struct Closing {
 enum Phase {
     /// The peer confirms all written stanzas.
     Confirmation,
-    /// All stanzas of the peer are acknowledged. The stream still takes new ones, so that the peer has none to return.
+    /// All stanzas of the peer are acknowledged. The stream still takes new ones, so that the peer
+    /// has none to return.
     Pause,
     /// The same, while the stream takes no new stanzas.
     Acknowledgement,
@@ -52,7 +58,8 @@ enum Phase {
 }
 
 impl Stream {
-    /// Whether a planned close has begun. The caller then writes no numbered stanzas, and feeds [`Input::ContinueClose`].
+    /// Whether a planned close has begun. The caller then writes no numbered stanzas, and feeds
+    /// [`Input::ContinueClose`].
     pub fn is_closing(&self) -> bool {
         self.closing_phase().is_some()
     }
@@ -67,7 +74,8 @@ impl Stream {
         self.has_sent_end() && self.last_acked() == self.last_written()
     }
 
-    /// Whether new stanzas stay the responsibility of the peer, because they would get no acknowledgement.
+    /// Whether new stanzas stay the responsibility of the peer, because they would get
+    /// no acknowledgement.
     pub(super) fn ignores_stanzas(&self) -> bool {
         self.closing_phase() >= Some(Phase::Acknowledgement)
             && self
@@ -120,7 +128,8 @@ impl Stream {
         }
     }
 
-    /// Handles [`Input::ContinueClose`]: passes all phases whose event has happened or whose time is over.
+    /// Handles [`Input::ContinueClose`]: passes all phases whose event has happened or
+    /// whose time is over.
     pub(super) fn continue_close(&mut self, is_peer_silent: bool, step: &mut StreamStep<'_>) {
         let is_client = self.is_client();
         let (State::Open(_), Some(counters)) = (&self.state, &mut self.sm_counters) else {

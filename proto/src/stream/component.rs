@@ -1,5 +1,5 @@
-//! Streams of external components (XEP-0114). A component authenticates with a secret, and may then send from every address of its
-//! domain.
+//! Streams of external components (XEP-0114). A component authenticates with a secret, and may then
+//! send from every address of its domain.
 
 use std::borrow::Cow;
 
@@ -124,8 +124,9 @@ impl Stream {
     }
 }
 
-/// Stanzas that a component sends before its header or its handshake. biboumi buffers stanzas while it is disconnected, and
-/// writes them first on the next connection. They wait in `pending` until after the handshake.
+/// Stanzas that a component sends before its header or its handshake. biboumi buffers stanzas while
+/// it is disconnected, and writes them first on the next connection. They wait in `pending` until
+/// after the handshake.
 impl Stream {
     /// Whether `pending` must wait for the handshake of a component.
     pub(super) fn awaits_handshake(&self) -> bool {

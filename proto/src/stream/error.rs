@@ -14,7 +14,8 @@ pub enum CloseReason {
 }
 
 impl CloseReason {
-    /// Whether a managed client may resume its session. It may not after a clean close or a protocol violation (XEP-0198 §7).
+    /// Whether a managed client may resume its session. It may not after a clean close or a
+    /// protocol violation (XEP-0198 §7).
     pub fn is_resumable(&self) -> bool {
         match self {
             Self::Closed => false,

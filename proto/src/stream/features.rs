@@ -24,7 +24,8 @@ impl Stream {
             (State::Unbound, Some(domain)) => {
                 let bind = [
                     el("bind", ns::BIND).child(el("required", ns::BIND)),
-                    // Clients of RFC 3921 request a session. It has no effect, and is announced as optional.
+                    // Clients of RFC 3921 request a session. It has no effect, and is
+                    // announced as optional.
                     el("session", ns::SESSION).child(el("optional", ns::SESSION)),
                 ];
                 bind.into_iter()
@@ -33,7 +34,8 @@ impl Stream {
             }
             (State::Open(_), Some(domain)) => {
                 let mut features = authenticated_features(domain, env);
-                // Clients such as xmpp.js enable whatever is offered, but it was enabled with the login.
+                // Clients such as xmpp.js enable whatever is offered, but it was
+                // enabled with the login.
                 features.retain(|feature| !(self.is_managed() && feature.is("sm", ns::SM)));
                 features
             }
@@ -43,7 +45,8 @@ impl Stream {
 
     /// The mechanisms that are offered.
     pub(super) fn mechanisms(&self, domain: &Domain, env: &Env<'_>) -> Vec<Mechanism> {
-        // A client chooses the strongest mechanism on offer, so every imported account must have its keys.
+        // A client chooses the strongest mechanism on offer, so every imported account
+        // must have its keys.
         let settings = env.options.runtime_settings.for_domain(&domain.name);
         let common = settings.imported.scram.as_deref();
         let is_common = |hash: &Hash| common.map(|common| common.contains(hash));
@@ -55,12 +58,13 @@ impl Stream {
             }
             (Mechanism::Scram { hash, .. }, _) if !domain.provider.scram.contains(hash) => false,
             (Mechanism::Scram { hash, .. }, Peer::Named(named)) => {
-                // An account with more keys gets the same offer. Otherwise the offer would show which accounts exist.
+                // An account with more keys gets the same offer. Otherwise the offer would show
+                // which accounts exist.
                 named.hashes.contains(hash)
                     && (is_common(hash) != Some(false) || common == Some(&[]))
             }
-            // Older passwords lack these keys. So the mechanism is offered only if the header names the account (XEP-0388
-            // §2.1).
+            // Older passwords lack these keys. So the mechanism is offered only if the header names
+            // the account (XEP-0388 §2.1).
             (Mechanism::Scram { hash, .. }, _) => is_common(hash).unwrap_or(*hash != Hash::Sha512),
             _ => true,
         };
@@ -80,7 +84,8 @@ impl Stream {
         }
     }
 
-    /// The offered mechanisms, in the form that client and server hash to detect a manipulation (XEP-0474 §5.1).
+    /// The offered mechanisms, in the form that client and server hash to detect a
+    /// manipulation (XEP-0474 §5.1).
     pub(super) fn downgrade_protection_input(&self, domain: &Domain, env: &Env<'_>) -> String {
         let mut mechanisms: Vec<&str> = match &self.peer {
             // The visited site can know mechanisms that this one does not.

@@ -1,5 +1,5 @@
-//! The framing of a stream: one XML document (RFC 6120 §4), one WebSocket message for each element (RFC 7395), or a sequence
-//! of elements for a BOSH session (XEP-0206).
+//! The framing of a stream: one XML document (RFC 6120 §4), one WebSocket message for each element
+//! (RFC 7395), or a sequence of elements for a BOSH session (XEP-0206).
 
 use std::ops::Deref;
 
@@ -21,13 +21,15 @@ pub enum Framing {
     Document,
     /// WebSocket messages. Each holds one element, which is a document of its own (RFC 7395 §3.3).
     WebSocket,
-    /// The elements of [`Framing::WebSocket`] without frames, for a BOSH session in this process. The stream reads whole
-    /// elements one after another. It writes [`Framing::ELEMENT_END`] after each of its own.
+    /// The elements of [`Framing::WebSocket`] without frames, for a BOSH session in this process.
+    /// The stream reads whole elements one after another. It writes [`Framing::ELEMENT_END`]
+    /// after each of its own.
     Elements,
 }
 
 impl Framing {
-    /// The byte after each element that a stream writes with [`Framing::Elements`]. XML cannot contain it.
+    /// The byte after each element that a stream writes with [`Framing::Elements`]. XML
+    /// cannot contain it.
     pub const ELEMENT_END: u8 = 0;
 
     /// Writes a stanza without its internal elements.
@@ -84,7 +86,8 @@ impl Framing {
         });
     }
 
-    /// Writes the server's header. `content` is the namespace of stanzas, and `attributes` are common to all framings.
+    /// Writes the server's header. `content` is the namespace of stanzas, and `attributes` are
+    /// common to all framings.
     pub(super) fn open(self, content: &str, attributes: &[(&str, &str)], out: &mut Vec<u8>) {
         self.enclose(out, |step| {
             match self {
@@ -118,7 +121,8 @@ impl Framing {
     }
 }
 
-/// One step of a stream: its environment, and the written bytes and effects in order. It dereferences to its [`Env`].
+/// One step of a stream: its environment, and the written bytes and effects in order. It
+/// dereferences to its [`Env`].
 pub(super) struct StreamStep<'a> {
     env: &'a Env<'a>,
     pub(super) framing: Framing,
@@ -172,7 +176,8 @@ impl<'a> StreamStep<'a> {
         self.write(|framing, bytes| framing.stanza(stanza, bytes));
     }
 
-    /// Writes the error that answers a stanza of a client without a resource, if it may be answered.
+    /// Writes the error that answers a stanza of a client without a resource, if
+    /// it may be answered.
     pub(super) fn answer_error(&mut self, stanza: &Stanza, error: StanzaError) {
         if let Some(mut answer) = stanza.error(error) {
             answer.to = None;
@@ -187,7 +192,8 @@ impl<'a> StreamStep<'a> {
         });
     }
 
-    /// The peer has closed its stream in this state. The server's closing tag confirms all stanzas, so it waits for them.
+    /// The peer has closed its stream in this state. The server's closing tag confirms all stanzas,
+    /// so it waits for them.
     pub(super) fn answer_close(
         &mut self,
         state: &super::State,

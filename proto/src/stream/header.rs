@@ -55,7 +55,8 @@ impl Stream {
         let next = match state {
             State::Opening if self.channel == Channel::Clear => State::AwaitingStartTls,
             State::Opening => State::Unauthenticated,
-            // The login decides the account, so `from` is not checked. Net::XMPP writes `localhost` there.
+            // The login decides the account, so `from` is not checked. Net::XMPP writes
+            // `localhost` there.
             State::Reopening => State::Unbound,
             // A reader yields one header.
             _ => return Err(StreamCondition::BadFormat.into()),
@@ -65,8 +66,8 @@ impl Stream {
             from.node().is_some() && Some(from.domain().as_str()) == self.domain.as_deref()
         };
         if let (State::Unauthenticated, Some(account)) = (&next, from.clone().filter(is_ours)) {
-            // The offered mechanisms depend on the account. The answer serves the login, too. The header leaves together with
-            // the features, in one write.
+            // The offered mechanisms depend on the account. The answer serves the login, too. The
+            // header leaves together with the features, in one write.
             step.push(match step.options.location(&account) {
                 Location::Here => Effect::Lookup(account.clone()),
                 Location::At(home) => Effect::Relay(RelayEffect::FindHashes(home, account.clone())),
@@ -99,8 +100,8 @@ impl Stream {
         self.send_features(State::Unauthenticated, step)
     }
 
-    /// Continues after the home of the named account was asked. Without an answer the offer is complete, because a client
-    /// that remembers its mechanism would report a downgrade.
+    /// Continues after the home of the named account was asked. Without an answer the offer is
+    /// complete, because a client that remembers its mechanism would report a downgrade.
     pub(super) fn handle_home_hashes(
         &mut self,
         account: BareJid,
@@ -132,7 +133,8 @@ impl Stream {
         self.id = number.to_be_bytes();
         let first = step.options.domains.first();
         let first = first.as_ref().map(|domain| domain.name.as_str());
-        // The header repeats the client's language only if the server has texts in it (RFC 6120 §4.7.4).
+        // The header repeats the client's language only if the server has texts in it
+        // (RFC 6120 §4.7.4).
         let lang = self
             .lang
             .as_deref()
@@ -168,7 +170,8 @@ impl Stream {
 
 /// The hashes whose SCRAM mechanisms a client gets if it names this account in its header.
 pub fn offered_hashes(found: Option<&Credentials>) -> Vec<Hash> {
-    // An account that does not exist looks like a new one. So does an account whose keys are in its source.
+    // An account that does not exist looks like a new one. So does an account whose keys
+    // are in its source.
     let local = found.filter(|found| found.external.is_none());
     Hash::ALL
         .into_iter()
@@ -187,7 +190,8 @@ pub(super) fn write_features(features: &[Element], step: &mut StreamStep<'_>) {
     });
 }
 
-/// Whether a text can be a language tag (RFC 5646) or the name of a locale. The stream ignores other values.
+/// Whether a text can be a language tag (RFC 5646) or the name of a locale. The stream
+/// ignores other values.
 pub(super) fn is_language(text: &str) -> bool {
     let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte);
     (1..=LANG_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_legal)
@@ -230,7 +234,8 @@ fn domain(header: &Header, env: &Env<'_>) -> Result<String, StreamError> {
     Ok(domain.name.clone())
 }
 
-/// RFC 6120 §4.7.5: a missing version means 0.9, which has neither SASL nor binding. A higher version is answered with 1.0.
+/// RFC 6120 §4.7.5: a missing version means 0.9, which has neither SASL nor binding. A higher
+/// version is answered with 1.0.
 fn check_version(version: Option<&str>) -> Result<(), StreamError> {
     let (major, minor) = version
         .and_then(|version| version.split_once('.'))

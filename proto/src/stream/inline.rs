@@ -1,5 +1,5 @@
-//! Requests that a client sends together with its login (XEP-0388, XEP-0386, XEP-0198 §9). The client resumes a
-//! session or binds a resource, and gets all answers at once in `<success/>`.
+//! Requests that a client sends together with its login (XEP-0388, XEP-0386, XEP-0198 §9). The
+//! client resumes a session or binds a resource, and gets all answers at once in `<success/>`.
 
 use jid::{BareJid, FullJid};
 use minidom::Element;
@@ -92,7 +92,8 @@ impl InlineRequests {
 }
 
 impl Stream {
-    /// Handles the inline requests after a successful authentication. SASL2 does not restart the stream.
+    /// Handles the inline requests after a successful authentication. SASL2 does not
+    /// restart the stream.
     pub(super) fn start_inline_requests(
         &mut self,
         mut requests: Box<InlineRequests>,
@@ -146,7 +147,8 @@ impl Stream {
         self.next_inline_request(requests, step)
     }
 
-    /// Continues after the tokens were written. If the write has failed, the client gets no new token.
+    /// Continues after the tokens were written. If the write has failed, the client
+    /// gets no new token.
     pub(super) fn handle_tokens_saved(
         &mut self,
         mut requests: Box<InlineRequests>,
@@ -269,7 +271,8 @@ impl Stream {
         self.send_features(State::Open(jid), step)
     }
 
-    /// The name of a resource (XEP-0386 §3.2.1). A client with a stable id always gets the same name.
+    /// The name of a resource (XEP-0386 §3.2.1). A client with a stable id always
+    /// gets the same name.
     fn resource(
         &mut self,
         account: &BareJid,

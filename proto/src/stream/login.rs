@@ -1,4 +1,5 @@
-//! The elements of SASL and SASL2 (RFC 6120 §6, XEP-0388). The exchange itself is independent of them.
+//! The elements of SASL and SASL2 (RFC 6120 §6, XEP-0388). The exchange itself is
+//! independent of them.
 
 use std::borrow::Cow;
 
@@ -56,7 +57,8 @@ pub(super) struct LoginState {
 pub(super) struct PresentedTokens {
     /// The invitation to create an account.
     pub(super) invitation: Option<crate::invitations::Token>,
-    /// The last part of the resource of a client with a token (XEP-0484). A revocation finds the session by this part.
+    /// The last part of the resource of a client with a token (XEP-0484). A revocation finds the
+    /// session by this part.
     pub(super) device: Option<String>,
     /// The id of the client's device password. It becomes a part of the resource, too.
     pub(super) device_password: Option<String>,
@@ -66,7 +68,8 @@ pub(super) struct PresentedTokens {
     verifier: Option<Verifier>,
     /// See [`Exchange::is_resumption_only`].
     is_resumption_only: bool,
-    /// The new address of a guest, while the guest tries to resume the session of an earlier address.
+    /// The new address of a guest, while the guest tries to resume the session of
+    /// an earlier address.
     new_guest: Option<BareJid>,
 }
 
@@ -127,7 +130,8 @@ impl Stream {
             .then_some(VISITING))
     }
 
-    /// The request to resume a session. The restriction follows the id, and the session must have the same one.
+    /// The request to resume a session. The restriction follows the id, and the session must
+    /// have the same one.
     pub(super) fn resumption_request(&mut self, id: &str, h: u32, env: &Env<'_>) -> Effect {
         // Each login of a guest has a new address, so the id names the earlier one.
         if let Peer::LoggedIn(AuthenticatedClient {
@@ -162,8 +166,8 @@ impl Stream {
         }
     }
 
-    /// Forgets the result of the last [`Effect::Lookup`] while the stream waits for the client. The stream then tests no
-    /// password without a new lookup.
+    /// Forgets the result of the last [`Effect::Lookup`] while the stream waits for the client. The
+    /// stream then tests no password without a new lookup.
     pub fn withdraw_credentials(&mut self) {
         if let Peer::Named(named) = &mut self.peer {
             named.credentials = None;
@@ -173,7 +177,8 @@ impl Stream {
         }
     }
 
-    /// The verifier for the session that the client has just got, if a source has confirmed its password.
+    /// The verifier for the session that the client has just got, if a source has
+    /// confirmed its password.
     pub fn take_verifier(&mut self) -> Option<Verifier> {
         self.presented_tokens.take()?.verifier
     }
@@ -504,8 +509,9 @@ impl Stream {
         }
     }
 
-    /// The stored credentials of the account, if they were looked up when the client named it in its header. They are
-    /// valid for the first attempt only, because each lookup counts as one attempt against the limits.
+    /// The stored credentials of the account, if they were looked up when the client named it in
+    /// its header. They are valid for the first attempt only, because each lookup counts as one
+    /// attempt against the limits.
     fn take_cached_credentials(&mut self, account: &BareJid) -> Option<Option<Credentials>> {
         match &mut self.peer {
             Peer::Named(named) => named
@@ -529,7 +535,8 @@ impl Stream {
         self.withdraw_credentials();
         let unavailability = self.unavailability(step);
         let failure = match refusal.failure {
-            // A suspended domain does not ask its sources. The password can be correct, so the client must not discard it.
+            // A suspended domain does not ask its sources. The password can be correct, so the
+            // client must not discard it.
             Failure::NotAuthorized if unavailability.is_some() => Failure::AccountDisabled,
             failure => failure,
         };
@@ -597,7 +604,8 @@ fn initial(element: &Element) -> Result<Option<Vec<u8>>, Failure> {
         .map(Option::unwrap_or_default))
 }
 
-/// The content of an element: nothing, or base64, where `=` is data of length zero (RFC 6120 §6.4.2).
+/// The content of an element: nothing, or base64, where `=` is data of length zero
+/// (RFC 6120 §6.4.2).
 pub(super) fn decode(element: &Element) -> Result<Option<Vec<u8>>, Failure> {
     let mut text = element.text();
     // The encoders of Perl and Python break long lines.

@@ -1,8 +1,9 @@
-//! Stream management (XEP-0198): its elements, and the numbers of this connection. The session keeps all state that
-//! outlives the connection.
+//! Stream management (XEP-0198): its elements, and the numbers of this connection. The session
+//! keeps all state that outlives the connection.
 //!
-//! Every counted stanza passes the session, also an answer that the stream gives itself. Each input names its connection, so a
-//! resumed session ignores the previous one. A resumption id names no node, so any node can resume the session.
+//! Every counted stanza passes the session, also an answer that the stream gives itself. Each input
+//! names its connection, so a resumed session ignores the previous one. A resumption id names no
+//! node, so any node can resume the session.
 
 use std::io::Write as _;
 
@@ -35,8 +36,8 @@ pub enum WriteOutcome {
     Duplicate,
     /// The stanza was not written, because an earlier stanza is missing.
     OutOfOrder,
-    /// The stanza exceeds a limit of the other side and counts as written. The caller passes this error to the session, like
-    /// [`Effect::Stanza`].
+    /// The stanza exceeds a limit of the other side and counts as written. The caller passes this
+    /// error to the session, like [`Effect::Stanza`].
     Refused(Option<Stanza>),
 }
 
@@ -49,12 +50,13 @@ pub(super) struct SmCounters {
     pub(super) written: u32,
     /// Stanzas written since the last request for an acknowledgement.
     since_ack_request: u32,
-    /// The number that the client acknowledged last. An acknowledgement that repeats it costs the session nothing.
+    /// The number that the client acknowledged last. An acknowledgement that repeats it costs
+    /// the session nothing.
     pub(super) acked: u32,
     /// The highest number that this server has acknowledged.
     pub(super) ack_sent: u32,
-    /// The other side does not support stream management. Written stanzas count as acknowledged, and only the session
-    /// counts.
+    /// The other side does not support stream management. Written stanzas count as acknowledged,
+    /// and only the session counts.
     pub(super) is_unacknowledged: bool,
     /// Set if the other side is a component.
     pub(super) pings: Option<Box<Pings>>,
@@ -62,7 +64,8 @@ pub(super) struct SmCounters {
     egress: Option<Box<Egress>>,
     /// The difference between the numbers of the session and the count of the other side.
     base: u32,
-    /// The number of the last stanza that was received before the peer began to count. Only other servers begin late.
+    /// The number of the last stanza that was received before the peer began to count. Only other
+    /// servers begin late.
     received_base: u32,
     /// Set when a planned close has begun.
     pub(super) closing: Option<Box<Closing>>,
@@ -90,7 +93,8 @@ impl SmCounters {
         }
     }
 
-    /// The counters of a new connection of an external domain. A peer that acknowledges stanzas starts counting here.
+    /// The counters of a new connection of an external domain. A peer that acknowledges stanzas
+    /// starts counting here.
     pub(super) fn joined(resumption: &Resumption, is_acknowledged: bool, egress: Egress) -> Self {
         let egress = Some(Box::new(egress));
         Self {
@@ -102,8 +106,8 @@ impl SmCounters {
         }
     }
 
-    /// The number to acknowledge when the session reports `h`. It never decreases, although the report of a former owner can
-    /// arrive late.
+    /// The number to acknowledge when the session reports `h`. It never decreases, although the
+    /// report of a former owner can arrive late.
     fn next_ack(&mut self, h: u32) -> u32 {
         if is_ahead(h, self.ack_sent) {
             self.ack_sent = h;
@@ -190,8 +194,8 @@ impl Stream {
                 }
                 None => Ok(refuse(state, Condition::BadRequest, step)),
             },
-            // §3: before login or bind; acknowledgements without stream management; resumption after binding a
-            // resource.
+            // §3: before login or bind; acknowledgements without stream management; resumption
+            // after binding a resource.
             (state, "enable" | "resume" | "a" | "r", _) => {
                 Ok(refuse(state, Condition::UnexpectedRequest, step))
             }
@@ -199,8 +203,8 @@ impl Stream {
         }
     }
 
-    /// Consumes `<r/>` or `<a/>` in its usual spelling without the XML parser. These elements are frequent, and parsing one
-    /// costs half as much as a stanza.
+    /// Consumes `<r/>` or `<a/>` in its usual spelling without the XML parser. These elements are
+    /// frequent, and parsing one costs half as much as a stanza.
     pub(super) fn take_ack_element(
         &mut self,
         bytes: &mut &[u8],
@@ -221,7 +225,8 @@ impl Stream {
         true
     }
 
-    /// Handles an answer of the session about stream management, or the timeout for an acknowledgement request.
+    /// Handles an answer of the session about stream management, or the timeout for an
+    /// acknowledgement request.
     pub(super) fn handle_sm_input(
         &mut self,
         state: State,
@@ -312,8 +317,8 @@ impl Stream {
             .is_some_and(|counters| !counters.is_unacknowledged)
     }
 
-    /// Whether the connection ends without the end of the stream: the node stops, and the client can resume at another one.
-    /// RFC 7395 §3.6 expects `<close/>` before a WebSocket closes.
+    /// Whether the connection ends without the end of the stream: the node stops, and the client
+    /// can resume at another one. RFC 7395 §3.6 expects `<close/>` before a WebSocket closes.
     pub(super) fn skips_stream_close(&self, error: &StreamError) -> bool {
         error.condition == StreamCondition::SystemShutdown
             && self.is_client()
@@ -337,7 +342,8 @@ impl Stream {
         });
     }
 
-    /// The stream itself answers a stanza. Counted stanzas must pass the session, in both directions.
+    /// The stream itself answers a stanza. Counted stanzas must pass the session,
+    /// in both directions.
     pub(super) fn answer(
         &mut self,
         answer: Option<Stanza>,
@@ -345,7 +351,8 @@ impl Stream {
         step: &mut StreamStep<'_>,
     ) {
         let number = match (self.profile, &mut self.sm_counters) {
-            // The session chooses the connection to another server, so it needs the answer also without stream management.
+            // The session chooses the connection to another server, so it needs the answer also
+            // without stream management.
             (Profile::Server, Some(counters)) => Some(counters.count()),
             _ => self.count(),
         };
@@ -363,8 +370,8 @@ impl Stream {
         }
     }
 
-    /// Asks a managed client for an acknowledgement, perhaps only to check the connection. Returns whether the client
-    /// is managed.
+    /// Asks a managed client for an acknowledgement, perhaps only to check the connection. Returns
+    /// whether the client is managed.
     pub(super) fn request_ack(&mut self, step: &mut StreamStep<'_>) -> bool {
         let Some(counters) = self
             .sm_counters
@@ -379,7 +386,8 @@ impl Stream {
         true
     }
 
-    /// Writes a numbered stanza if it is the next one. Requests an acknowledgement after every few stanzas.
+    /// Writes a numbered stanza if it is the next one. Requests an acknowledgement after
+    /// every few stanzas.
     pub fn write_counted(
         &mut self,
         number: u32,
@@ -456,8 +464,8 @@ impl Stream {
         }
     }
 
-    /// Reports that all output of [`Stream::write_counted`] was flushed. For a peer without acknowledgements, returns the
-    /// number of the last stanza if it is new.
+    /// Reports that all output of [`Stream::write_counted`] was flushed. For a peer without
+    /// acknowledgements, returns the number of the last stanza if it is new.
     pub fn confirm_flushed(&mut self) -> Option<u32> {
         let counters = self
             .sm_counters
@@ -477,7 +485,8 @@ impl Stream {
         self.sm_counters.as_ref().map(|counters| counters.acked)
     }
 
-    /// Whether stanzas were written since the last request for an acknowledgement; see [`super::Timeout::Ack`].
+    /// Whether stanzas were written since the last request for an acknowledgement; see
+    /// [`super::Timeout::Ack`].
     pub fn needs_ack_request(&self) -> bool {
         self.sm_counters
             .as_ref()
@@ -485,8 +494,8 @@ impl Stream {
     }
 }
 
-/// The answer to a client whose stream is managed from now on. With an id, the session can be resumed within this
-/// number of seconds.
+/// The answer to a client whose stream is managed from now on. With an id, the session can be
+/// resumed within this number of seconds.
 pub(crate) fn enabled(id: Option<String>, max: u32) -> Element {
     let resume = id.is_some().then_some("true");
     let max = id.is_some().then(|| max.to_string());
@@ -513,8 +522,8 @@ pub(crate) fn parse_enable(element: &Element) -> Option<SmEvent> {
     Some(SmEvent::Enable { resume, max })
 }
 
-/// Reads `<r/>` or `<a/>` at the front of these bytes, if it is written as nearly all clients do. Returns the rest,
-/// too.
+/// Reads `<r/>` or `<a/>` at the front of these bytes, if it is written as nearly all clients do.
+/// Returns the rest, too.
 fn parse_ack_element(bytes: &[u8]) -> Option<(AckElement, &[u8])> {
     let (name, rest) = bytes.strip_prefix(b"<")?.split_first()?;
     let single = rest.strip_prefix(b" xmlns='urn:xmpp:sm:3'");

@@ -1,7 +1,7 @@
 //! The server's side of an XML stream (RFC 6120): bytes in, effects out.
 //!
-//! It parses, negotiates TLS, login and resource, and then yields checked stanzas. It returns no errors to its caller:
-//! a fault is written as a stream error, followed by [`Effect::Close`].
+//! It parses, negotiates TLS, login and resource, and then yields checked stanzas. It returns no
+//! errors to its caller: a fault is written as a stream error, followed by [`Effect::Close`].
 
 mod batches;
 mod bound;
@@ -73,14 +73,15 @@ pub enum Input<'a> {
     KeysSaved(Result<bool, StoreError>),
     /// The answer to [`Effect::Derive`].
     Derived(Derived),
-    /// The answer to [`Effect::VerifyPassword`]: the account, if the password is correct. A refusal also ends [`Effect::FetchKeys`].
+    /// The answer to [`Effect::VerifyPassword`]: the account, if the password is correct. A refusal
+    /// also ends [`Effect::FetchKeys`].
     PasswordVerified(Result<Box<Credentials>, Refusal>),
     /// The answer to [`Effect::FindVerifier`].
     Verifier(Option<Box<Verifier>>),
     /// The answer to [`Effect::VerifyBearer`].
     BearerVerified(Box<BearerVerdict>),
-    /// The answer to [`SessionRequest::Bind`]: the resource is bound. It includes the results of the requests that came
-    /// with it.
+    /// The answer to [`SessionRequest::Bind`]: the resource is bound. It includes the results of
+    /// the requests that came with it.
     Bound(FullJid, Option<Box<str>>),
     /// The answer to [`SessionRequest::Bind`]: the session has refused the request.
     Refused(StanzaError),
@@ -99,8 +100,8 @@ pub enum Input<'a> {
     NotEnabled(Condition),
     /// The answer to [`SessionRequest::Resume`]: the session is resumed.
     Resumed(Resumption),
-    /// The answer to [`SessionRequest::Resume`]: the resumption has failed. Contains the number of handled stanzas if it is
-    /// known.
+    /// The answer to [`SessionRequest::Resume`]: the resumption has failed. Contains the number of
+    /// handled stanzas if it is known.
     NotResumed(Option<u32>),
     /// The answer to [`relay::RelayEffect::FindHashes`]. `None`: the home has not answered.
     Hashes(Option<Vec<crate::sasl::Hash>>),
@@ -116,7 +117,8 @@ pub enum Input<'a> {
     End(StreamError),
     /// The server closes the stream as planned, after both sides have acknowledged their stanzas.
     Close(StreamError),
-    /// A stream that [is closing](Stream::is_closing) may continue. The caller repeats this input after each event, and periodically.
+    /// A stream that [is closing](Stream::is_closing) may continue. The caller repeats this input
+    /// after each event, and periodically.
     ContinueClose {
         /// Nothing has arrived since the last such input, and nothing waits to be read.
         is_peer_silent: bool,
@@ -130,8 +132,8 @@ pub enum Input<'a> {
 pub enum Timeout {
     /// `login_seconds_max` since the connection was made. Nothing happens if a resource is bound.
     Login,
-    /// `idle_seconds_max` since the last received byte. The first timeout pings the client, and a second one in a row ends
-    /// the stream.
+    /// `idle_seconds_max` since the last received byte. The first timeout pings the client, and a
+    /// second one in a row ends the stream.
     Idle,
     /// A short time since a numbered stanza was written, if [`Stream::needs_ack_request`].
     Ack,
@@ -142,13 +144,16 @@ pub enum Timeout {
 pub enum Effect {
     /// Write these bytes.
     Write(Vec<u8>),
-    /// Flush the output, drop all unencrypted input, start TLS, and answer with [`Input::Encrypted`].
+    /// Flush the output, drop all unencrypted input, start TLS, and answer with
+    /// [`Input::Encrypted`].
     StartTls,
     /// Look up the credentials of this account, and answer with [`Input::Credentials`].
     Lookup(BareJid),
-    /// Look up the credentials with the SCRAM keys that the account's source holds, and answer with [`Input::Credentials`].
+    /// Look up the credentials with the SCRAM keys that the account's source holds, and answer with
+    /// [`Input::Credentials`].
     FetchKeys(BareJid),
-    /// Give this unclaimed account to the user whose keys were fetched, and answer with [`Input::PasswordVerified`].
+    /// Give this unclaimed account to the user whose keys were fetched, and answer with
+    /// [`Input::PasswordVerified`].
     Claim(BareJid),
     /// Look up the tokens of this client, and answer with [`Input::Tokens`].
     FindTokens {
@@ -157,7 +162,8 @@ pub enum Effect {
         /// The name under which they are stored.
         client: String,
     },
-    /// Store the tokens of a client, and answer with [`Input::TokensSaved`]: see [`crate::sasl::tokens::writes`].
+    /// Store the tokens of a client, and answer with [`Input::TokensSaved`]: see
+    /// [`crate::sasl::tokens::writes`].
     SaveTokens {
         /// Its account.
         account: BareJid,
@@ -168,8 +174,8 @@ pub enum Effect {
     },
     /// Send an order to the session of this account.
     Order(BareJid, crate::machine::Order),
-    /// Add keys to the stored credentials, unless the password has changed ([`NewKeys::add_to`]). Answer with
-    /// [`Input::KeysSaved`].
+    /// Add keys to the stored credentials, unless the password has changed ([`NewKeys::add_to`]).
+    /// Answer with [`Input::KeysSaved`].
     SaveKeys {
         /// The account.
         account: BareJid,
@@ -184,9 +190,11 @@ pub enum Effect {
     FindVerifier(BareJid, Box<VerifierQuery>),
     /// Ask the provider of the domain, and answer with [`Input::BearerVerified`].
     VerifyBearer(BearerCheck),
-    /// Ask the server of the claimed domain whether the key is valid, and answer with [`Input::Verified`].
+    /// Ask the server of the claimed domain whether the key is valid, and answer with
+    /// [`Input::Verified`].
     VerifyDialback(server::DialbackClaim),
-    /// The peer has answered whether the dialback key is valid. The stream was opened only for this request.
+    /// The peer has answered whether the dialback key is valid. The stream was opened
+    /// only for this request.
     Verified(bool),
     /// The client has authenticated as this account.
     LoggedIn(BareJid, LoginMethod),
@@ -199,16 +207,18 @@ pub enum Effect {
         /// The reason.
         refusal: Refusal,
     },
-    /// Check that this invitation permits a new account, and answer with [`Input::InvitationChecked`].
+    /// Check that this invitation permits a new account, and answer with
+    /// [`Input::InvitationChecked`].
     CheckInvitation(Token),
     /// Create this account unless it exists, and answer with [`Input::Registered`].
     Register(Registrant),
-    /// Request a session. Answer with [`Input::Bound`], [`Input::Refused`], [`Input::Resumed`] or [`Input::NotResumed`].
+    /// Request a session. Answer with [`Input::Bound`], [`Input::Refused`], [`Input::Resumed`] or
+    /// [`Input::NotResumed`].
     RequestSession(SessionRequest),
     /// A bound client's stanza: `from` is checked and removed, `to` as sent.
     Stanza(Stanza),
-    /// An element of stream management. The session must receive it in this order. For stanzas there is
-    /// [`Effect::Stanza`].
+    /// An element of stream management. The session must receive it in this order. For stanzas
+    /// there is [`Effect::Stanza`].
     SmEvent(SmEvent),
     /// The other side sent a stanza that exceeds a limit, and gets an error: for the log.
     TooLarge {
@@ -219,7 +229,8 @@ pub enum Effect {
         /// The exceeded limit.
         reason: String,
     },
-    /// The other side sent a stanza with a wrong address or malformed content, and gets an error: for the log.
+    /// The other side sent a stanza with a wrong address or malformed content, and gets an
+    /// error: for the log.
     Refused {
         /// The stanza, as far as it could be read.
         stanza: Stanza,
@@ -230,8 +241,8 @@ pub enum Effect {
     },
     /// The client is connected to one site, and its account has its home at another.
     Relay(relay::RelayEffect),
-    /// The peer has closed its stream. Answer with [`Input::Safe`] when all its stanzas are safe, or with [`Input::End`].
-    /// Stanzas can still be written (RFC 6120 §4.4).
+    /// The peer has closed its stream. Answer with [`Input::Safe`] when all its stanzas are safe,
+    /// or with [`Input::End`]. Stanzas can still be written (RFC 6120 §4.4).
     AwaitSafe,
     /// The stream has ended: write the remaining bytes, and close TLS and the connection.
     Close(CloseReason),
@@ -290,8 +301,8 @@ enum State {
     AwaitingStartTls,
     /// TLS is being negotiated.
     TlsHandshake,
-    /// The credentials of the account that the client named are being looked up. They decide which mechanisms are
-    /// offered.
+    /// The credentials of the account that the client named are being looked up. They decide which
+    /// mechanisms are offered.
     LookingUpAccount(Box<BareJid>),
     /// The client must log in.
     Unauthenticated,
@@ -307,7 +318,8 @@ enum State {
     AwaitingRelayedResponse(Box<relay::RemoteLogin>),
     /// The home has taken over the stream.
     Relayed,
-    /// The client or this node has ended the relayed stream, and the home must write its last bytes.
+    /// The client or this node has ended the relayed stream, and the home must
+    /// write its last bytes.
     RelayEnding,
     /// The client has logged in and must do a task first.
     RunningTask(Box<tasks::Task>),
@@ -335,7 +347,8 @@ enum State {
     AwaitingDomain,
     /// Two servers negotiate TLS and authenticate.
     Server(server::Phase),
-    /// The peer has closed its stream for this reason. The server's closing tag waits for [`Input::Safe`].
+    /// The peer has closed its stream for this reason. The server's closing tag waits
+    /// for [`Input::Safe`].
     PeerDone(Box<CloseReason>),
     /// The stream has ended.
     Closed,
@@ -362,7 +375,8 @@ struct ClaimedAccount {
     hashes: Vec<crate::sasl::Hash>,
     /// The stored credentials, for the first login.
     credentials: Option<Option<Credentials>>,
-    /// The home has not reported the hashes. So the offer can contain a mechanism for which the account has no keys.
+    /// The home has not reported the hashes. So the offer can contain a mechanism for which the
+    /// account has no keys.
     is_offer_guessed: bool,
 }
 
@@ -374,8 +388,8 @@ struct AuthenticatedClient {
 }
 
 impl Stream {
-    /// A client's stream over a new connection. `seed` is secret and from a cryptographic generator: stream ids and nonces come
-    /// from it.
+    /// A client's stream over a new connection. `seed` is secret and from a cryptographic
+    /// generator: stream ids and nonces come from it.
     pub fn new(channel: Channel, seed: [u8; 16]) -> Self {
         Self::with(Profile::Client, channel, seed)
     }
@@ -414,7 +428,8 @@ impl Stream {
         if let (Framing::WebSocket | Framing::Elements, Channel::Tls(Some(tls))) =
             (framing, &mut self.channel)
         {
-            // A web page cannot read the channel bindings of its connection, so the stream offers none.
+            // A web page cannot read the channel bindings of its connection, so the
+            // stream offers none.
             (tls.exporter, tls.unique, tls.server_end_point) = (None, None, None);
         }
         self.framing = framing;
@@ -435,8 +450,9 @@ impl Stream {
         }
     }
 
-    /// Whether the stream accepts bytes now. While it waits for an answer (TLS, look-up, derivation, bind) the socket
-    /// stops reading. Bytes that were read already are kept, up to the limit of one stanza.
+    /// Whether the stream accepts bytes now. While it waits for an answer (TLS, look-up,
+    /// derivation, bind) the socket stops reading. Bytes that were read already are kept, up to the
+    /// limit of one stanza.
     pub fn wants_bytes(&self) -> bool {
         !self.is_waiting_for_server()
             && !matches!(

@@ -1,4 +1,5 @@
-//! Stanzas over a limit, in both directions. The sender gets an error and the stream continues (XEP-0478 §4).
+//! Stanzas over a limit, in both directions. The sender gets an error and the stream
+//! continues (XEP-0478 §4).
 
 use std::collections::VecDeque;
 
@@ -24,13 +25,14 @@ pub(super) struct Egress {
     profile: Profile,
     /// The other server reads no stanzas on this stream.
     is_receive_only: bool,
-    /// The numbers of unacknowledged stanzas that were not written. The session counts them, but the other side does not.
-    /// The queue of the session bounds the length.
+    /// The numbers of unacknowledged stanzas that were not written. The session counts them, but
+    /// the other side does not. The queue of the session bounds the length.
     pub(super) skipped: VecDeque<u32>,
 }
 
 impl Egress {
-    /// Writes a stanza that is within the limits. Otherwise writes an error in place of an answer, or nothing.
+    /// Writes a stanza that is within the limits. Otherwise writes an error in place of an
+    /// answer, or nothing.
     pub(super) fn write(&self, stanza: &Stanza, bytes: &mut Vec<u8>) -> WriteOutcome {
         if self.is_receive_only {
             return WriteOutcome::Refused(None);
@@ -68,7 +70,8 @@ impl Egress {
             .inspect_err(|_| bytes.truncate(start))
     }
 
-    /// The other side has acknowledged `number`. Removes and counts the skipped stanzas before its next stanza.
+    /// The other side has acknowledged `number`. Removes and counts the skipped stanzas
+    /// before its next stanza.
     pub(super) fn acknowledge(&mut self, number: u32) -> u32 {
         let mut count = 0;
         while self
@@ -83,7 +86,8 @@ impl Egress {
 }
 
 impl Stream {
-    /// The outgoing direction of this stream. A server that announces no limit is assumed to have the configured one.
+    /// The outgoing direction of this stream. A server that announces no limit is assumed to have
+    /// the configured one.
     pub(super) fn egress(&self, env: &Env<'_>) -> Egress {
         let limits = &env.options.limits;
         let bytes_max = match &self.server {
@@ -100,7 +104,8 @@ impl Stream {
         }
     }
 
-    /// The other side sent a stanza over a limit or with malformed XML. The reader has skipped its `bytes` bytes.
+    /// The other side sent a stanza over a limit or with malformed XML. The reader has skipped
+    /// its `bytes` bytes.
     pub(super) fn handle_skipped(
         &mut self,
         jid: FullJid,
@@ -161,7 +166,8 @@ pub(super) fn without_content(stanza: &Stanza) -> Stanza {
     head
 }
 
-/// The error that replaces an answer. An answer must not be answered (RFC 6120 §8.3.1), and its receiver waits for it.
+/// The error that replaces an answer. An answer must not be answered (RFC 6120 §8.3.1), and its
+/// receiver waits for it.
 fn failed_answer(answer: &Stanza, error: &StanzaError) -> Stanza {
     let mut failed = without_content(answer);
     if failed.kind == Kind::Iq(IqType::Result) {

@@ -1,7 +1,7 @@
 //! Pings in place of acknowledgements, which components (XEP-0114) do not have.
 //!
-//! Every XMPP library answers pings in stream order (RFC 6120 §8.2.3). So an answer confirms all stanzas before the ping. If
-//! a component answers no pings, flushed stanzas count as confirmed.
+//! Every XMPP library answers pings in stream order (RFC 6120 §8.2.3). So an answer confirms all
+//! stanzas before the ping. If a component answers no pings, flushed stanzas count as confirmed.
 
 use std::io::Write as _;
 

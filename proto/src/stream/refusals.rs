@@ -1,7 +1,8 @@
 //! Checks received stanzas, and refuses a faulty stanza alone.
 //!
-//! Many users share the stream of a component or a server. RFC 6120 §8.1.1.2, §8.1.2.2 and §11.3 would end such a stream
-//! for a wrong address or malformed XML, and the stanzas of all other users would be lost. Muster sends a stanza error.
+//! Many users share the stream of a component or a server. RFC 6120 §8.1.1.2, §8.1.2.2 and §11.3
+//! would end such a stream for a wrong address or malformed XML, and the stanzas of all other users
+//! would be lost. Muster sends a stanza error.
 
 use jid::{FullJid, Jid};
 
@@ -31,7 +32,8 @@ impl Stream {
         }
     }
 
-    /// A component or a server sends only for its own domain, and this server relays for no other one.
+    /// A component or a server sends only for its own domain, and this server
+    /// relays for no other one.
     fn check_addresses(
         &self,
         jid: &FullJid,
@@ -61,7 +63,8 @@ impl Stream {
         }
     }
 
-    /// Refuses a stanza whose `from` is not an address. The error goes to that text if possible, because the peer accepts it.
+    /// Refuses a stanza whose `from` is not an address. The error goes to that text if possible,
+    /// because the peer accepts it.
     pub(super) fn refuse_sender(
         &mut self,
         jid: FullJid,
@@ -76,7 +79,8 @@ impl Stream {
         self.log_and_refuse(jid, stanza, error, Some(sender), step)
     }
 
-    /// Refuses a stanza, and reports it for the log. Of a client's stanzas, only those with an invalid address are reported.
+    /// Refuses a stanza, and reports it for the log. Of a client's stanzas, only those with an
+    /// invalid address are reported.
     pub(super) fn log_and_refuse(
         &mut self,
         jid: FullJid,
@@ -109,7 +113,8 @@ impl Stream {
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         self.check_from(&jid, &stanza)?;
-        // The other side could end its stream for an error between other domains (RFC 6120 §4.9.3.6, §4.9.3.9).
+        // The other side could end its stream for an error between other domains
+        // (RFC 6120 §4.9.3.6, §4.9.3.9).
         if !self.is_client()
             && stanza
                 .from

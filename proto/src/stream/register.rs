@@ -1,4 +1,5 @@
-//! Registration before login (XEP-0077 §3.1), at domains that allow it to everybody or to invited users (XEP-0445).
+//! Registration before login (XEP-0077 §3.1), at domains that allow it to everybody or to
+//! invited users (XEP-0445).
 
 use jid::BareJid;
 use minidom::Element;
@@ -49,7 +50,8 @@ impl Stream {
         self.presented_tokens.as_ref()?.invitation.as_ref()
     }
 
-    /// A client that is not logged in sends a stanza. Only a registration is accepted, and only where it is allowed.
+    /// A client that is not logged in sends a stanza. Only a registration is accepted, and only
+    /// where it is allowed.
     pub(super) fn handle_unauthenticated_stanza(
         &mut self,
         state: State,

@@ -1,5 +1,5 @@
-//! Tasks between a successful login and `<success/>` (XEP-0388 §2.6.3). There is one: the client derives the keys that its
-//! account lacks for a stronger SCRAM mechanism (XEP-0480 §3).
+//! Tasks between a successful login and `<success/>` (XEP-0388 §2.6.3). There is one: the client
+//! derives the keys that its account lacks for a stronger SCRAM mechanism (XEP-0480 §3).
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use minidom::Element;
@@ -101,8 +101,8 @@ impl Stream {
         self.refuse_login(ns::SASL2, failure.into(), method, account, step)
     }
 
-    /// Continues after the keys were written. `Ok(false)`: the password has changed during the login. If the store is
-    /// unavailable, the login succeeds, and the next login repeats the task.
+    /// Continues after the keys were written. `Ok(false)`: the password has changed during the
+    /// login. If the store is unavailable, the login succeeds, and the next login repeats the task.
     pub(super) fn handle_keys_saved(
         &mut self,
         login: Box<LoginState>,

@@ -46,7 +46,8 @@ impl Stream {
             (State::Closed, _) => return,
             (State::PeerDone(reason), Input::Safe) => Ok(step.end(*reason)),
             (state @ State::PeerDone(_), input) if !matches!(input, Input::End(_)) => Ok(state),
-            // Before a login, another site sends only the elements of that login. With bytes it could register accounts.
+            // Before a login, another site sends only the elements of that login. With bytes it
+            // could register accounts.
             (_, Input::Bytes([_, ..])) if matches!(self.peer, Peer::Relayed(_)) => {
                 Err(StreamCondition::NotAuthorized.into())
             }
@@ -67,7 +68,8 @@ impl Stream {
             (State::TlsHandshake, Input::End(error)) => {
                 return step.push(Effect::Close(CloseReason::Failed(error)));
             }
-            // A closed stream cannot be resumed (XEP-0198 §7), so Gajim would forget its session and leave its rooms.
+            // A closed stream cannot be resumed (XEP-0198 §7), so Gajim would forget its session
+            // and leave its rooms.
             (_, Input::End(error)) if self.skips_stream_close(&error) => {
                 return step.push(Effect::Close(CloseReason::Failed(error)));
             }
@@ -172,7 +174,8 @@ impl Stream {
                 | Input::NotResumed(_)
                 | Input::Timeout(Timeout::Ack)),
             ) => Ok(self.handle_sm_input(state, input, step)),
-            // An answer that comes too late, as after an abort. The caller has handled the first seven inputs.
+            // An answer that comes too late, as after an abort. The caller has handled the
+            // first seven inputs.
             (
                 state,
                 Input::End(_)
@@ -231,7 +234,8 @@ impl Stream {
         }
     }
 
-    /// Parses `bytes` up to the next XML event, and handles the event. Returns whether there was one.
+    /// Parses `bytes` up to the next XML event, and handles the event. Returns
+    /// whether there was one.
     pub(super) fn advance(&mut self, bytes: &mut &[u8], step: &mut StreamStep<'_>) -> bool {
         if self.take_ack_element(bytes, step) {
             return true;
@@ -349,7 +353,8 @@ impl Stream {
                     _ => Err(StreamCondition::InvalidNamespace.into()),
                 }
             }
-            // This happens only with WebSocket and BOSH. In an XML document, no element precedes the header.
+            // This happens only with WebSocket and BOSH. In an XML document, no element
+            // precedes the header.
             (State::Opening | State::Reopening, ..) => Err(StreamError::with_text(
                 StreamCondition::BadFormat,
                 "a stream begins with <open/>",
@@ -405,7 +410,8 @@ impl Stream {
         self.is_header_sent = false;
     }
 
-    /// Ends the stream with an error. Writes the server's header first if necessary (RFC 6120 §4.9.1.2).
+    /// Ends the stream with an error. Writes the server's header first if necessary
+    /// (RFC 6120 §4.9.1.2).
     pub(super) fn fail(&mut self, error: StreamError, step: &mut StreamStep<'_>) {
         if !self.is_header_sent {
             self.write_header(None, step);

@@ -1,13 +1,15 @@
-//! Decodes the client's WebSocket frames as their bytes arrive, and encodes the server's (RFC 6455 §5).
+//! Decodes the client's WebSocket frames as their bytes arrive, and encodes the
+//! server's (RFC 6455 §5).
 //!
-//! Frames are not buffered: their text goes to the XML reader as it arrives. So the limits of the reader apply, whatever
-//! length a frame declares.
+//! Frames are not buffered: their text goes to the XML reader as it arrives. So the limits of the
+//! reader apply, whatever length a frame declares.
 
 /// Bytes of the longest header of a frame.
 const HEADER_BYTES_MAX: usize = 14;
 /// Bytes of the largest control frame (§5.5).
 const CONTROL_BYTES_MAX: u64 = 125;
-/// The maximum number of empty data frames in a row. Control frames do not count: answers to keep-alives are empty.
+/// The maximum number of empty data frames in a row. Control frames do not count: answers to
+/// keep-alives are empty.
 const EMPTY_FRAMES_MAX: u8 = 16;
 
 const FIN: u8 = 0x80;

@@ -20,7 +20,8 @@ use crate::site::SiteId;
 use crate::store::{Query, Reply, Store, StoreError, Write};
 use crate::upload::FileLocation;
 
-/// A host that yields before each request to the store, so that tests can interleave and interrupt operations.
+/// A host that yields before each request to the store, so that tests can interleave and
+/// interrupt operations.
 pub struct TestHost<'a> {
     world: RefCell<&'a mut World>,
     options: Options,

@@ -6,8 +6,8 @@ use super::{Event, World};
 use crate::machine::{OpenRequest, ReplicaEntry, RunningRequest};
 
 impl World {
-    /// The owner of an account dies after [`World::store_is_full`]. The waiting writes lose their continuations, and the open
-    /// requests run again.
+    /// The owner of an account dies after [`World::store_is_full`]. The waiting writes lose their
+    /// continuations, and the open requests run again.
     pub fn fail_over(&mut self, account: &str) {
         let account = BareJid::new(account).expect("the test's JID is valid");
         for event in self.unwritten.iter_mut().flatten() {

@@ -32,7 +32,8 @@ pub fn stanza(xml: &str) -> Stanza {
         .expect("the test's stanza is valid")
 }
 
-/// Makes these options those of the primary site `verona`. The site `mantua` has the number 1 and the prefix `mantua-`.
+/// Makes these options those of the primary site `verona`. The site `mantua` has the number 1 and
+/// the prefix `mantua-`.
 pub fn enable_sites(options: &Options) {
     let site = |name: &str| Site {
         name: name.into(),

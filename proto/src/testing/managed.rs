@@ -19,7 +19,8 @@ pub struct SmCounts {
 }
 
 impl World {
-    /// The client enables stream management. Returns the id and the time limit in seconds for resumption.
+    /// The client enables stream management. Returns the id and the time limit in
+    /// seconds for resumption.
     pub fn enables(
         &mut self,
         client: Client,
@@ -59,7 +60,8 @@ impl World {
         self.sockets[client.0].counted
     }
 
-    /// A client that has just logged in requests to resume a session; see [`World::resumed`] for the result.
+    /// A client that has just logged in requests to resume a session; see
+    /// [`World::resumed`] for the result.
     pub fn resumes(&mut self, account: &str, id: &str, h: u32) -> Client {
         let account = BareJid::new(account).expect("the test's JID is valid");
         self.request_session(
@@ -71,7 +73,8 @@ impl World {
         )
     }
 
-    /// The result of the resumption. The error contains the number of handled stanzas if it is known.
+    /// The result of the resumption. The error contains the number of handled
+    /// stanzas if it is known.
     pub fn resumed(&self, client: Client) -> Option<Result<Resumption, Option<u32>>> {
         self.sockets[client.0].resumed.clone()
     }

@@ -1,7 +1,8 @@
-//! A small environment for tests in one thread: sessions, rooms, a store in memory, and the routing between them.
+//! A small environment for tests in one thread: sessions, rooms, a store in memory, and the
+//! routing between them.
 //!
-//! Machines are created on demand and dropped when idle, so only stored data remains. Every change is also applied to a
-//! second copy of the machine, which must stay equal.
+//! Machines are created on demand and dropped when idle, so only stored data remains. Every change
+//! is also applied to a second copy of the machine, which must stay equal.
 
 pub mod accounts;
 mod external;
@@ -53,7 +54,8 @@ pub struct World {
     pub queue: QueueState,
     /// The current date. The cluster time moves with it, except in [`World::step_clock`].
     pub now: Timestamp,
-    /// The cluster time minus the date, in milliseconds. It is large, so that a test fails if code confuses the two.
+    /// The cluster time minus the date, in milliseconds. It is large, so that a test fails if
+    /// code confuses the two.
     time_offset: u64,
     /// Stanzas for other domains, in order.
     pub outside: Vec<Stanza>,
@@ -167,8 +169,8 @@ impl World {
         }
     }
 
-    /// Logs in (the account is created if needed), binds a resource and sends initial presence. Stanzas received
-    /// meanwhile are removed.
+    /// Logs in (the account is created if needed), binds a resource and sends initial presence.
+    /// Stanzas received meanwhile are removed.
     pub fn enter(&mut self, jid: &str) -> Client {
         let client = self.bind(jid);
         self.says(client, "<presence/>");
@@ -214,7 +216,8 @@ impl World {
 
     /// The same for a parsed stanza.
     pub fn says_stanza(&mut self, client: Client, stanza: Stanza) {
-        // A stream removes internal elements. Requests keep them here, to test that machines check their senders too.
+        // A stream removes internal elements. Requests keep them here, to test that machines check
+        // their senders too.
         let stanza = if stanza.is_request() {
             stanza
         } else {
@@ -364,7 +367,8 @@ impl World {
             .map(Replicated::machine)
     }
 
-    /// From now on the store's answers, and the node's answers to sessions, wait until [`World::store_answers`].
+    /// From now on the store's answers, and the node's answers to sessions, wait until
+    /// [`World::store_answers`].
     pub fn store_waits(&mut self) {
         self.answers = Some(VecDeque::new());
     }
@@ -403,7 +407,8 @@ impl World {
             assert!(steps < 100_000, "this never ends");
             self.step(event);
         }
-        // The date stands still, so a reloaded account would give the number of a sleeping session to a new one.
+        // The date stands still, so a reloaded account would give the number of a sleeping
+        // session to a new one.
         let features = &self.features;
         self.sessions
             .retain(|_, it| !it.machine().is_idle() || features.sleeping_devices(it.machine()) > 0);

@@ -1,5 +1,5 @@
-//! A machine and its replica. The replica only applies the changes and must stay equal, so every test in a [`super::World`] checks
-//! event sourcing.
+//! A machine and its replica. The replica only applies the changes and must stay equal, so every
+//! test in a [`super::World`] checks event sourcing.
 
 use jid::BareJid;
 

@@ -1,7 +1,8 @@
-//! A bucket of an S3-compatible store. Clients upload and download there by signed URLs, so no file passes a node.
+//! A bucket of an S3-compatible store. Clients upload and download there by signed URLs, so no
+//! file passes a node.
 //!
-//! The signature is version 4 of AWS in the query. It is written here because the libraries for S3 either sign neither
-//! length nor type, or bring an HTTP client along.
+//! The signature is version 4 of AWS in the query. It is written here because the libraries for S3
+//! either sign neither length nor type, or bring an HTTP client along.
 
 use std::fmt::Write as _;
 
@@ -110,7 +111,8 @@ impl Bucket {
         self.signed_url("DELETE", &location.path(), &[], now)
     }
 
-    /// The URL for a request of the server itself. The names in `query` are in lower case and in order.
+    /// The URL for a request of the server itself. The names in `query` are in lower
+    /// case and in order.
     pub fn signed_url(
         &self,
         method: &str,
@@ -130,7 +132,8 @@ impl Bucket {
         )
     }
 
-    /// Signs a URL ("Authenticating Requests: Using Query Parameters" in the API reference of Amazon S3).
+    /// Signs a URL ("Authenticating Requests: Using Query Parameters" in the API
+    /// reference of Amazon S3).
     fn sign(&self, permit: &SignedRequest<'_>, now: Timestamp) -> String {
         // 2013-05-24T00:00:00.000Z becomes 20130524T000000Z.
         let stamp = datetime::stamp(now).replace(['-', ':'], "");

@@ -1,7 +1,8 @@
 //! File uploads (XEP-0363): the URLs of files, and the permission to upload them.
 //!
-//! The address of a file names the day of its upload slot, an unpredictable id, and the file. The address for the upload also
-//! carries the agreed length and type, with a signature. So every node can take an upload, and no node remembers upload slots.
+//! The address of a file names the day of its upload slot, an unpredictable id, and the file. The
+//! address for the upload also carries the agreed length and type, with a signature. So every node
+//! can take an upload, and no node remembers upload slots.
 
 mod bucket;
 #[cfg(test)]
@@ -17,7 +18,8 @@ use crate::uri::{decode, encode};
 
 pub use bucket::{AccessKey, Bucket};
 
-/// Seconds from the request for a slot to the start of the upload. XEP-0363 §9 recommends about 300.
+/// Seconds from the request for a slot to the start of the upload. XEP-0363 §9
+/// recommends about 300.
 const SLOT_SECONDS: u64 = 300;
 /// Bytes of a random id: 24 characters.
 const ID_BYTES: usize = 18;
@@ -29,7 +31,8 @@ const MS_PER_DAY: u64 = 86_400_000;
 /// The day of all imported files. It lies in the far future, so they do not expire.
 pub const IMPORTED_DAY: u64 = 99_999;
 
-/// Types that a browser may show by itself, because they carry no script. A browser saves files of any other type.
+/// Types that a browser may show by itself, because they carry no script. A browser saves files
+/// of any other type.
 const MEDIA: [(&str, &str); 19] = [
     ("jpg", "image/jpeg"),
     ("jpeg", "image/jpeg"),
@@ -128,8 +131,8 @@ impl Upload {
         UploadSlot { put, get, location }
     }
 
-    /// The upload that the server has agreed to, from the query of the upload's address. `None`: the signature is
-    /// invalid, or the slot has expired.
+    /// The upload that the server has agreed to, from the query of the upload's address. `None`:
+    /// the signature is invalid, or the slot has expired.
     pub fn verify_slot(
         &self,
         location: &FileLocation,
@@ -210,7 +213,8 @@ impl FileLocation {
         })
     }
 
-    /// The location of a file that another server offered at `…/RANDOM/NAME`. The path is not percent-encoded.
+    /// The location of a file that another server offered at `…/RANDOM/NAME`. The path is
+    /// not percent-encoded.
     ///
     /// Operators choose the beginning of such paths, so only the last two segments count.
     pub fn imported(path: &str) -> Option<Self> {
@@ -287,7 +291,8 @@ pub fn day(at: Timestamp) -> u64 {
     at.0 / MS_PER_DAY
 }
 
-/// The file name for a URL, without a path. A name without a known extension gets the extension of its media type.
+/// The file name for a URL, without a path. A name without a known extension gets the extension
+/// of its media type.
 fn file_name(name: &str, media_type: Option<&str>) -> String {
     let name = name.rsplit(['/', '\\']).next().unwrap_or_default();
     let mut name: String = name.chars().filter(|c| !c.is_control()).collect();

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::{Collection, Key, StoreError};
 
-/// Declares a table beside the type of its values, and adds it to the catalogue. The fields are those of [`Table`].
+/// Declares a table beside the type of its values, and adds it to the catalogue. The fields are
+/// those of [`Table`].
 ///
 /// ```text
 /// table! {
@@ -85,7 +86,8 @@ pub struct Table {
     pub shape: Shape,
     /// The kind of its record owners.
     pub owner: RecordOwner,
-    /// The effect of removing an account or a room. The removal of a domain erases its records in all tables.
+    /// The effect of removing an account or a room. The removal of a domain erases its
+    /// records in all tables.
     pub removal: Removal,
     /// The effect of moving an account or a room to another site.
     pub moved: Moved,
@@ -93,7 +95,8 @@ pub struct Table {
     pub readers: Readers,
     /// The effect of an undecodable value on a read.
     pub damaged: Damaged,
-    /// Whether backups contain it, which is the default. Tables that describe running processes or derive from others say `false`.
+    /// Whether backups contain it, which is the default. Tables that describe running processes or
+    /// derive from others say `false`.
     pub backup: bool,
     /// The special treatment by the store. The default is none.
     pub flags: &'static [Flag],
@@ -123,7 +126,8 @@ pub enum RecordOwner {
     Room,
     /// An account, a room or a publish-subscribe node.
     Address,
-    /// A domain or one of its services. If the table moves, its fields are addresses, and each moves with its address.
+    /// A domain or one of its services. If the table moves, its fields are addresses, and each
+    /// moves with its address.
     Domain,
     /// The cluster, or a part of it such as a queue or a link.
     Cluster,
@@ -132,7 +136,8 @@ pub enum RecordOwner {
 /// See [`Table::removal`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Removal {
-    /// The record is erased. In a table of a domain, the code that removes an address must remove its field.
+    /// The record is erased. In a table of a domain, the code that removes an address
+    /// must remove its field.
     Erase,
     /// As `Erase`. If a directory gives the name to another user, a disabled account keeps a copy.
     Retire,
@@ -173,9 +178,11 @@ pub enum Flag {
     Indexed,
     /// The map grows with a domain. A store must find a page without reading all names.
     Paged,
-    /// The table decides who has access. Each node keeps all recent changes, and repeats them in order if the store loses them.
+    /// The table decides who has access. Each node keeps all recent changes, and repeats them in
+    /// order if the store loses them.
     Access,
-    /// As `Access`, but only for removals, because each login can add a value. A repeated write never undoes a later removal.
+    /// As `Access`, but only for removals, because each login can add a value. A repeated write
+    /// never undoes a later removal.
     Revocable,
 }
 
@@ -194,7 +201,8 @@ impl Table {
         Key::new(self.name, owner.as_ref())
     }
 
-    /// Counts and logs a value that cannot be decoded, and returns the error for the reader. `field` is empty for a document.
+    /// Counts and logs a value that cannot be decoded, and returns the error for the reader.
+    /// `field` is empty for a document.
     #[cold]
     pub fn report_damage(&self, owner: &str, field: &str) -> StoreError {
         /// After so many lines for a table, the intervals between lines double.

@@ -1,25 +1,28 @@
-//! The conversation of an archived message, as a number. A store has an index of these numbers, so it finds the messages with one contact
-//! without reading the others.
+//! The conversation of an archived message, as a number. A store has an index of these numbers, so
+//! it finds the messages with one contact without reading the others.
 //!
-//! Two contacts can have the same number, so the caller must still compare the addresses of the messages.
+//! Two contacts can have the same number, so the caller must still compare the
+//! addresses of the messages.
 
 use std::borrow::Cow;
 
 use sha1::{Digest, Sha1};
 
-/// The number of the conversation with a contact, whose address is bare. Stores keep it, so it never changes.
+/// The number of the conversation with a contact, whose address is bare. Stores keep it,
+/// so it never changes.
 pub fn with(contact: &str) -> u32 {
     let [a, b, c, d, ..]: [u8; 20] = Sha1::digest(contact).into();
     u32::from_be_bytes([a, b, c, d])
 }
 
-/// The number of the conversation in the archive of `owner` that has messages between these bare addresses.
+/// The number of the conversation in the archive of `owner` that has messages between
+/// these bare addresses.
 pub fn between(owner: &str, from: &str, to: &str) -> u32 {
     with(if from == owner { to } else { from })
 }
 
-/// The number of the conversation that an entry in the archive of `owner` belongs to. Messages to oneself are a conversation with
-/// one's own address.
+/// The number of the conversation that an entry in the archive of `owner` belongs to. Messages to
+/// oneself are a conversation with one's own address.
 pub(crate) fn of_entry(owner: &str, xml: &[u8]) -> u32 {
     let [from, to] =
         ["from", "to"].map(|name| attribute(xml, name).unwrap_or(Cow::Borrowed(owner)));

@@ -1,6 +1,7 @@
 //! The interface of the store, as data: three shapes (document, map, log), queries and writes.
 //!
-//! A feature declares a [`table!`], which builds its queries and writes. Backends see only names and bytes.
+//! A feature declares a [`table!`], which builds its queries and writes. Backends see
+//! only names and bytes.
 
 pub mod catalogue;
 pub mod collection;
@@ -29,14 +30,17 @@ pub struct Key {
     /// The collection.
     #[serde(deserialize_with = "deserialize_collection")]
     pub collection: Collection,
-    /// The owner: a bare JID or a domain. Its slot decides where the data is stored and which node may write it.
+    /// The owner: a bare JID or a domain. Its slot decides where the data is stored and which
+    /// node may write it.
     pub owner: Box<str>,
 }
 
-/// The maximum number of unknown collection names. They come from newer versions, and stay in memory for ever.
+/// The maximum number of unknown collection names. They come from newer versions, and stay
+/// in memory for ever.
 const UNKNOWN_COLLECTIONS_MAX: usize = 256;
 
-/// Reads the name of a collection. An unknown name is interned, because writes from newer versions must still be executed.
+/// Reads the name of a collection. An unknown name is interned, because writes from newer versions
+/// must still be executed.
 fn deserialize_collection<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Collection, D::Error> {
@@ -65,8 +69,8 @@ impl Key {
         }
     }
 
-    /// The tag of an entry of this log. A store finds the entries with one tag without reading the others. Only archives of accounts
-    /// have tags, one for each contact.
+    /// The tag of an entry of this log. A store finds the entries with one tag without reading the
+    /// others. Only archives of accounts have tags, one for each contact.
     pub fn tag(&self, entry: &[u8]) -> Option<u32> {
         (self.collection == collection::ARCHIVE).then(|| conversation::of_entry(&self.owner, entry))
     }
@@ -79,7 +83,8 @@ pub enum Query {
     Document(Key),
     /// A field of a map, answered as [`Reply::Document`].
     Field(Key, String),
-    /// Some fields of a map, answered as [`Reply::Map`]. A field that does not exist is missing there.
+    /// Some fields of a map, answered as [`Reply::Map`]. A field that does not
+    /// exist is missing there.
     Fields(Key, BTreeSet<String>),
     /// All fields of a map.
     Map(Key),
@@ -94,20 +99,23 @@ pub enum Query {
     Tagged(Key, Page, u32),
     /// The number of fields of a map or entries of a log.
     Count(Key),
-    /// The size of some entries of a log. The store reads them all, so ask for a few thousand at once.
+    /// The size of some entries of a log. The store reads them all, so ask for a
+    /// few thousand at once.
     Size(Key, Page),
-    /// Entries of an archive that can match a search: all that match, and some others. A store without a full-text index answers with
-    /// all entries. This query does not cross links.
+    /// Entries of an archive that can match a search: all that match, and some others. A store
+    /// without a full-text index answers with all entries. This query does not cross links.
     #[serde(skip)]
     Search(Key, Page, Arc<Search>),
 }
 
-/// A full-text search. An entry matches if its text contains all terms, also as parts of longer words.
+/// A full-text search. An entry matches if its text contains all terms, also as
+/// parts of longer words.
 #[derive(Debug)]
 pub struct Search {
     /// The terms. They contain no white space.
     pub terms: Vec<String>,
-    /// Returns the text of an entry. Stores keep an index of the results, so all searches of a log must use the same function.
+    /// Returns the text of an entry. Stores keep an index of the results, so all searches of a log
+    /// must use the same function.
     pub text_of: fn(&[u8]) -> String,
 }
 
@@ -127,7 +135,8 @@ impl PartialEq for Search {
 
 impl Eq for Search {}
 
-/// A range of the entries of a log. The reply has them in ascending order of id, also if `newest` is set.
+/// A range of the entries of a log. The reply has them in ascending order of id, also
+/// if `newest` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
     /// Only entries with a greater id.
@@ -264,7 +273,8 @@ pub enum Write {
     SetField(Key, String, #[serde(with = "byte_list")] Vec<u8>),
     /// Removes one field of a map.
     RemoveField(Key, String),
-    /// Adds an entry to a log. Ids rise (microseconds since 1970, made unique by the owner) and stay below 2^53.
+    /// Adds an entry to a log. Ids rise (microseconds since 1970, made unique by the owner)
+    /// and stay below 2^53.
     Append(Key, u64, #[serde(with = "byte_list")] Vec<u8>),
     /// Removes the entries of a log up to and including this id.
     Trim(Key, u64),
@@ -272,7 +282,8 @@ pub enum Write {
     RemoveEntry(Key, u64),
     /// Removes a whole document, map or log.
     Remove(Key),
-    /// Sets a document if it has the expected value. The other writes of the batch take effect in both cases.
+    /// Sets a document if it has the expected value. The other writes of the batch take
+    /// effect in both cases.
     Swap(Box<Swap>),
     /// A condition: the batch fails with [`StoreError::Stale`] unless the document has this value.
     /// Conditions precede the other writes of their batch. They do not cross links.
@@ -280,7 +291,8 @@ pub enum Write {
     Require(Key, Vec<u8>),
 }
 
-/// An atomic compare-and-set of a document. The writer reads the document afterwards to learn the result.
+/// An atomic compare-and-set of a document. The writer reads the document afterwards
+/// to learn the result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Swap {
     /// The document.
@@ -347,7 +359,8 @@ pub enum StoreError {
     /// The store cannot be reached, or its queue is full. Trying again later may help.
     #[error("the store is unavailable: {0}")]
     Unavailable(String),
-    /// A newer owner of the slot has written, or a [`Write::Require`] has failed. The writer must stop.
+    /// A newer owner of the slot has written, or a [`Write::Require`] has failed.
+    /// The writer must stop.
     #[error("the slot or the lock has a newer owner")]
     Stale,
     /// The store answered with an error.
@@ -368,6 +381,7 @@ pub enum QueueState {
     Stalled,
     /// The queue has reached its limit. New messages are refused.
     Full,
-    /// The queue has reached twice its limit. Everything that can cause a write is refused, except for leaving.
+    /// The queue has reached twice its limit. Everything that can cause a write is refused,
+    /// except for leaving.
     Overfull,
 }

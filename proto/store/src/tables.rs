@@ -1,4 +1,5 @@
-//! Typed tables. They build queries and writes, and decode the replies. An `owner` is that of [`Key::owner`].
+//! Typed tables. They build queries and writes, and decode the replies. An `owner` is that
+//! of [`Key::owner`].
 
 use std::fmt::Display;
 use std::marker::PhantomData;
@@ -214,7 +215,8 @@ impl<S, V> Deref for Typed<S, V> {
 }
 
 impl<S: 'static, V: 'static> Typed<S, V> {
-    /// Gives types to a table. A table whose fields have different types has one such value for each type.
+    /// Gives types to a table. A table whose fields have different types has one such
+    /// value for each type.
     pub const fn new(table: &'static Table, codec: Codec<V>) -> Self {
         Self {
             table,
@@ -313,10 +315,11 @@ impl<V: 'static> Document<V> {
         Write::Require(self.key(owner), (self.encode)(value))
     }
 
-    /// Changes the value by compare-and-set, and returns the stored value. `change` returns `None` to write nothing.
+    /// Changes the value by compare-and-set, and returns the stored value. `change` returns
+    /// `None` to write nothing.
     ///
-    /// `change` runs again if the store has another value afterwards, which can already include the change. Two writers of equal
-    /// values both succeed.
+    /// `change` runs again if the store has another value afterwards, which can already include the
+    /// change. Two writers of equal values both succeed.
     ///
     /// # Errors
     /// The error of `change` or the store, or [`StoreError::Unavailable`] after 16 conflicts.
@@ -454,7 +457,8 @@ impl<K: Field + ?Sized, V: 'static> Map<K, V> {
     }
 }
 
-/// A position in a long map. Each method returns `None` at the end. A page can be empty before the end.
+/// A position in a long map. Each method returns `None` at the end. A page can be
+/// empty before the end.
 pub struct Pages<K: ?Sized, V> {
     map: Map<K, V>,
     key: Key,
@@ -521,7 +525,8 @@ impl<K: Field + ?Sized, V: 'static> Pages<K, V> {
 }
 
 impl<V: 'static> Log<V> {
-    /// Some entries with their ids. Skipped entries shorten the result, so a reader of many pages uses [`Typed::decode_value`].
+    /// Some entries with their ids. Skipped entries shorten the result, so a reader of many pages
+    /// uses [`Typed::decode_value`].
     pub fn page(self, owner: impl AsRef<str>, page: Page) -> Select<Vec<(u64, V)>> {
         self.select(Query::Page(self.key(owner), page), Self::decode)
     }

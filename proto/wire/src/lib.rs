@@ -1,50 +1,60 @@
 //! Records that nodes of different versions exchange, and the rules for changing them.
 //!
-//! During a rolling upgrade a cluster has nodes of two versions. Each node reads and writes its own [`VERSION`] of the
-//! records and the one before. Two nodes use the lower of their versions.
+//! During a rolling upgrade a cluster has nodes of two versions. Each node reads and writes its own
+//! [`VERSION`] of the records and the one before. Two nodes use the lower of their versions.
 //!
-//! These rules apply from the first release on. Until then a record may change in place, together with its golden file.
+//! These rules apply from the first release on. Until then a record may change in place, together
+//! with its golden file.
 //!
 //! # What crosses links
-//! Messages, snapshots of machines, their changes, and the delivery tracker are positional: the bytes carry no field names. To change
-//! such a type, raise [`NEXT`] once per release and mark each addition with the number of [`VERSION`]:
+//! Messages, snapshots of machines, their changes, and the delivery tracker are positional: the
+//! bytes carry no field names. To change such a type, raise [`NEXT`] once per release and mark each
+//! addition with the number of [`VERSION`]:
 //!
-//! - **A new field** gets `#[serde(default, with = "Since::<N>")]`. An older node is not sent the field. Read from an older
-//!   node, the field has its default.
-//! - **A new variant** has one field, with `#[serde(with = "VariantSince::<N>")]`. It cannot be written for an older node:
-//!   the sender gets an error at once. An owner then sends a snapshot in place of the change; a request is refused.
-//! - **A list in a snapshot whose elements may be new variants** is written by [`known`], which leaves those out.
-//!   A snapshot must always be writable, or the older node can neither keep the replica nor take the machine over.
-//! - Nothing else changes: no field or variant is removed, reordered, or gets another type. Once no supported version lacks
-//!   an addition (two versions later), its mark can go.
+//! - **A new field** gets `#[serde(default, with = "Since::<N>")]`. An older node is not sent the
+//!   field. Read from an older node, the field has its default.
+//! - **A new variant** has one field, with `#[serde(with = "VariantSince::<N>")]`. It cannot be
+//!   written for an older node: the sender gets an error at once. An owner then sends a snapshot in
+//!   place of the change; a request is refused.
+//! - **A list in a snapshot whose elements may be new variants** is written by [`known`], which
+//!   leaves those out. A snapshot must always be writable, or the older node can neither keep the
+//!   replica nor take the machine over.
+//! - Nothing else changes: no field or variant is removed, reordered, or gets another type. Once no
+//!   supported version lacks an addition (two versions later), its mark can go.
 //!
-//! A node refuses messages for a kind of entity that it does not know, and keeps no replica of such an entity.
+//! A node refuses messages for a kind of entity that it does not know, and keeps no replica
+//! of such an entity.
 //!
-//! State of features needs none of this: `hooks/state.rs` sends it as JSON, and carries state along that it does not know.
+//! State of features needs none of this: `hooks/state.rs` sends it as JSON, and carries state along
+//! that it does not know.
 //!
 //! # What is stored
-//! Documents are JSON and stanzas are XML, so they name their fields. A new field has `#[serde(default)]`, and no field is
-//! required that an older version did not write. Older versions ignore unknown fields. When an older version replaces
-//! a document, the new fields in it are lost: data of a new feature belongs into a collection of its own.
+//! Documents are JSON and stanzas are XML, so they name their fields. A new field has
+//! `#[serde(default)]`, and no field is required that an older version did not write. Older
+//! versions ignore unknown fields. When an older version replaces a document, the new fields in it
+//! are lost: data of a new feature belongs into a collection of its own.
 //!
-//! A field that restricts access has no default, so its loss is damage. An `Option` needs `deserialize_with` for that.
-//! If stored values can lack such a field, the type has `deny_unknown_fields` instead, as credentials do.
-//! A new field of such a type takes two versions: the first only reads and keeps it, and the second sets it.
+//! A field that restricts access has no default, so its loss is damage. An `Option` needs
+//! `deserialize_with` for that. If stored values can lack such a field, the type has
+//! `deny_unknown_fields` instead, as credentials do. A new field of such a type takes two versions:
+//! the first only reads and keeps it, and the second sets it.
 //!
-//! `proto/features/src/tests/golden/` has the stored data of all versions, and `actors/src/testing/golden/` the bytes of every record. Tests compare them.
+//! `proto/features/src/tests/golden/` has the stored data of all versions, and
+//! `actors/src/testing/golden/` the bytes of every record. Tests compare them.
 
 use std::cell::Cell;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::Error};
 
-/// The next version. The build feature `next-version` uses it and adds a field and a variant to each kind of record. So tests can
-/// run clusters of two versions.
+/// The next version. The build feature `next-version` uses it and adds a field and a variant to
+/// each kind of record. So tests can run clusters of two versions.
 pub const NEXT: u8 = 12;
 
 /// The oldest version that any node of this code supports.
 pub const OLDEST: u8 = 11;
 
-/// The version of the records that this build writes. It also reads and writes the one before, from [`OLDEST`] on.
+/// The version of the records that this build writes. It also reads and writes the one before,
+/// from [`OLDEST`] on.
 pub const VERSION: u8 = if cfg!(feature = "next-version") {
     NEXT
 } else {
@@ -71,7 +81,8 @@ impl Drop for VersionGuard {
     }
 }
 
-/// The version in which this thread writes and reads records: this node's own, unless they cross a link.
+/// The version in which this thread writes and reads records: this node's own, unless
+/// they cross a link.
 #[inline]
 pub fn version() -> u8 {
     CURRENT_VERSION.get()
@@ -140,8 +151,8 @@ impl<const N: u8> VariantSince<N> {
     }
 }
 
-/// Serde adapter for a list of bytes. The record has the same form without it, but then each byte is written and read by itself, which
-/// takes a hundred times as long.
+/// Serde adapter for a list of bytes. The record has the same form without it, but then each byte
+/// is written and read by itself, which takes a hundred times as long.
 pub mod byte_list {
     use serde::de::{Error, SeqAccess, Visitor};
     use serde::{Deserializer, Serializer};

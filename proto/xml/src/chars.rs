@@ -21,11 +21,12 @@ pub(super) fn limit_exceeded(text: impl Into<String>) -> StreamError {
     StreamError::with_text(StreamCondition::PolicyViolation, text)
 }
 
-/// Checks that bytes are UTF-8 and legal characters. Returns the number of checked bytes, which is lower than the
-/// length only if the last character is incomplete.
+/// Checks that bytes are UTF-8 and legal characters. Returns the number of checked bytes, which is
+/// lower than the length only if the last character is incomplete.
 ///
 /// # Errors
-/// `unsupported-encoding` (RFC 6120 §11.6), or `not-well-formed` for a control character (XML 1.0 §2.2).
+/// `unsupported-encoding` (RFC 6120 §11.6), or `not-well-formed` for a control
+/// character (XML 1.0 §2.2).
 pub(super) fn check(bytes: &[u8]) -> Result<usize, StreamError> {
     let is_control = |byte: u8| byte < 0x20 && !is_space(byte);
     // Most text is legal ASCII, which one pass confirms.
@@ -102,7 +103,8 @@ pub(super) fn name_len(text: &str) -> usize {
         .map_or(text.len(), |(at, _)| at)
 }
 
-/// Reads the reference at the start of `text`. Returns the character and the length of the reference.
+/// Reads the reference at the start of `text`. Returns the character and the
+/// length of the reference.
 ///
 /// # Errors
 /// `restricted-xml` for an entity that XML does not predefine, `not-well-formed` for anything else.
@@ -144,7 +146,8 @@ pub(super) fn reference(text: &str) -> Result<(char, usize), StreamError> {
     Ok((c, name.len() + 2))
 }
 
-/// Checks the references in a text. The text must not contain the end of a CDATA section (XML 1.0 §2.4).
+/// Checks the references in a text. The text must not contain the end of a CDATA
+/// section (XML 1.0 §2.4).
 ///
 /// # Errors As [`reference()`].
 pub(super) fn check_text(text: &str) -> Result<(), StreamError> {

@@ -1,5 +1,5 @@
-//! The parser for one child of a stream, whose bytes may arrive in parts. It checks well-formedness, namespaces and
-//! limits, and notes the positions of the parts that routing needs.
+//! The parser for one child of a stream, whose bytes may arrive in parts. It checks
+//! well-formedness, namespaces and limits, and notes the positions of the parts that routing needs.
 
 use std::borrow::Cow;
 use std::hash::{BuildHasher, RandomState};
@@ -13,10 +13,11 @@ use crate::ns;
 use crate::stanza::{Facts, Payload};
 use crate::stream::{StreamCondition, StreamError};
 
-/// The maximum length of the namespace of a prefixed attribute, in bytes. Attributes are compared by namespace.
+/// The maximum length of the namespace of a prefixed attribute, in bytes. Attributes are
+/// compared by namespace.
 const URI_BYTES_MAX: usize = 1024;
-/// Up to this number, declarations and attributes are searched one by one. Further ones are found by hash or by order,
-/// so that the work for each byte is limited.
+/// Up to this number, declarations and attributes are searched one by one. Further ones are found
+/// by hash or by order, so that the work for each byte is limited.
 const LINEAR_MAX: usize = 8;
 /// Hash buckets for the declarations beyond [`LINEAR_MAX`].
 const BUCKETS: usize = 64;
@@ -38,7 +39,8 @@ pub(super) enum Token {
     Cdata(Span),
 }
 
-/// The prefixes and namespaces that the stream header declares. The default namespace has an empty prefix.
+/// The prefixes and namespaces that the stream header declares. The default namespace
+/// has an empty prefix.
 pub(super) type StreamNamespaces = Vec<(Box<str>, Box<str>)>;
 
 /// Parses one child of a stream. Positions are relative to its first byte.
@@ -48,7 +50,8 @@ pub(super) struct ElementParser {
     search: Search,
     open: Vec<OpenElement>,
     scopes: Vec<Scope>,
-    /// The newest declaration of each hash bucket. Empty unless there are more than [`LINEAR_MAX`] declarations.
+    /// The newest declaration of each hash bucket. Empty unless there are more than
+    /// [`LINEAR_MAX`] declarations.
     bucket_heads: Vec<u16>,
     attributes: Vec<Attribute>,
     /// The last token was the start of an empty element.
@@ -70,7 +73,8 @@ pub(super) struct ElementParser {
     pub(super) children: usize,
     /// The number of elements at all depths.
     pub(super) elements: usize,
-    /// The offsets at which children need an added `xmlns`. Empty if their default namespace is `jabber:client`.
+    /// The offsets at which children need an added `xmlns`. Empty if their default namespace
+    /// is `jabber:client`.
     pub(super) undeclared: Vec<usize>,
     /// The end of the content.
     pub(super) content_end: usize,
@@ -147,8 +151,8 @@ impl ElementParser {
         };
     }
 
-    /// Continues with the input, and returns the end of the element once it is complete. `bytes` start with the first
-    /// byte of the element, which is `<`.
+    /// Continues with the input, and returns the end of the element once it is complete. `bytes`
+    /// start with the first byte of the element, which is `<`.
     ///
     /// # Errors The input is not XML, or XML that XMPP or the limits forbid.
     pub(super) fn read(
@@ -446,8 +450,8 @@ impl ElementParser {
         Ok(())
     }
 
-    /// Checks that the names of attributes are unique, also after their prefixes are resolved (Namespaces in XML 1.0
-    /// §6.3).
+    /// Checks that the names of attributes are unique, also after their prefixes are resolved
+    /// (Namespaces in XML 1.0 §6.3).
     fn check_attributes(
         &mut self,
         bytes: &[u8],
@@ -493,7 +497,8 @@ impl ElementParser {
         Ok(())
     }
 
-    /// The namespace of an attribute. If the stream header declares it, also the bit of that declaration.
+    /// The namespace of an attribute. If the stream header declares it, also the bit
+    /// of that declaration.
     fn namespace<'a>(
         &'a self,
         bytes: &'a [u8],
@@ -530,7 +535,8 @@ impl ElementParser {
         self.scopes.iter().take(LINEAR_MAX).rev().find(is_it)
     }
 
-    /// The namespace of a prefix. If the stream header declares it, also the bit of that declaration.
+    /// The namespace of a prefix. If the stream header declares it, also the bit
+    /// of that declaration.
     pub(super) fn resolve<'a>(
         &'a self,
         bytes: &'a [u8],
@@ -541,7 +547,8 @@ impl ElementParser {
             return Some((scope.uri.of(bytes), 0));
         }
         let prefix = prefix.raw(bytes);
-        // Empty prefixes are common, and their comparison as slices is slow: so only their lengths are compared.
+        // Empty prefixes are common, and their comparison as slices is slow: so only their
+        // lengths are compared.
         let is_it = |declared: &[u8]| {
             if prefix.is_empty() {
                 declared.is_empty()

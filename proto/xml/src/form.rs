@@ -1,8 +1,9 @@
 //! Data forms (XEP-0004) with the `FORM_TYPE` field of XEP-0068.
 //!
-//! All submitted forms follow one rule. An omitted field keeps its setting (§3.5), and each reader of [`Form`] returns `None` for it.
-//! An empty field clears a text or a list (§3.6). `<field/>` and `<field><value/></field>` are both empty.
-//! A boolean or a choice cannot be empty, so [`Form::boolean`] and [`Form::filled`] read an empty field as omitted.
+//! All submitted forms follow one rule. An omitted field keeps its setting (§3.5), and each reader
+//! of [`Form`] returns `None` for it. An empty field clears a text or a list (§3.6). `<field/>` and
+//! `<field><value/></field>` are both empty. A boolean or a choice cannot be empty, so
+//! [`Form::boolean`] and [`Form::filled`] read an empty field as omitted.
 
 use jid::Jid;
 use minidom::Element;
@@ -114,7 +115,8 @@ impl Form {
             .children_of(self.fields.iter().map(Field::to_element))
     }
 
-    /// Reads an `<x/>` element. `<reported/>` and `<item/>` are ignored, because clients do not send them to a server.
+    /// Reads an `<x/>` element. `<reported/>` and `<item/>` are ignored, because clients do not
+    /// send them to a server.
     ///
     /// # Errors
     /// `bad-request` if the element is not a form.

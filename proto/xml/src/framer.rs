@@ -1,5 +1,5 @@
-//! Cuts the server's output into elements, for test clients and load generators. It counts tags and parses nothing. The server has a reader
-//! of its own, so the two do not share mistakes.
+//! Cuts the server's output into elements, for test clients and load generators. It counts tags and
+//! parses nothing. The server has a reader of its own, so the two do not share mistakes.
 
 use memchr::memmem;
 use memchr::{memchr, memchr3};

@@ -1,4 +1,5 @@
-//! Reads the head of a stanza from its start tag, and separates its children as bytes that are valid in any stream.
+//! Reads the head of a stanza from its start tag, and separates its children as bytes that are
+//! valid in any stream.
 
 use std::ops::Range;
 
@@ -14,7 +15,8 @@ use crate::ns;
 use crate::stanza::{Condition, IqType, Kind, Parts, PresenceType, StanzaError};
 use crate::stream::{StreamCondition, StreamError};
 
-/// Children up to this size are copied, because that is cheaper than keeping the buffer in which they arrived.
+/// Children up to this size are copied, because that is cheaper than keeping the buffer in
+/// which they arrived.
 const COPY_BYTES_MAX: usize = 4 * 1024;
 
 /// A stanza without its children.
@@ -38,7 +40,8 @@ pub(super) enum Inner {
 }
 
 impl Inner {
-    /// The bytes of the children. They come from `buffer` if the stanza is there, otherwise from `whole`.
+    /// The bytes of the children. They come from `buffer` if the stanza is there,
+    /// otherwise from `whole`.
     pub(super) fn into_bytes(self, buffer: Vec<u8>, whole: &[u8]) -> Bytes {
         match self {
             Self::At(range) if buffer.is_empty() => Bytes::copy_from_slice(&whole[range]),
@@ -76,8 +79,8 @@ impl Head {
                 b"to" => match Jid::new(&value) {
                     Ok(jid) => stanza.to = Some(jid),
                     Err(reason) => {
-                        // The error has the original address as its sender, so that the client can see which address
-                        // was wrong.
+                        // The error has the original address as its sender, so that the client can
+                        // see which address was wrong.
                         let mut from = Vec::new();
                         writer::attribute("from", &value, &mut from);
                         extra.push_str(&String::from_utf8_lossy(&from));
@@ -121,8 +124,8 @@ impl Head {
     }
 }
 
-/// An element that contains only text and no namespaces or references, as in SASL and stream management. `None` if the
-/// element must be parsed completely.
+/// An element that contains only text and no namespaces or references, as in SASL and stream
+/// management. `None` if the element must be parsed completely.
 pub(super) fn text_only_element(parser: &ElementParser, bytes: &[u8]) -> Option<Element> {
     let text = bytes
         .get(parser.root.content..parser.content_end)

@@ -1,4 +1,5 @@
-//! The XML of XMPP: a strict streaming reader (RFC 6120 §11), a writer, stanzas, errors, namespaces and data forms.
+//! The XML of XMPP: a strict streaming reader (RFC 6120 §11), a writer, stanzas, errors,
+//! namespaces and data forms.
 
 mod chars;
 mod element_parser;

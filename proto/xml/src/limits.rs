@@ -1,7 +1,8 @@
 //! The limits for one child of a stream: its size, its depth, and its expansion.
 //!
-//! A tree copies the namespace into each element, and the writer declares it again wherever it changes. The parser adds up
-//! these costs without building a tree, so a stanza is refused before it causes them.
+//! A tree copies the namespace into each element, and the writer declares it again wherever it
+//! changes. The parser adds up these costs without building a tree, so a stanza is refused
+//! before it causes them.
 
 use super::chars::limit_exceeded;
 use crate::stream::{Profile, StreamError};
@@ -24,9 +25,11 @@ impl Limits {
 const DEPTH_MAX: u16 = 64;
 /// The maximum number of attributes of one element from a peer, including namespace declarations.
 const ATTRIBUTES_MAX: u32 = 64;
-/// The maximum depth of stored XML, with its wrappers. Writing, cloning and dropping a tree are recursive.
+/// The maximum depth of stored XML, with its wrappers. Writing, cloning and dropping a
+/// tree are recursive.
 const LOCAL_DEPTH_MAX: u16 = 512;
-/// Levels that are reserved for two wrappers of XEP-0297, for example a mention inside an archive result.
+/// Levels that are reserved for two wrappers of XEP-0297, for example a mention inside
+/// an archive result.
 const WRAPPER_DEPTH: usize = 6;
 /// Bytes that addresses, stamps and wrappers may add to a forwarded stanza on a shared stream.
 const WRAPPER_BYTES: usize = 32 * 1024;
@@ -37,14 +40,18 @@ const STAMP_ATTRIBUTES: usize = 5;
 /// The maximum number of namespace declarations in scope, over all depths.
 const SCOPES_MAX: usize = 256;
 
-/// A namespace up to this length in bytes can be used any number of times. All namespaces that Muster interprets are shorter.
+/// A namespace up to this length in bytes can be used any number of times. All namespaces that
+/// Muster interprets are shorter.
 const NAMESPACE_BYTES_FREE: usize = 128;
-/// The limit for namespace bytes beyond [`NAMESPACE_BYTES_FREE`], summed over all elements and attributes.
+/// The limit for namespace bytes beyond [`NAMESPACE_BYTES_FREE`], summed over all
+/// elements and attributes.
 const LONG_NAMESPACE_BYTES_MAX: usize = 64 * 1024;
-/// Repeated declarations may take this multiple of the size of the content, plus [`DECLARATION_BYTES_FREE`].
+/// Repeated declarations may take this multiple of the size of the content, plus
+/// [`DECLARATION_BYTES_FREE`].
 const DECLARATION_FACTOR: usize = 4;
 const DECLARATION_BYTES_FREE: usize = 512;
-/// A tree may take this multiple of the size of the content, plus [`TREE_BYTES_FREE`]. A large roster takes about 30 times.
+/// A tree may take this multiple of the size of the content, plus [`TREE_BYTES_FREE`]. A large
+/// roster takes about 30 times.
 const TREE_FACTOR: usize = 32;
 const TREE_BYTES_FREE: usize = 2 * 1024 * 1024;
 /// The maximum size of a stanza from another site, and of its tree, in bytes.
@@ -80,7 +87,8 @@ pub(super) enum Source {
     Local,
 }
 
-/// The limits for one child of a stream. The fields are narrow, because each connection stores them.
+/// The limits for one child of a stream. The fields are narrow, because each
+/// connection stores them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
     bytes_max: u32,
@@ -150,7 +158,8 @@ impl Bounds {
         }
     }
 
-    /// The maximum number of namespace declarations in scope. The writer can add declarations to an accepted stanza.
+    /// The maximum number of namespace declarations in scope. The writer can add declarations to
+    /// an accepted stanza.
     pub(super) fn scopes_max(&self) -> usize {
         if self.source == Source::Local {
             usize::from(u16::MAX)
@@ -269,7 +278,8 @@ impl Cost {
             || self.declarations > DECLARATION_FACTOR * content + DECLARATION_BYTES_FREE
     }
 
-    /// Checks a stanza of this size from another site. A result can list many items, each with its own allowance.
+    /// Checks a stanza of this size from another site. A result can list many items, each with
+    /// its own allowance.
     pub(super) fn check_for_site(&self, bytes: usize, is_result: bool) -> Result<(), StreamError> {
         match self.tree > SITE_TREE_BYTES_MAX || !is_result && self.exceeds_stored(bytes) {
             true => Err(limit_exceeded(
@@ -279,18 +289,21 @@ impl Cost {
         }
     }
 
-    /// Whether stored XML of this size costs too much. The factor is doubled, because writing can shorten accepted XML.
+    /// Whether stored XML of this size costs too much. The factor is doubled, because writing can
+    /// shorten accepted XML.
     pub(super) fn exceeds_stored(&self, bytes: usize) -> bool {
         self.repeats_namespaces(bytes) || self.tree > 2 * TREE_FACTOR * bytes + TREE_BYTES_FREE
     }
 }
 
-/// The limits for stanzas that this server writes to a shared stream. The other side may end the stream beyond them.
+/// The limits for stanzas that this server writes to a shared stream. The other side may end the
+/// stream beyond them.
 #[derive(Clone, Copy, Debug)]
 pub struct Outbound(Bounds);
 
 impl Outbound {
-    /// The limits of a peer that accepts `bytes_max` bytes, and otherwise has the limits of this server.
+    /// The limits of a peer that accepts `bytes_max` bytes, and otherwise has the
+    /// limits of this server.
     pub fn new(limits: &Limits, bytes_max: usize) -> Self {
         Self(Bounds::new(limits).with_bytes_max(bytes_max))
     }

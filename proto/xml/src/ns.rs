@@ -119,7 +119,8 @@ pub const PUBSUB_AUTHORIZATION: &str = "http://jabber.org/protocol/pubsub#subscr
 pub const PUBSUB_METADATA: &str = "http://jabber.org/protocol/pubsub#meta-data";
 /// Headers of stanzas (XEP-0131).
 pub const SHIM: &str = "http://jabber.org/protocol/shim";
-/// Internal elements of publish-subscribe: the nodes that a client wants, and reports of its presence.
+/// Internal elements of publish-subscribe: the nodes that a client wants, and
+/// reports of its presence.
 pub const INTERESTS: &str = "urn:muster:interests";
 /// Tells a local room that an entering user has no account.
 pub const GUEST: &str = "urn:muster:guest";
@@ -155,7 +156,8 @@ pub const EXTERNAL_SERVICES: &str = "urn:xmpp:extdisco:2";
 pub const PUSH: &str = "urn:xmpp:push:0";
 /// The form in a push notification (XEP-0357 §7).
 pub const PUSH_SUMMARY: &str = "urn:xmpp:push:summary";
-/// Internal: the requests of the API about push registrations, and the outcomes of notifications that a node has sent.
+/// Internal: the requests of the API about push registrations, and the outcomes of notifications
+/// that a node has sent.
 pub const DIRECT_PUSH: &str = "urn:muster:push";
 /// Reports to administrators (XEP-0377).
 pub const REPORTING: &str = "urn:xmpp:reporting:1";

@@ -1,7 +1,8 @@
-//! A strict streaming reader of streams (RFC 6120 §11): it takes bytes and returns headers, stanzas and other elements.
+//! A strict streaming reader of streams (RFC 6120 §11): it takes bytes and returns headers, stanzas
+//! and other elements.
 //!
-//! Each byte is read once. A stanza that arrives in one piece is not copied except for its children, which stay
-//! unparsed. The size of an incomplete stanza is limited.
+//! Each byte is read once. A stanza that arrives in one piece is not copied except for its
+//! children, which stay unparsed. The size of an incomplete stanza is limited.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -20,16 +21,18 @@ use crate::stream::{Profile, StreamCondition, StreamError};
 
 /// The maximum size of a stream header and of elements that are not stanzas, in bytes.
 pub const NONZA_BYTES_MAX: usize = 16 * 1024;
-/// The maximum number of elements inside an element that is not a stanza. A tree takes some hundred times the memory of
-/// its text.
+/// The maximum number of elements inside an element that is not a stanza. A tree takes some hundred
+/// times the memory of its text.
 const NONZA_ELEMENTS_MAX: usize = 256;
-/// The reader skips this number of bytes of a stanza that exceeds the limit. A longer stanza ends the stream.
+/// The reader skips this number of bytes of a stanza that exceeds the limit. A longer
+/// stanza ends the stream.
 const EXCESS_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The same limit for a server or component stream, which many users share.
 const SHARED_EXCESS_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// A client that leaves more elements open in a skipped stanza loses its stream.
 const EXCESS_DEPTH_MAX: u32 = 8_192;
-/// The maximum number and total bytes of the namespace declarations in a stream header. Each stanza can need copies.
+/// The maximum number and total bytes of the namespace declarations in a stream header. Each
+/// stanza can need copies.
 const HEADER_NAMESPACES_MAX: usize = 32;
 const HEADER_NAMESPACE_BYTES_MAX: usize = 512;
 
@@ -40,12 +43,14 @@ pub enum Event {
     Header(Header),
     /// A message, presence or IQ.
     Stanza(Stanza),
-    /// A stanza without its wrong part, the error for the answer, and the text of `to` if that is not an address.
+    /// A stanza without its wrong part, the error for the answer, and the text of `to` if that
+    /// is not an address.
     Malformed(Stanza, StanzaError, Option<String>),
     /// A stanza of a component or a server, and the text of its `from`, which is not an address.
     InvalidSender(Stanza, String),
     /// The head of a stanza whose content was skipped, its size in bytes, and the reason.
-    /// `policy-violation` stands for an exceeded limit. Other reasons are faults in the XML of a component or a server.
+    /// `policy-violation` stands for an exceeded limit. Other reasons are faults in the XML of a
+    /// component or a server.
     Skipped(Stanza, usize, StreamError),
     /// Another element.
     Nonza(Element),
@@ -89,7 +94,8 @@ enum State {
 }
 
 thread_local! {
-    /// The parser for one child of a stream. All readers of a thread share it, so an idle connection needs none.
+    /// The parser for one child of a stream. All readers of a thread share it, so an idle
+    /// connection needs none.
     static SHARED_PARSER: Cell<Option<Box<ElementParser>>> = const { Cell::new(None) };
     /// The last start tag of a stream. Most clients send the same tag, and their readers share it.
     static LAST_TAG: RefCell<Arc<StreamTag>> = RefCell::default();
@@ -103,8 +109,9 @@ struct StreamTag {
     namespaces: StreamNamespaces,
 }
 
-/// The entry of [`StreamTag::namespaces`] that names the content namespace of a stream which is not a client's. No prefix can be
-/// written like this. Stanzas in that namespace are read as if they were in `jabber:client` (RFC 6120 §4.8.3).
+/// The entry of [`StreamTag::namespaces`] that names the content namespace of a stream which is not
+/// a client's. No prefix can be written like this. Stanzas in that namespace are read as if they
+/// were in `jabber:client` (RFC 6120 §4.8.3).
 pub(super) const CONTENT: &str = "*";
 
 /// Reads one stream.
@@ -166,12 +173,14 @@ impl Reader {
         self.bounds = self.bounds.with_bytes_max(bytes_max);
     }
 
-    /// The peer has logged in. Stanzas that exceed a limit do not end the stream: see [`Event::Skipped`].
+    /// The peer has logged in. Stanzas that exceed a limit do not end the stream: see
+    /// [`Event::Skipped`].
     pub fn skip_oversized(&mut self, peer: Profile) {
         self.bounds = self.bounds.with_source(Source::Peer(peer));
     }
 
-    /// A start tag that has the name and the namespace declarations of the stream. Another reader can continue after it.
+    /// A start tag that has the name and the namespace declarations of the stream. Another reader
+    /// can continue after it.
     pub fn start_tag(&self) -> String {
         let mut tag = format!("<{}", self.tag.name).into_bytes();
         for (prefix, uri) in self
@@ -199,7 +208,8 @@ impl Reader {
         self.buffer.len()
     }
 
-    /// Reads bytes from the front of `input` until an event is complete. Returns `None` when all bytes are read.
+    /// Reads bytes from the front of `input` until an event is complete. Returns `None` when
+    /// all bytes are read.
     ///
     /// # Errors The stream cannot continue. Later input is ignored.
     pub fn read(&mut self, input: &mut &[u8]) -> Result<Option<Event>, StreamError> {
@@ -237,7 +247,8 @@ impl Reader {
                 return self.skip(parser, input);
             }
             if self.buffer.is_empty() {
-                // White space between stanzas keeps the connection alive (RFC 6120 §4.6.1) and is not kept.
+                // White space between stanzas keeps the connection alive
+                // (RFC 6120 §4.6.1) and is not kept.
                 let space = input.iter().take_while(|byte| is_space(**byte)).count();
                 *input = &input[space..];
                 if input.is_empty() {
@@ -370,7 +381,8 @@ impl Reader {
         Ok(None)
     }
 
-    /// Reads the reduced start tag of a skipped child. On a shared stream, U+FFFD replaces malformed parts of its values.
+    /// Reads the reduced start tag of a skipped child. On a shared stream, U+FFFD replaces
+    /// malformed parts of its values.
     fn skipped_head(
         &self,
         parser: &mut ElementParser,
@@ -531,7 +543,8 @@ impl Reader {
     }
 }
 
-/// The event for a complete stanza, which loses its internal elements. Its bytes are in `buffer`, or else in `new`.
+/// The event for a complete stanza, which loses its internal elements. Its bytes are in
+/// `buffer`, or else in `new`.
 fn stanza_event(head: head::Head, buffer: Vec<u8>, new: &[u8], has_internal: bool) -> Event {
     let head::Head {
         mut stanza,
@@ -574,7 +587,8 @@ enum StreamPart {
     Child,
 }
 
-/// Continues to parse a child, the header or the end of the stream. Returns the part and its end, once complete.
+/// Continues to parse a child, the header or the end of the stream. Returns the part and its
+/// end, once complete.
 fn parse_part(
     state: State,
     parser: &mut ElementParser,

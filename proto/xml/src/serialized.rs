@@ -1,15 +1,18 @@
-//! Stored elements that go into a stanza as they are. That costs a small part of the time for a tree.
+//! Stored elements that go into a stanza as they are. That costs a small part of
+//! the time for a tree.
 
 use crate::chars::is_space;
 use crate::element_parser::{ElementParser, StreamNamespaces};
 use crate::limits::Bounds;
 
-/// One well-formed element that declares all its namespaces. So it has the same meaning inside any other element.
+/// One well-formed element that declares all its namespaces. So it has the same meaning inside
+/// any other element.
 #[derive(Clone, Copy, Debug)]
 pub struct Serialized<'a>(&'a [u8]);
 
 impl<'a> Serialized<'a> {
-    /// Checks stored XML. `None`: the XML is damaged, or only [`parse`](crate::parse) can read it correctly.
+    /// Checks stored XML. `None`: the XML is damaged, or only [`parse`](crate::parse) can
+    /// read it correctly.
     pub fn check(xml: &'a [u8]) -> Option<Self> {
         if !xml.starts_with(b"<") {
             return None;

@@ -1,7 +1,9 @@
-//! Finds the end of a stanza that exceeds a limit or has malformed XML. Only the attributes that an error needs are kept.
+//! Finds the end of a stanza that exceeds a limit or has malformed XML. Only the attributes that an
+//! error needs are kept.
 //!
-//! A stanza ends when all its elements are closed, or all elements with its own name. Both rules agree for well-formed XML.
-//! The second rule also finds the end after an element that lacks its end tag.
+//! A stanza ends when all its elements are closed, or all elements with its own name. Both
+//! rules agree for well-formed XML. The second rule also finds the end after an element that
+//! lacks its end tag.
 
 use memchr::{memchr, memchr2};
 
@@ -48,7 +50,8 @@ enum ScanState {
     CdataStart(usize),
     /// After `<!-`.
     CommentStart,
-    /// In a CDATA section, a comment or a processing instruction. `>` ends it after `needed` times the byte `closing`.
+    /// In a CDATA section, a comment or a processing instruction. `>` ends it after `needed` times
+    /// the byte `closing`.
     Section { closing: u8, needed: u8, seen: u8 },
 }
 
@@ -201,7 +204,8 @@ pub(super) struct StartTag {
 }
 
 impl StartTag {
-    /// Continues with these bytes. Returns the reduced tag as an empty element, once the tag is complete.
+    /// Continues with these bytes. Returns the reduced tag as an empty element, once
+    /// the tag is complete.
     pub(super) fn read(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
         for &byte in bytes {
             if self.quote.is_none() && (is_space(byte) || matches!(byte, b'/' | b'>')) {

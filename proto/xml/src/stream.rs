@@ -11,7 +11,8 @@ pub struct StreamError {
     pub condition: StreamCondition,
     /// A human-readable text in English.
     pub text: Option<String>,
-    /// The content of the condition's element: the address of `see-other-host` (RFC 6120 §4.9.3.19).
+    /// The content of the condition's element: the address of `see-other-host`
+    /// (RFC 6120 §4.9.3.19).
     pub address: Option<String>,
     /// The client's `h` and the number of sent stanzas, if `h` was too high (XEP-0198 §6).
     pub handled_too_high: Option<(u32, u32)>,
@@ -145,7 +146,8 @@ impl StreamError {
     }
 }
 
-/// The kind of the other side. It decides how that side authenticates, and for which addresses it may send.
+/// The kind of the other side. It decides how that side authenticates, and for which
+/// addresses it may send.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Profile {
     /// A client of an account.

@@ -1,4 +1,5 @@
-//! The reader against the specification, against every split of its bytes, and against another parser.
+//! The reader against the specification, against every split of its bytes, and
+//! against another parser.
 
 use proptest::prelude::*;
 use rxml::{Parse, WithOptions};
@@ -485,7 +486,8 @@ fn nearly_xml() -> impl Strategy<Value = String> {
     prop::collection::vec(piece, 0..12).prop_map(|pieces| pieces.concat())
 }
 
-/// The result of another parser for a stream: the number of children so far, and whether the stream is complete.
+/// The result of another parser for a stream: the number of children so far, and whether the
+/// stream is complete.
 fn other(text: &str) -> Result<(usize, bool), ()> {
     let mut parser = rxml::Parser::with_options(rxml::Options {
         max_token_length: 1 << 20,

@@ -1,4 +1,5 @@
-//! The tokens of XML: their ends, independent of how the bytes arrive, and the content of start tags.
+//! The tokens of XML: their ends, independent of how the bytes arrive, and the
+//! content of start tags.
 
 use memchr::{memchr, memchr2};
 
@@ -26,7 +27,8 @@ impl Span {
         &bytes[self.start..self.end]
     }
 
-    /// Whether both have the same bytes. Empty prefixes are common, and their comparison as slices is slow.
+    /// Whether both have the same bytes. Empty prefixes are common, and their comparison
+    /// as slices is slow.
     pub(super) fn equals(self, other: Self, bytes: &[u8]) -> bool {
         self.is_empty() && other.is_empty() || self.raw(bytes) == other.raw(bytes)
     }
@@ -49,8 +51,8 @@ pub(super) enum Kind {
     Cdata,
 }
 
-/// The progress in the search for the end of the present token. So each byte is examined once, also if bytes arrive one
-/// by one.
+/// The progress in the search for the end of the present token. So each byte is examined once, also
+/// if bytes arrive one by one.
 #[derive(Debug, Default)]
 pub(super) struct Search {
     /// The token does not end before this position.
@@ -180,7 +182,8 @@ pub(super) struct Attribute {
 }
 
 impl Attribute {
-    /// The prefix that the attribute declares, if it is a declaration. The default namespace has an empty prefix.
+    /// The prefix that the attribute declares, if it is a declaration. The default namespace
+    /// has an empty prefix.
     pub(super) fn declared(&self, bytes: &[u8]) -> Option<Span> {
         match (self.name.prefix.raw(bytes), self.name.local.raw(bytes)) {
             (b"", b"xmlns") => Some(Span::default()),
@@ -290,7 +293,8 @@ fn name(bytes: &[u8], at: usize, end: usize) -> Result<Name, StreamError> {
     })
 }
 
-/// The ASCII bytes that a name can contain. One table access replaces six comparisons for each byte.
+/// The ASCII bytes that a name can contain. One table access replaces six
+/// comparisons for each byte.
 const ASCII_NAME: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0_u8;

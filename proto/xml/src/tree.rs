@@ -1,4 +1,5 @@
-//! Builds trees with the parser of streams, so every accepted stanza has a tree and both count the same costs.
+//! Builds trees with the parser of streams, so every accepted stanza has a tree and both
+//! count the same costs.
 
 use minidom::Element;
 use minidom::rxml::{Namespace, NcName};
@@ -8,9 +9,11 @@ use super::element_parser::{ElementParser, StreamNamespaces, Token};
 use super::limits::{Bounds, Cost};
 use super::token::{self, Tag};
 
-/// Reads a whole element that this server has written or stored. Returns `None` if the XML is malformed.
+/// Reads a whole element that this server has written or stored. Returns `None` if
+/// the XML is malformed.
 ///
-/// Stored XML can exceed the [limits](super::limits) for its expansion. The tree omits the elements beyond them.
+/// Stored XML can exceed the [limits](super::limits) for its expansion. The tree omits the
+/// elements beyond them.
 pub fn parse(bytes: &[u8]) -> Option<Element> {
     let mut bytes = bytes.trim_ascii_start();
     if bytes.starts_with(b"<?") {
@@ -21,7 +24,8 @@ pub fn parse(bytes: &[u8]) -> Option<Element> {
     })
 }
 
-/// Reads a stanza in transit. Filters rely on the tree, so it omits nothing of a stanza that a stream has accepted.
+/// Reads a stanza in transit. Filters rely on the tree, so it omits nothing of a stanza that a
+/// stream has accepted.
 pub(crate) fn parse_accepted(bytes: &[u8]) -> Option<Element> {
     build(
         bytes,
@@ -102,7 +106,8 @@ fn element(
                 .to_owned()
                 .into(),
         };
-        // The library refuses some rare characters that XML allows in names. That must not hide the other content.
+        // The library refuses some rare characters that XML allows in names. That must not hide
+        // the other content.
         let Ok(name) = NcName::try_from(attribute.name.local.text(bytes)) else {
             continue;
         };

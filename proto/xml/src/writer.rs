@@ -1,11 +1,13 @@
-//! Writes elements and escaped text. The output declares each prefix where it uses it, so it is valid inside any element.
+//! Writes elements and escaped text. The output declares each prefix where it uses it, so it is
+//! valid inside any element.
 
 use minidom::rxml::Namespace;
 use minidom::{Element, Node};
 
 /// Escaping may always add this number of bytes to a text or a value.
 const GROWTH_BYTES_FREE: usize = 32;
-/// Beyond that, escaping may double the size, and add at most this number of bytes. Otherwise the shortest form is written.
+/// Beyond that, escaping may double the size, and add at most this number of bytes. Otherwise the
+/// shortest form is written.
 const GROWTH_BYTES_MAX: usize = 4 * 1024;
 /// Addresses and ids are shorter than this, in bytes.
 const HEAD_VALUE_BYTES_MAX: usize = 3 * 1024;
@@ -22,7 +24,8 @@ pub fn element(element: &Element, inherited: &str, out: &mut Vec<u8>) {
     });
 }
 
-/// Writes the tags of `parent` around these children. Only one child at a time needs to exist as a tree.
+/// Writes the tags of `parent` around these children. Only one child at a time needs
+/// to exist as a tree.
 pub fn list(
     parent: &Element,
     inherited: &str,
@@ -76,7 +79,8 @@ pub fn enclosing(
     out.push(b'>');
 }
 
-/// Writes ` name='value'`, the value escaped. Searches in archives rely on this form for addresses and ids.
+/// Writes ` name='value'`, the value escaped. Searches in archives rely on this form for
+/// addresses and ids.
 pub fn attribute(name: &str, value: &str, out: &mut Vec<u8>) {
     match value.len() {
         ..=HEAD_VALUE_BYTES_MAX => quoted(name, value, b'\'', in_attribute, out),
@@ -84,7 +88,8 @@ pub fn attribute(name: &str, value: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// Writes an attribute. A value with many special characters gets the rarer quote, and only the necessary escapes.
+/// Writes an attribute. A value with many special characters gets the rarer quote, and only the
+/// necessary escapes.
 pub(super) fn short_attribute(name: &str, value: &str, out: &mut Vec<u8>) {
     if !grows_much(value, in_attribute) {
         return quoted(name, value, b'\'', in_attribute, out);
@@ -118,14 +123,16 @@ fn quoted(
     out.push(quote);
 }
 
-/// Writes text, escaped so that it is safe between tags. Text with many special characters gets CDATA sections.
+/// Writes text, escaped so that it is safe between tags. Text with many special characters
+/// gets CDATA sections.
 pub fn text(text: &str, out: &mut Vec<u8>) {
     if !grows_much(text, in_text) {
         return escaped(text, in_text, out);
     }
     let mut start = 0;
     for (at, special) in text.match_indices(['\r', '>']) {
-        // A carriage return and the end of `]]>` always need a reference. The previous text may have ended with `]]`.
+        // A carriage return and the end of `]]>` always need a reference. The previous text may
+        // have ended with `]]`.
         if special == "\r" || at < 2 || text[..at].ends_with("]]") {
             section(&text[start..at], out);
             escaped(special, in_text, out);

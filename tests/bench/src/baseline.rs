@@ -1,5 +1,5 @@
-//! The baseline: a relay that forwards messages between paired sockets, with the same runtime as Muster. It parses no XMPP, so it
-//! shows the cost of sockets alone.
+//! The baseline: a relay that forwards messages between paired sockets, with the same runtime as
+//! Muster. It parses no XMPP, so it shows the cost of sockets alone.
 
 use std::cell::RefCell;
 use std::collections::HashMap;

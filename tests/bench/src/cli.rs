@@ -125,7 +125,8 @@ enum Command {
         #[arg(long)]
         core: Option<usize>,
     },
-    /// Hold bare sessions or phone-like users from one machine or several, and check that nothing is lost
+    /// Hold bare sessions or phone-like users from one machine or several, and check
+    /// that nothing is lost
     Run(million::Options),
     /// One of the processes that hold sessions for `run`
     #[command(hide = true)]
@@ -134,7 +135,8 @@ enum Command {
     Compare(compare::Options),
     /// Start three nodes, and measure the CPU time of a resumption at another node
     Resumptions(resumptions::Options),
-    /// Start two sites with a delay between them, and measure latency, throughput and memory beside their aims
+    /// Start two sites with a delay between them, and measure latency, throughput and
+    /// memory beside their aims
     Sites(site_bench::Options),
 }
 

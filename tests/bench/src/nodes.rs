@@ -1,4 +1,5 @@
-//! A cluster of Muster on this machine, started with `muster up` in a directory of its own, and stopped when it is dropped.
+//! A cluster of Muster on this machine, started with `muster up` in a directory of its own, and
+//! stopped when it is dropped.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -7,7 +8,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, bail};
 use muster_testbed::client::{Accounts, scram_keys};
 
-/// Node k has its STARTTLS port at the first port + 10k. The unencrypted port is one lower, the TLS port one higher.
+/// Node k has its STARTTLS port at the first port + 10k. The unencrypted port is one lower, the
+/// TLS port one higher.
 const PORTS_PER_NODE: u16 = 10;
 /// Where a node listens for components, counted from its first port.
 const COMPONENT: u16 = 4;
@@ -41,8 +43,8 @@ impl Nodes {
         Ok((first, first + PORTS + 2 * PORTS_PER_NODE))
     }
 
-    /// Starts `count` nodes with these settings and these arguments for `muster up`, and waits until they are ready.
-    /// `--port` and its value may only be the first two.
+    /// Starts `count` nodes with these settings and these arguments for `muster up`, and waits
+    /// until they are ready. `--port` and its value may only be the first two.
     pub(crate) fn start_with(
         program: &Path,
         directory: &Path,
@@ -112,7 +114,8 @@ impl Nodes {
             .to_owned())
     }
 
-    /// Starts the next node, whose files `muster up --prepare` has written. Returns its HTTP address.
+    /// Starts the next node, whose files `muster up --prepare` has written.
+    /// Returns its HTTP address.
     pub(crate) fn add(&mut self, settings: &[(&str, &str)]) -> anyhow::Result<SocketAddr> {
         let directory = self.directory.join(format!("node-{}", self.pids.len()));
         let mut serve = Command::new(&self.program);

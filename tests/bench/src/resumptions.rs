@@ -1,6 +1,8 @@
-//! `muster-bench resumptions`: the CPU time that a cluster spends on a client that resumes its session at another node.
+//! `muster-bench resumptions`: the CPU time that a cluster spends on a client that resumes its
+//! session at another node.
 //!
-//! Each client uses STARTTLS and SCRAM-SHA-1, and resumes once (XEP-0198 §5). Its session is passive then, as that of an idle phone.
+//! Each client uses STARTTLS and SCRAM-SHA-1, and resumes once (XEP-0198 §5). Its session is
+//! passive then, as that of an idle phone.
 
 use std::path::PathBuf;
 use std::time::Duration;

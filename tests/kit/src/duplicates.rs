@@ -1,7 +1,8 @@
 //! A client without I/O that causes stanzas of all kinds, and notices any that arrives twice.
 //! It also notices a request without a response, and an error for a change that must succeed.
 //!
-//! Each sent stanza has a unique mark in brackets. Responses, pushes, notifications and archive results repeat that mark.
+//! Each sent stanza has a unique mark in brackets. Responses, pushes, notifications and archive
+//! results repeat that mark.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,8 @@ const FIRST_PAGE: &str = "<set xmlns='http://jabber.org/protocol/rsm'><max>2</ma
 const CHANGE: &str = "change";
 /// The number of different stanzas that a probe sends in turn.
 const KINDS: usize = 11;
-/// A request has lost its response when the probe gets the response to one that it has sent so many stanzas later.
+/// A request has lost its response when the probe gets the response to one that it has sent so
+/// many stanzas later.
 const OVERTAKING_MAX: usize = 300;
 /// The id of the request from [`DuplicateProbe::compose_last`] ends with this text.
 const LAST: &str = "-last]";
@@ -33,7 +35,8 @@ struct OpenRequest {
 impl OpenRequest {
     /// Whether the response to `later` shows that this request has lost its response.
     ///
-    /// Flow control defers the queries of archives in their order, and lets any number of other requests pass.
+    /// Flow control defers the queries of archives in their order, and lets any number of
+    /// other requests pass.
     fn is_overtaken_by(&self, later: &Self) -> bool {
         self.position + OVERTAKING_MAX <= later.position
             && (self.archive.is_none() || self.archive == later.archive)
@@ -51,12 +54,14 @@ pub struct DuplicateProbe {
     received: BTreeSet<String>,
     /// The requests without a response by their ids.
     open: BTreeMap<String, OpenRequest>,
-    /// The receiver and the payload of the request that reverts an open change, by the id of that change.
+    /// The receiver and the payload of the request that reverts an open change, by the
+    /// id of that change.
     inverses: BTreeMap<String, (String, String)>,
 }
 
 impl DuplicateProbe {
-    /// A probe for the session with the full JID `address`, which writes to the account `peer`. No other session may have its `name`.
+    /// A probe for the session with the full JID `address`, which writes to the account `peer`. No
+    /// other session may have its `name`.
     pub fn new(name: String, address: String, peer: String, room: String) -> Self {
         let (received, open, inverses) = Default::default();
         Self {
@@ -110,7 +115,8 @@ impl DuplicateProbe {
         format!("<iq type='get' id='{id}'>{PING}</iq>")
     }
 
-    /// Creates a contact, a node or a room, which a later request removes. A second run of either request would fail.
+    /// Creates a contact, a node or a room, which a later request removes. A second run of either
+    /// request would fail.
     fn creation(&mut self) -> String {
         let (account, _) = self.address.split_once('/').unwrap_or_default();
         let (name, turn) = (
@@ -221,7 +227,8 @@ impl DuplicateProbe {
     /// Records a received stanza. Returns a stanza to send, if it needs one.
     ///
     /// # Errors
-    /// The session has received this stanza before, or another response to the same request. Or a response is false or missing.
+    /// The session has received this stanza before, or another response to the same request. Or a
+    /// response is false or missing.
     pub fn receive(&mut self, xml: &str) -> Result<Option<String>, String> {
         if identity(xml).is_some_and(|identity| !self.received.insert(identity)) {
             return Err(format!("{} receives this twice: {xml}", self.address));
@@ -289,7 +296,8 @@ fn domain_of(bare: &str) -> &str {
     bare.split_once('@').map_or(bare, |(_, domain)| domain)
 }
 
-/// The text that two copies of a stanza share. `None`: the stanza has no mark, or may have reached an earlier session, too.
+/// The text that two copies of a stanza share. `None`: the stanza has no mark, or may have reached
+/// an earlier session, too.
 fn identity(xml: &str) -> Option<String> {
     let [kind, from] =
         ["type", "from"].map(|name| attribute(xml.as_bytes(), name).unwrap_or_default());

@@ -1,6 +1,8 @@
-//! The tools that all tests share: a blocking XMPP client, waiting, and free ports. Each panics if it fails.
+//! The tools that all tests share: a blocking XMPP client, waiting, and free ports. Each
+//! panics if it fails.
 //!
-//! [`muster_dev`] has the launchers of databases and the proxy that delays and cuts, because `muster up` needs them too.
+//! [`muster_dev`] has the launchers of databases and the proxy that delays and cuts, because
+//! `muster up` needs them too.
 
 pub mod client;
 pub mod duplicates;

@@ -1,6 +1,8 @@
-//! A model of one sender and one receiver, which detects duplicates with the server's [`HandledNumbers`].
+//! A model of one sender and one receiver, which detects duplicates with the server's
+//! [`HandledNumbers`].
 //!
-//! The sender can repeat each unconfirmed message at any moment. The network can lose, reorder and duplicate all attempts.
+//! The sender can repeat each unconfirmed message at any moment. The network can lose, reorder and
+//! duplicate all attempts.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +19,8 @@ pub struct Duplicates {
     pub messages: u32,
     /// The distance between their numbers. The window of the receiver has 64 numbers.
     pub step: u32,
-    /// `false`: each message claims that all earlier ones are confirmed, so the receiver trusts its window.
+    /// `false`: each message claims that all earlier ones are confirmed, so the receiver
+    /// trusts its window.
     pub has_watermark: bool,
 }
 

@@ -1,11 +1,14 @@
 //! A model checker for the state machines [`Handover`](muster_cluster::handover::Handover) and
-//! [`ReplicaSet`](muster_cluster::ReplicaSet). Begin reading at [`Scenario`]. [`Duplicates`] and [`views`] are separate models.
+//! [`ReplicaSet`](muster_cluster::ReplicaSet). Begin reading at [`Scenario`]. [`Duplicates`] and
+//! [`views`] are separate models.
 //!
-//! The state machines are those of the server. The model supplies their surroundings: views, links, one entity and one sender.
-//! It has no clock. Each event can take any time, and a view can remove any node at any moment, as a timeout can.
+//! The state machines are those of the server. The model supplies their surroundings: views, links,
+//! one entity and one sender. It has no clock. Each event can take any time, and a view can remove
+//! any node at any moment, as a timeout can.
 //!
-//! The model assumes two things that [`views`] checks. All nodes get the same views in the same order.
-//! A node has stopped when the view that removes it is written. The second assumption is the lease, which needs clocks of similar speed.
+//! The model assumes two things that [`views`] checks. All nodes get the same views in the same
+//! order. A node has stopped when the view that removes it is written. The second assumption is the
+//! lease, which needs clocks of similar speed.
 
 mod duplicates;
 mod node;
@@ -56,7 +59,8 @@ pub enum Fence {
     FirstEpoch,
 }
 
-/// Explores all states, or stops at the first violation. Panics unless the model has a violation exactly if it `lacks_fence`.
+/// Explores all states, or stops at the first violation. Panics unless the model has a violation
+/// exactly if it `lacks_fence`.
 fn check<M>(model: M, lacks_fence: bool)
 where
     M: Model<

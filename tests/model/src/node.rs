@@ -1,4 +1,5 @@
-//! One node of the model. It gives events to the state machines and performs their actions, as `actors` does in the server.
+//! One node of the model. It gives events to the state machines and performs their actions, as
+//! `actors` does in the server.
 
 use muster_cluster::handover::{Action, Conditions, Handover, Route, Source, Transfer};
 use muster_cluster::{Epoch, Incarnation, ReplicaSet};

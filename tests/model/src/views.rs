@@ -1,9 +1,11 @@
-//! A model of views and leases, in which each node runs the server's [`Membership`](muster_cluster::membership::Membership).
-//! Begin reading at [`Views`]. The model supplies the surroundings: the driver, links with their pings, the store and clocks.
+//! A model of views and leases, in which each node runs the server's
+//! [`Membership`](muster_cluster::membership::Membership). Begin reading at [`Views`]. The model
+//! supplies the surroundings: the driver, links with their pings, the store and clocks.
 //!
-//! Time passes in *rounds* of about 250 ms. By default each node ticks once in a round, and all messages arrive in that round, oldest first.
-//! The checker explores all ways to insert a bounded number of [`Event`]s into this schedule.
-//! Safety is checked after each input of a node and each write of a view.
+//! Time passes in *rounds* of about 250 ms. By default each node ticks once in a round, and all
+//! messages arrive in that round, oldest first. The checker explores all ways to insert a
+//! bounded number of [`Event`]s into this schedule. Safety is checked after each input of a node
+//! and each write of a view.
 
 mod faults;
 mod links;
@@ -39,10 +41,12 @@ struct Views {
     repairs: u8,
     /// The only fault with which a history can begin.
     first: Option<Fault>,
-    /// Unless it is empty, a history has only these deviations, in this order. This replaces the four bounds above.
+    /// Unless it is empty, a history has only these deviations, in this order. This replaces the
+    /// four bounds above.
     script: Script,
-    /// `true`: an event can precede each message and tick, and the first event can be in any round of the first second.
-    /// `false`: an event can precede each round and each decisive message, and the first event precedes the first round.
+    /// `true`: an event can precede each message and tick, and the first event can be in any round
+    /// of the first second. `false`: an event can precede each round and each decisive message, and
+    /// the first event precedes the first round.
     is_fine: bool,
     /// The clock of any one node is slower than all others.
     has_drift: bool,
@@ -64,7 +68,8 @@ enum Planned {
     Drain,
 }
 
-/// A rule or an assumption on which safety rests. The model omits it by changing inputs or outputs of the state machine.
+/// A rule or an assumption on which safety rests. The model omits it by changing inputs or outputs
+/// of the state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fence {
     /// A voter does not vote against a node whose ping it has recently answered.
@@ -91,7 +96,8 @@ enum Fence {
     ClockSpeed,
     /// The store's vote does not restore an expired lease.
     KeyOnlyExtends,
-    /// A voter votes against no silent node for the time of a promise after the voters have changed.
+    /// A voter votes against no silent node for the time of a promise after the
+    /// voters have changed.
     WaitAfterChange,
     /// A node gives up its lease when it proposes to leave.
     LeaseGivenUp,

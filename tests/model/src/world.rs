@@ -174,7 +174,8 @@ impl World {
         &mut self.links[from * self.nodes.len() + to]
     }
 
-    /// The newest epoch whose acknowledgement can have reached a node from all members. It follows their older messages.
+    /// The newest epoch whose acknowledgement can have reached a node from all members. It follows
+    /// their older messages.
     pub fn acknowledged_epoch(&self, node: usize) -> Epoch {
         let of = |other: usize| {
             self.link(other, node)

@@ -1,4 +1,5 @@
-//! Compares the archive of each account and room (XEP-0313) with what its owner acknowledged and delivered.
+//! Compares the archive of each account and room (XEP-0313) with what its owner
+//! acknowledged and delivered.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +17,8 @@ use crate::store::Store;
 /// A message with the session in which it was sent.
 pub type SentMessage = (Message, u32);
 
-/// Reads the archive of each address from its store, and reports differences to the oracle. The accepted messages must be
-/// there.
+/// Reads the archive of each address from its store, and reports differences to the oracle. The
+/// accepted messages must be there.
 pub async fn compare(
     store_of: impl Fn(&str) -> Store,
     roles: &[Role],
@@ -48,9 +49,11 @@ pub async fn compare(
     }
 }
 
-/// Reports each accepted message that an archive has got only after its acknowledgement. The store must have recorded its appends.
+/// Reports each accepted message that an archive has got only after its acknowledgement. The store
+/// must have recorded its appends.
 ///
-/// A crash in between would have lost the message. So this check finds an early acknowledgement without that further fault.
+/// A crash in between would have lost the message. So this check finds an early acknowledgement
+/// without that further fault.
 pub fn check_commit_times(store: &Store, oracle: &Oracle) {
     let deliveries = oracle.deliveries();
     let mut archived = BTreeSet::new();
@@ -67,7 +70,8 @@ pub fn check_commit_times(store: &Store, oracle: &Oracle) {
             continue;
         };
 
-        // A peer without stream management gets no acknowledgement. Its message counts as accepted when it is sent.
+        // A peer without stream management gets no acknowledgement. Its message counts as
+        // accepted when it is sent.
         if delivery.acked == delivery.at {
             continue;
         }
@@ -106,8 +110,8 @@ fn written(xml: &[u8]) -> Option<SentMessage> {
     Message::read(stanza.attr("id")?)
 }
 
-/// The errors in an archive: acknowledged messages must be there, each of them once, in the order in which each session
-/// of the client received them.
+/// The errors in an archive: acknowledged messages must be there, each of them once, in the order
+/// in which each session of the client received them.
 fn differences(
     archive: &[SentMessage],
     acknowledged: &[Message],

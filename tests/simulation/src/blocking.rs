@@ -1,6 +1,7 @@
 //! A [`World`] for code that blocks, such as the scenes of `muster-tests`.
 //!
-//! The world has its own thread, and runs only while its caller waits. So the speed of the machine changes nothing.
+//! The world has its own thread, and runs only while its caller waits. So the speed of the
+//! machine changes nothing.
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -74,7 +75,8 @@ impl BlockingWorld {
         );
     }
 
-    /// Connects a client to a node. Each read and each write waits for [`PATIENCE`] of simulated time at most.
+    /// Connects a client to a node. Each read and each write waits for [`PATIENCE`] of
+    /// simulated time at most.
     ///
     /// # Panics
     /// The node does not run.
@@ -85,8 +87,9 @@ impl BlockingWorld {
         })
     }
 
-    /// As [`Self::dial`], through a proxy with stream management that resumes at the node `fallback`.
-    /// The client must log in with PLAIN, bind a resource, and then write whole elements.
+    /// As [`Self::dial`], through a proxy with stream management that resumes at the
+    /// node `fallback`. The client must log in with PLAIN, bind a resource, and then
+    /// write whole elements.
     pub fn dial_resuming(&self, site: SiteId, place: HostId, fallback: HostId) -> Box<dyn Pipe> {
         let ((writes, written), (output, received)) = (unbounded_channel(), unbounded_channel());
         let proxy = ResumingProxy::new(self.connect(site, place), output);
@@ -131,7 +134,8 @@ impl Drop for WorldThread {
     }
 }
 
-/// A client's end of a connection. Only the world's thread has the simulated clock, so the end moves there for each use.
+/// A client's end of a connection. Only the world's thread has the simulated clock, so the end
+/// moves there for each use.
 struct BlockingPipe {
     world: BlockingWorld,
     end: Option<End>,
@@ -175,7 +179,8 @@ impl Drop for BlockingPipe {
     }
 }
 
-/// A client's channels to its [`ResumingProxy`]. They move to the world's thread for each use, which keeps the order of tasks fixed.
+/// A client's channels to its [`ResumingProxy`]. They move to the world's thread for each use,
+/// which keeps the order of tasks fixed.
 struct ProxyPipe {
     world: BlockingWorld,
     ends: Option<(UnboundedSender<String>, UnboundedReceiver<Vec<u8>>)>,

@@ -1,4 +1,5 @@
-//! Clients that check [`Invariant::ChangeStays`]. Each blocks one address after the other (XEP-0191 §3.3), and reads its list again.
+//! Clients that check [`Invariant::ChangeStays`]. Each blocks one address after the other
+//! (XEP-0191 §3.3), and reads its list again.
 
 use std::convert::Infallible;
 use std::rc::Rc;

@@ -1,5 +1,5 @@
-//! Checks which node committed last for each address. A node with an older view must never commit after one with a
-//! newer view.
+//! Checks which node committed last for each address. A node with an older view must never commit
+//! after one with a newer view.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,8 +27,8 @@ struct CommitsState {
 struct LastCommits {
     /// The highest epoch of a commit.
     epoch: Epoch,
-    /// The nodes that committed in this epoch, in order. After a handover the old owner can complete what it had
-    /// started, but must not start anything.
+    /// The nodes that committed in this epoch, in order. After a handover the old owner can
+    /// complete what it had started, but must not start anything.
     by: Vec<HostId>,
 }
 
@@ -62,7 +62,8 @@ impl Commits {
         }
     }
 
-    /// Notes a handover to a node. An entity can pass several nodes and return to its first one within one epoch.
+    /// Notes a handover to a node. An entity can pass several nodes and return to its first
+    /// one within one epoch.
     pub fn note_handover(&self, kind: &'static str, address: &str, to: HostId) {
         if let Some(last) = self.0.lock().last.get_mut(&(kind, address.to_owned())) {
             last.by.retain(|node| *node != to);

@@ -1,4 +1,5 @@
-//! Scripted clients on a simulated cluster. These tests need slow links, or a fault at an exact moment.
+//! Scripted clients on a simulated cluster. These tests need slow links, or a fault
+//! at an exact moment.
 
 mod ack_requests;
 mod acknowledgements;

@@ -1,7 +1,8 @@
 //! A model of a node's processor. Without it, work takes no time.
 //!
-//! The node pays for the handshake of each client, for each read and write of a client's connection, and for each message of a link.
-//! Its clock advances with that work, and it does nothing else until the work is done.
+//! The node pays for the handshake of each client, for each read and write of a client's
+//! connection, and for each message of a link. Its clock advances with that work, and it does
+//! nothing else until the work is done.
 
 use std::io;
 use std::pin::Pin;
@@ -55,8 +56,8 @@ impl Cpu {
 
     /// What the node measures of its processor.
     ///
-    /// The processor time advances with each piece of work, like the node's clock.
-    /// The busy time counts only the past, because the node compares it with the time between two timers.
+    /// The processor time advances with each piece of work, like the node's clock. The busy time
+    /// counts only the past, because the node compares it with the time between two timers.
     pub fn usage(&self) -> CpuUsage {
         let Some(limited) = &*self.0.lock() else {
             return CpuUsage::IDLE;

@@ -55,7 +55,8 @@ pub fn skip(time: Duration) {
     SKIPPED.set(SKIPPED.get() + time);
 }
 
-/// Advances all wall clocks and the cluster time, so that the deadlines of entities pass. Running timers keep their delays.
+/// Advances all wall clocks and the cluster time, so that the deadlines of entities pass. Running
+/// timers keep their delays.
 pub fn skip_with_deadlines(time: Duration) {
     skip(time);
     SKIPPED_CLUSTER_TIME.set(SKIPPED_CLUSTER_TIME.get() + time);
@@ -66,12 +67,14 @@ pub fn set_clock_error(place: HostId, seconds: i64) {
     ERRORS.with_borrow_mut(|errors| errors.insert(place, seconds));
 }
 
-/// Shortens the time limits of all nodes, each by a factor that depends on this seed. `None` restores them.
+/// Shortens the time limits of all nodes, each by a factor that depends on this seed.
+/// `None` restores them.
 pub fn shorten_time_limits(seed: Option<u64>) {
     LIMITS_SEED.set(seed);
 }
 
-/// Nodes number their messages as real ones do. Skipped numbers take memory at their receivers, which would distort a measurement.
+/// Nodes number their messages as real ones do. Skipped numbers take memory at their receivers,
+/// which would distort a measurement.
 pub fn skip_no_numbers() {
     SKIPS_NUMBERS.set(false);
 }

@@ -1,8 +1,9 @@
-//! A component (XEP-0114) and the server of another domain. Both exchange messages with the clients, and drop their
-//! connections now and then.
+//! A component (XEP-0114) and the server of another domain. Both exchange messages with the
+//! clients, and drop their connections now and then.
 //!
-//! Neither protocol has resumption, so unconfirmed stanzas are sent again on the next connection. For the oracle each
-//! connection is a session: within it nothing arrives twice or out of order. [`Promise::Settled`] demands more.
+//! Neither protocol has resumption, so unconfirmed stanzas are sent again on the next connection.
+//! For the oracle each connection is a session: within it nothing arrives twice or out of order.
+//! [`Promise::Settled`] demands more.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -40,19 +41,23 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 /// If the confirmation takes longer, the peer assumes that its connection is dead.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// The promises to the peers that hold under the faults of a history (docs/federation.md, docs/components.md).
+/// The promises to the peers that hold under the faults of a history (docs/federation.md,
+/// docs/components.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Promise {
-    /// Only planned operations: nothing is lost or repeated. The peers keep their connections, and some have no stream management.
+    /// Only planned operations: nothing is lost or repeated. The peers keep their connections, and
+    /// some have no stream management.
     Settled,
     /// A single fault: a connection that survives it loses nothing.
     Confirmed,
-    /// Several faults: stanzas of the component can be lost in transit, because no acknowledgement covers them.
+    /// Several faults: stanzas of the component can be lost in transit, because no
+    /// acknowledgement covers them.
     Acknowledged,
 }
 
 impl Promise {
-    /// The promise under these faults. A history without any tests the connections that the peers drop.
+    /// The promise under these faults. A history without any tests the connections
+    /// that the peers drop.
     pub fn of(acts: &[ScheduledFault], are_borne: bool) -> Self {
         match are_borne {
             true if !acts.is_empty() && acts.iter().all(|act| act.fault.is_wanted()) => {
@@ -72,14 +77,16 @@ struct Peers {
 }
 
 impl Peers {
-    /// The session of a new connection. With one session, the oracle finds repetitions across connections.
+    /// The session of a new connection. With one session, the oracle finds repetitions
+    /// across connections.
     fn next_session(&self) -> u32 {
         self.sessions
             .set(self.sessions.get() + u32::from(self.promise != Promise::Settled));
         self.sessions.get()
     }
 
-    /// The time at which a peer drops its connection without a fault. Some connections last for the whole history.
+    /// The time at which a peer drops its connection without a fault. Some connections last for
+    /// the whole history.
     fn leave_time(&self, rng: &mut Rng) -> Option<Instant> {
         (self.promise != Promise::Settled).then(|| Instant::now() + rng.millis(1_000, 20_000))
     }
@@ -240,7 +247,8 @@ struct Sender {
     numbers: BTreeMap<usize, u32>,
     unconfirmed: VecDeque<Message>,
     said_last: bool,
-    /// The peer keeps the messages of this connection until they are confirmed. Otherwise each written one must arrive.
+    /// The peer keeps the messages of this connection until they are confirmed. Otherwise each
+    /// written one must arrive.
     repeats: bool,
 }
 
@@ -300,7 +308,8 @@ impl Sender {
                     }
                     let count = match (received.name.as_str(), received.attr("id")) {
                         ("a", _) => received.attr("h").and_then(|h| h.parse().ok()).map(|h: usize| h.wrapping_sub(confirmed)),
-                        // The answer to a ping promises nothing during faults. Afterwards it shows that the connection has survived.
+                        // The answer to a ping promises nothing during faults. Afterwards it shows
+                        // that the connection has survived.
                         ("iq", Some("ping")) => asked.map(|count| if self.oracle.phase() == Phase::Last { count } else { 0 }),
                         _ => None,
                     };
@@ -342,7 +351,8 @@ impl Sender {
         }
     }
 
-    /// The cluster has confirmed so many more messages. Returns their number, unless it is impossible.
+    /// The cluster has confirmed so many more messages. Returns their number,
+    /// unless it is impossible.
     fn confirm(&mut self, count: usize, session: u32) -> usize {
         if count > self.unconfirmed.len() {
             self.oracle.fault(
@@ -444,8 +454,8 @@ async fn serve(
     Ok(())
 }
 
-/// The other server's side of a connection that a node has opened: SASL EXTERNAL and stream management, or the check
-/// of a dialback key.
+/// The other server's side of a connection that a node has opened: SASL EXTERNAL and stream
+/// management, or the check of a dialback key.
 #[derive(Default)]
 pub struct Inbound {
     is_authenticated: bool,
@@ -456,7 +466,8 @@ pub struct Inbound {
 }
 
 impl Inbound {
-    /// Reads one element, and answers it if it belongs to the negotiation. Returns any other element.
+    /// Reads one element, and answers it if it belongs to the negotiation. Returns
+    /// any other element.
     pub async fn receive(
         &mut self,
         connection: &mut Connection,

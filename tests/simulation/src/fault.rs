@@ -145,9 +145,9 @@ impl Fault {
     }
 }
 
-/// Whether all promises hold under these faults: a single fault, also during a planned operation. If one of two nodes
-/// is stopped, the other holds the only replica until it is back, so another fault can lose data. The same holds
-/// while all nodes stop.
+/// Whether all promises hold under these faults: a single fault, also during a planned operation.
+/// If one of two nodes is stopped, the other holds the only replica until it is back, so another
+/// fault can lose data. The same holds while all nodes stop.
 pub fn are_borne(nodes: usize, acts: &[ScheduledFault]) -> bool {
     // A wrong clock weakens no promise.
     let acts = Vec::from_iter(
@@ -203,8 +203,8 @@ pub fn plan(nodes: usize, rng: &mut Rng) -> Vec<ScheduledFault> {
         .collect()
 }
 
-/// A fault during a planned operation, or shortly before or after it. Such histories contain most of the unexpected
-/// orders of events.
+/// A fault during a planned operation, or shortly before or after it. Such histories contain most
+/// of the unexpected orders of events.
 pub fn pair(nodes: usize, rng: &mut Rng) -> Vec<ScheduledFault> {
     let change = match rng.below(4) {
         0 => Fault::Drain(rng.below(nodes)),
@@ -225,8 +225,8 @@ pub fn pair(nodes: usize, rng: &mut Rng) -> Vec<ScheduledFault> {
     ]
 }
 
-/// A planned operation that overlaps a stalled connection, another fault, or both. Some stalls outlast every time limit
-/// of a handover.
+/// A planned operation that overlaps a stalled connection, another fault, or both. Some stalls
+/// outlast every time limit of a handover.
 pub fn overlap(nodes: usize, rng: &mut Rng) -> Vec<ScheduledFault> {
     let at = rng.millis(1_500, 3_000);
     let planned = match rng.below(6) {
@@ -402,7 +402,8 @@ async fn restart_in_turn(nodes: &Nodes, mut rng: Rng) {
     }
 }
 
-/// Stops these nodes in order, with this interval between the signals. With `restarts`, each starts as soon as it has ended.
+/// Stops these nodes in order, with this interval between the signals. With `restarts`, each starts
+/// as soon as it has ended.
 pub(crate) async fn stop_each(
     nodes: &Nodes,
     places: &[HostId],

@@ -1,5 +1,5 @@
-//! The events of a history with their virtual times. They are printed when a seed fails, and their hash compares two
-//! runs.
+//! The events of a history with their virtual times. They are printed when a seed fails, and their
+//! hash compares two runs.
 
 use std::cell::RefCell;
 use std::fmt::Write;

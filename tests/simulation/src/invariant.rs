@@ -12,35 +12,43 @@ pub enum FaultTolerance {
 /// An invariant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Invariant {
-    /// A stanza that was acknowledged is delivered, or stored until its receiver comes (XEP-0198 §4).
+    /// A stanza that was acknowledged is delivered, or stored until its receiver
+    /// comes (XEP-0198 §4).
     Kept,
-    /// The server does not return an acknowledged stanza as an error, unless the store is unavailable.
+    /// The server does not return an acknowledged stanza as an error, unless the
+    /// store is unavailable.
     NotRefused,
     /// A resumed session receives no stanza twice (XEP-0198 §5).
     NotDoubled,
-    /// A connection gets no stanza twice, and exactly one true response to each request, with or without stream management.
+    /// A connection gets no stanza twice, and exactly one true response to each request, with or
+    /// without stream management.
     OncePerConnection,
     /// Stanzas from one sender to one receiver arrive in order (RFC 6120 §10.1).
     PairOrder,
-    /// The same for chat states, which no archive keeps. An account that has lost both copies cannot recognise their repetition.
+    /// The same for chat states, which no archive keeps. An account that has lost both copies
+    /// cannot recognise their repetition.
     ChatStateOrder,
-    /// A session that has received two messages of a sender has also received the acknowledged ones between them.
+    /// A session that has received two messages of a sender has also received the acknowledged
+    /// ones between them.
     NoGap,
     /// No confirmed change of an account is undone.
     ChangeStays,
-    /// From its acknowledgement on, a message is in the archives of its sender and its receiver, or of its room (XEP-0313).
+    /// From its acknowledgement on, a message is in the archives of its sender and its receiver, or
+    /// of its room (XEP-0313).
     Stored,
     /// A message is in an archive once, in the order of delivery (XEP-0313).
     Archived,
     /// All occupants of a room receive messages in the same order (XEP-0045 §7.4).
     RoomOrder,
-    /// The number of handled stanzas never decreases, and never exceeds the number of sent stanzas (XEP-0198 §4).
+    /// The number of handled stanzas never decreases, and never exceeds the number of sent
+    /// stanzas (XEP-0198 §4).
     ExactCount,
     /// A client can resume its session at any node (XEP-0198 §5).
     SessionSurvives,
     /// An occupant of a room remains an occupant.
     RoomSurvives,
-    /// After another node has written to a slot, the former owner never writes to it again, and epochs do not decrease.
+    /// After another node has written to a slot, the former owner never writes to it again, and
+    /// epochs do not decrease.
     OneWriter,
     /// The same for commits to the machine of an address.
     OneOwner,
@@ -52,7 +60,8 @@ pub enum Invariant {
     ServiceReturns,
     /// When all is quiet, no delivery between nodes is in progress.
     NothingUnderWay,
-    /// The server answers a closing tag with its own only after the earlier messages are stored or refused (RFC 6120 §4.4).
+    /// The server answers a closing tag with its own only after the earlier messages are stored or
+    /// refused (RFC 6120 §4.4).
     CleanClose,
     /// Long after the last client has left, no node has an entity or a replica.
     NothingLeft,
@@ -60,7 +69,8 @@ pub enum Invariant {
     SessionsEnd,
     /// Without another fault, a node stops in order within its time limit.
     LeavesInTime,
-    /// Logins, chats and rooms within a site are not delayed by its links. No acknowledgement waits for another site.
+    /// Logins, chats and rooms within a site are not delayed by its links. No acknowledgement
+    /// waits for another site.
     LocalService,
     /// Without faults, the body of a message crosses each link at most once in each direction.
     OneCrossing,
@@ -68,9 +78,11 @@ pub enum Invariant {
     Residency,
     /// At most one site runs an address. Of concurrent creations of one name, at most one succeeds.
     OneHome,
-    /// After all faults, backlogs and moves end. Within a minute, home registries, presence and occupant lists are right.
+    /// After all faults, backlogs and moves end. Within a minute, home registries, presence and
+    /// occupant lists are right.
     SitesConverge,
-    /// No cut or move changes a subscription, an affiliation or an archive id, or invalidates a token.
+    /// No cut or move changes a subscription, an affiliation or an archive id, or
+    /// invalidates a token.
     DataUnchanged,
     /// A recovered site has everything that its standby had, and its peers refuse the old site.
     Recovery,
@@ -78,9 +90,11 @@ pub enum Invariant {
     Independence,
     /// No stanza crosses a wall between two groups, directly or through a room (docs/rules.md).
     WallHolds,
-    /// An acknowledged message has a record at its sender and at its receiver or room. All chains are intact (docs/journal.md).
+    /// An acknowledged message has a record at its sender and at its receiver or room. All chains
+    /// are intact (docs/journal.md).
     InJournal,
-    /// Each list of conversations counts exactly the archived texts after the read position (XEP-0430).
+    /// Each list of conversations counts exactly the archived texts after the read
+    /// position (XEP-0430).
     UnreadCounts,
 }
 

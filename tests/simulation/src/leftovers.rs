@@ -14,7 +14,8 @@ use crate::invariant::Invariant;
 use crate::oracle::Oracle;
 
 const RECEIVER: &str = "sessions";
-/// A session waits eleven minutes for its client. The rest is the time until it notices the loss, and until its account ends.
+/// A session waits eleven minutes for its client. The rest is the time until it notices the loss,
+/// and until its account ends.
 const SESSION_TIME_MAX: Duration = Duration::from_secs(740);
 
 /// The time for which an idle account keeps its idempotency keys.
@@ -63,7 +64,8 @@ pub(crate) async fn check(scene: &FaultTargets, oracle: &Oracle) {
         .for_each(|what| oracle.fault(Invariant::SessionsEnd, what));
 }
 
-/// The events that break the alternation of beginnings and ends, and the stored records of open sessions.
+/// The events that break the alternation of beginnings and ends, and the stored
+/// records of open sessions.
 pub(crate) async fn unpaired_events(scene: &FaultTargets) -> Vec<String> {
     let events = crate::platform::waiting(std::slice::from_ref(&scene.store), RECEIVER).await;
     assert!(!events.is_empty());

@@ -1,5 +1,6 @@
-//! Runs a whole cluster on one thread: real nodes with a simulated network, simulated clocks and a simulated store. A
-//! seed determines everything, so the same seed gives the same history to the millisecond.
+//! Runs a whole cluster on one thread: real nodes with a simulated network, simulated clocks
+//! and a simulated store. A seed determines everything, so the same seed gives the same history
+//! to the millisecond.
 
 mod archives;
 mod blocking;

@@ -70,7 +70,8 @@ struct State {
     stalls: BTreeMap<(HostId, HostId), StalledConnections>,
     /// Delays that are no faults.
     distances: BTreeMap<(HostId, HostId), Duration>,
-    /// Each direction of each connection, with its writer and its reader. `None`: nothing is recorded.
+    /// Each direction of each connection, with its writer and its reader. `None`:
+    /// nothing is recorded.
     recordings: Option<Vec<(HostId, HostId, Recording)>>,
     listeners: BTreeMap<(HostId, Port), Arc<Listener>>,
     /// Machines that do not answer at all, not even with a refusal.
@@ -170,7 +171,8 @@ impl Network {
             .sum()
     }
 
-    /// The bytes that the chosen writers have written to the chosen readers, one connection after the other.
+    /// The bytes that the chosen writers have written to the chosen readers, one
+    /// connection after the other.
     pub fn recorded(&self, is_chosen: impl Fn(HostId, HostId) -> bool) -> Vec<u8> {
         let mut bytes = vec![];
         for (from, to, recording) in self.0.state.lock().recordings.iter().flatten() {
@@ -209,7 +211,8 @@ impl Network {
         }
     }
 
-    /// Opens a connection. The attempt is refused without a listener, and never ends if no answer comes back.
+    /// Opens a connection. The attempt is refused without a listener, and never ends if no
+    /// answer comes back.
     pub async fn dial(&self, from: HostId, to: HostId, port: Port) -> io::Result<End> {
         self.dial_from(Ipv4Addr::LOCALHOST.into(), from, to, port)
             .await

@@ -1,5 +1,5 @@
-//! The nodes of a history. Each consists of all real parts of a node in its own local set. A paused node is not polled,
-//! and a killed node is dropped.
+//! The nodes of a history. Each consists of all real parts of a node in its own local set. A paused
+//! node is not polled, and a killed node is dropped.
 
 use std::cell::RefCell;
 use std::pin::Pin;
@@ -64,7 +64,8 @@ pub struct NodeConfig {
     pub storage: storage::Config,
     /// The limits between nodes.
     pub limits: Limits,
-    /// The number of initial nodes that own slots. The others only hold connections. Nodes that join later own slots.
+    /// The number of initial nodes that own slots. The others only hold connections. Nodes that
+    /// join later own slots.
     pub owners: usize,
     /// Nodes have two versions, and each changes its version with a restart.
     pub two_versions: bool,
@@ -497,8 +498,8 @@ fn features(options: &Options) -> Vec<Box<dyn Feature>> {
 }
 
 fn clock(since: Instant, ahead: Duration, rng: &mut Rng) -> Clock {
-    // Clocks run with an error of up to a tenth of a percent, and wall clocks differ by what time synchronisation
-    // allows.
+    // Clocks run with an error of up to a tenth of a percent, and wall clocks differ by what time
+    // synchronisation allows.
     let rate = 999 + rng.draw() % 3;
     let wild = rng.one_in(4);
     let rate = if wild { 950 + rng.draw() % 101 } else { rate };

@@ -1,5 +1,5 @@
-//! Records sent, acknowledged and received messages, and finds violations. If an acknowledgement was lost, the message
-//! may have been handled or not.
+//! Records sent, acknowledged and received messages, and finds violations. If an acknowledgement
+//! was lost, the message may have been handled or not.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -196,7 +196,8 @@ impl Oracle {
             .acked = Some(Instant::now());
     }
 
-    /// The message came back as an error. This is a violation if the sender had the right to send it.
+    /// The message came back as an error. This is a violation if the sender had
+    /// the right to send it.
     pub fn refused(&self, message: &Message, why: &str, may_speak: bool) {
         self.known
             .borrow_mut()
@@ -224,8 +225,8 @@ impl Oracle {
                 .and_then(|delivery| delivery.at)
     }
 
-    /// A client has received a message from offline storage. Newer messages overtake it if it cannot be read, so its
-    /// position is only checked if the store has not failed.
+    /// A client has received a message from offline storage. Newer messages overtake it if it
+    /// cannot be read, so its position is only checked if the store has not failed.
     pub fn received_stored(&self, client: usize, session: u32, message: &Message, of: u32) {
         let entry = ((client, session), message.clone(), of);
         if !self.has_store_failed_since(message) || !self.known.borrow_mut().once.insert(entry) {
@@ -313,7 +314,8 @@ impl Oracle {
             .or_insert_with(Instant::now);
     }
 
-    /// A client has received its own unavailable presence from a room. It may have asked to enter again already.
+    /// A client has received its own unavailable presence from a room. It may have asked to
+    /// enter again already.
     pub fn occupancy_ended(&self, client: usize, session: u32, room: usize) {
         self.known
             .borrow_mut()

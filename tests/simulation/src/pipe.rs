@@ -33,7 +33,8 @@ struct Direction {
     flying: VecDeque<(Instant, Bytes)>,
     bytes: usize,
     last: Instant,
-    /// The arrival time of the first write that is no control frame. It is the padding of the handshake.
+    /// The arrival time of the first write that is no control frame. It is the
+    /// padding of the handshake.
     padding_at: Option<Instant>,
     /// The same for the next such write. A stall holds back all data from one of these times on.
     first_message_at: Option<Instant>,
@@ -178,7 +179,8 @@ impl End {
     }
 }
 
-/// Whether a write between two nodes is a handshake, a ping or another control frame. The fifth byte of a frame is its kind.
+/// Whether a write between two nodes is a handshake, a ping or another control frame. The fifth
+/// byte of a frame is its kind.
 fn is_control_frame(bytes: &[u8]) -> bool {
     bytes.get(4) == Some(&1)
 }

@@ -1,4 +1,5 @@
-//! A wall, a journal and lists of conversations in a history. [`muster_kit::platform`] describes their four users.
+//! A wall, a journal and lists of conversations in a history. [`muster_kit::platform`]
+//! describes their four users.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -49,7 +50,8 @@ pub enum Defect {
     LostMarkers,
 }
 
-/// Switches on the lists of conversations, and a journal of all addresses. Without a sender, its records stay in the store.
+/// Switches on the lists of conversations, and a journal of all addresses. Without a sender, its
+/// records stay in the store.
 pub(crate) fn configure(options: &mut Options) {
     options.inbox = true;
     options.receivers = vec![Receiver::journal(JOURNAL, &["*"])];
@@ -70,7 +72,8 @@ pub(crate) struct Platform {
 }
 
 impl Platform {
-    /// Stores the groups and the wall at the first cluster. Then user `n` connects to the cluster `n`, modulo their number.
+    /// Stores the groups and the wall at the first cluster. Then user `n` connects to the cluster
+    /// `n`, modulo their number.
     pub async fn start(clusters: &[FaultTargets], defect: Option<Defect>, rng: &mut Rng) -> Self {
         clusters[0].nodes.spawn(0, async move |system| {
             let host = system.accounts();
@@ -140,7 +143,8 @@ impl Platform {
         self.phases.set_phase(Phase::Rest);
     }
 
-    /// Reports the violations of the three invariants. The journal must have the accepted messages of the oracle.
+    /// Reports the violations of the three invariants. The journal must have the accepted
+    /// messages of the oracle.
     pub async fn check(&self, stores: &[Store], oracle: &Oracle) {
         self.phases.set_phase(Phase::Last);
         let since = Instant::now();
@@ -194,7 +198,8 @@ pub(crate) async fn waiting(stores: &[Store], receiver: &str) -> Vec<Value> {
     all
 }
 
-/// Waits until the queues of all receivers are empty. Returns the records that the journal has accepted.
+/// Waits until the queues of all receivers are empty. Returns the records that the
+/// journal has accepted.
 async fn sent_records(tasks: &dyn NodeTasks, stores: &[Store]) -> Vec<Value> {
     let since = Instant::now();
     for receiver in tasks.options().receivers {

@@ -1,5 +1,6 @@
-//! Clients that check [`Invariant::OncePerConnection`]. Every second one has stream management. None resumes its session.
-//! Beside each, a script sends single messages, and checks [`Invariant::CleanClose`].
+//! Clients that check [`Invariant::OncePerConnection`]. Every second one has stream management.
+//! None resumes its session. Beside each, a script sends single messages, and checks
+//! [`Invariant::CleanClose`].
 
 use std::convert::Infallible;
 use std::rc::Rc;

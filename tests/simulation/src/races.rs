@@ -1,6 +1,8 @@
-//! Scripts whose faults follow each other within one handover. Faults at random times almost never reach these cases.
+//! Scripts whose faults follow each other within one handover. Faults at random times almost never
+//! reach these cases.
 //!
-//! The regression tests play each script, and the random histories play them with further seeds. Node 0 owns the room.
+//! The regression tests play each script, and the random histories play them with further seeds.
+//! Node 0 owns the room.
 
 use std::time::Duration;
 
@@ -71,7 +73,8 @@ pub fn late_messages_to_first_owner() -> Script {
     )
 }
 
-/// Messages of the room are stuck on their way to the old owner, and later ones wait at the new owner. Then the room's node dies.
+/// Messages of the room are stuck on their way to the old owner, and later ones wait at the new
+/// owner. Then the room's node dies.
 pub fn sender_dies() -> Script {
     let faults = [
         (700, 4_000, CutOneWay(0, 1)),
@@ -81,7 +84,8 @@ pub fn sender_dies() -> Script {
     crowded(4, 10, 300, &faults)
 }
 
-/// The death of the room's node ends the flush of the old owner. The slots then reach their new owner before that view does.
+/// The death of the room's node ends the flush of the old owner. The slots then reach their new
+/// owner before that view does.
 pub fn new_owner_learns_of_death_late() -> Script {
     let delay = Duration::from_millis(200);
     let faults = [
@@ -95,7 +99,8 @@ pub fn new_owner_learns_of_death_late() -> Script {
     crowded(5, 24, 2_000, &faults)
 }
 
-/// The old owner has forwarded messages of the room, and the room has sent later ones directly. Then the new owner dies.
+/// The old owner has forwarded messages of the room, and the room has sent later ones directly.
+/// Then the new owner dies.
 pub fn new_owner_dies() -> Script {
     let faults = [
         (700, 500, CutOneWay(0, 2)),
@@ -108,7 +113,8 @@ pub fn new_owner_dies() -> Script {
 
 /// The entities for a joining node are stuck on their link, and then their old owner dies.
 ///
-/// The store delays the view in which the node goes up. So the link can be cut after the node has checked it.
+/// The store delays the view in which the node goes up. So the link can be cut after the
+/// node has checked it.
 pub fn old_owner_dies() -> Script {
     let faults = [
         (1_000, 1_000, Join),
@@ -119,7 +125,8 @@ pub fn old_owner_dies() -> Script {
     crowded(3, 20, 3_000, &faults)
 }
 
-/// An owner dies before it has told its former backup to drop the replicas. They reach the next owner when that node has drained.
+/// An owner dies before it has told its former backup to drop the replicas. They reach the next
+/// owner when that node has drained.
 pub fn late_replica() -> Script {
     let faults = [
         (900, 4_000, CutOneWay(0, 2)),
@@ -167,7 +174,8 @@ fn two_nodes_die() -> Script {
     )
 }
 
-/// No connection from another node to the room's node carries messages, for longer than every limit. A node joins meanwhile.
+/// No connection from another node to the room's node carries messages, for longer than every
+/// limit. A node joins meanwhile.
 pub fn link_carries_only_pings() -> Script {
     let stall = Stall {
         is_persistent: true,
@@ -181,7 +189,8 @@ pub fn link_carries_only_pings() -> Script {
     )
 }
 
-/// Over 64 messages of the room go to the new owners, while older ones are stalled on their way to the node that stops.
+/// Over 64 messages of the room go to the new owners, while older ones are stalled on their way to
+/// the node that stops.
 pub fn stop_beside_stalled_link() -> Script {
     let stall = Stall::new(0, 1);
     crowded(

@@ -1,6 +1,8 @@
-//! A proxy that gives a blocking client stream management (XEP-0198), so that the client does not notice the loss of its node.
+//! A proxy that gives a blocking client stream management (XEP-0198), so that the client does not
+//! notice the loss of its node.
 //!
-//! The proxy is a task of the simulation. So it also resumes while its client waits at another connection.
+//! The proxy is a task of the simulation. So it also resumes while its client waits at
+//! another connection.
 
 use std::collections::VecDeque;
 
@@ -47,7 +49,8 @@ impl ResumingProxy {
         }
     }
 
-    /// Passes on the writes of the client until the stream ends. A lost connection continues at the node `fallback`.
+    /// Passes on the writes of the client until the stream ends. A lost connection continues at
+    /// the node `fallback`.
     pub(crate) async fn run(
         mut self,
         mut writes: UnboundedReceiver<String>,

@@ -1,5 +1,5 @@
-//! Runs one history from its seed: nodes start, clients exchange messages, faults happen and are removed, and then
-//! service must return.
+//! Runs one history from its seed: nodes start, clients exchange messages, faults happen and are
+//! removed, and then service must return.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -48,14 +48,15 @@ use crate::tasks::NodeTasks;
 /// The time limit for the last messages.
 const SERVICE_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// After this time without messages no delivery may be in progress. It is shorter than the time after which failed
-/// deliveries are dropped.
+/// After this time without messages no delivery may be in progress. It is shorter than the time
+/// after which failed deliveries are dropped.
 const REST: Duration = Duration::from_secs(14);
 /// The time limit for the orderly stop of a node without other faults.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
 /// The time in which all nodes learn by gossip that the replicas of a view are complete.
 const REPAIR_TIME: Duration = Duration::from_secs(2);
-/// [`DRAIN_TIME_MAX`] for a handover in steps. A step that waited for its own time limit would exceed it.
+/// [`DRAIN_TIME_MAX`] for a handover in steps. A step that waited for its own time
+/// limit would exceed it.
 const STEPPED_DRAIN_TIME_MAX: Duration = Duration::from_secs(14);
 
 /// The result of a history.
@@ -88,7 +89,8 @@ pub struct Script {
     /// Without given faults: a planned operation beside a stalled connection or another fault.
     /// Further clients check that confirmed changes stay.
     pub attacks_time: bool,
-    /// Time limits are up to a thousand times shorter during the faults. That can remove nodes, so it counts as a further fault.
+    /// Time limits are up to a thousand times shorter during the faults. That can remove nodes, so
+    /// it counts as a further fault.
     pub has_short_limits: bool,
     /// All invariants must hold, however many faults the script has.
     pub is_strict: bool,
@@ -120,7 +122,8 @@ pub struct Script {
     pub platform: bool,
     /// A deliberate defect of these.
     pub defect: Option<Defect>,
-    /// All clients leave at the end, and the nodes must forget them. Not with `external`, `probes` or `platform`.
+    /// All clients leave at the end, and the nodes must forget them. Not with `external`,
+    /// `probes` or `platform`.
     pub ends_empty: bool,
     /// Kinds of entities besides the built-in ones.
     pub more_kinds: Vec<KindSpec>,
@@ -140,9 +143,9 @@ impl Script {
     }
 }
 
-/// Runs the history of a seed. One history in four has a fault during a planned operation, and one in six is one of the
-/// [`races`]. One in eight attacks time limits, and one in sixteen has a single node.
-/// A verbose history is printed as it happens.
+/// Runs the history of a seed. One history in four has a fault during a planned operation, and one
+/// in six is one of the [`races`]. One in eight attacks time limits, and one in sixteen has a
+/// single node. A verbose history is printed as it happens.
 ///
 /// # Panics A node panics.
 pub fn play(seed: u64, loud: bool) -> Outcome {
@@ -306,7 +309,8 @@ pub(crate) fn run<F: Future + 'static>(
             let _: Poll<()> = Pin::new(&mut outside).poll(cx);
             directed.as_mut().poll(cx)
         });
-        // The nodes end before a failure is reported, because dropping them during a panic can deadlock.
+        // The nodes end before a failure is reported, because dropping them during a
+        // panic can deadlock.
         let outcome = outcome.await;
         for nodes in clusters.take() {
             (0..nodes.count()).for_each(|place| nodes.kill(place, true));
@@ -540,12 +544,14 @@ async fn inject_and_time_drains(
 ) {
     let nodes = &scene.nodes;
     let is_well = acts.iter().all(|act| act.fault.is_wanted());
-    // The last node that stops waits while the other one is drained, because that one may be about to stop too.
+    // The last node that stops waits while the other one is drained, because that one may be
+    // about to stop too.
     let stays = acts
         .iter()
         .filter(|act| nodes.count() == 2 && matches!(act.fault, fault::Fault::DrainAndStay(_)));
     let wait_for_drained: Duration = stays.map(|act| act.lasts).sum();
-    // After a restart of all nodes, replicas are missing. If all stop again then, each can wait for its own repair.
+    // After a restart of all nodes, replicas are missing. If all stop again then, each can wait
+    // for its own repair.
     let full_stops = acts
         .iter()
         .filter(|act| matches!(act.fault, fault::Fault::StopAll(_)))
@@ -635,7 +641,8 @@ async fn settle(scene: &FaultTargets, oracle: &Oracle, time: Duration) {
     sleep(time.saturating_sub(REST)).await;
 }
 
-/// Waits while a link stays closed because it has carried only pings. A longer closure than documented fails the later checks.
+/// Waits while a link stays closed because it has carried only pings. A longer closure than
+/// documented fails the later checks.
 async fn wait_for_closed_links(nodes: &Nodes) {
     let began = Instant::now();
     while has_closed_link(nodes) && began.elapsed() < LINK_CLOSURE.max {
@@ -649,8 +656,8 @@ fn has_closed_link(nodes: &Nodes) -> bool {
     members.flatten().any(|member| member.is_link_stalled)
 }
 
-/// Checks that no delivery is in progress after a long time without messages. Pings continue during that time, so each
-/// node must be idle at one of several moments.
+/// Checks that no delivery is in progress after a long time without messages. Pings continue during
+/// that time, so each node must be idle at one of several moments.
 pub(crate) async fn look_under_way(scene: &FaultTargets, oracle: &Oracle) {
     let busy = |place: usize| {
         let status = scene.nodes.status(place)?;

@@ -1,5 +1,6 @@
-//! The store that all nodes share, and the connection of each node to it: delayed, in order, and sometimes interrupted.
-//! Each node has the real queue of writes and the real credential cache in front of its connection.
+//! The store that all nodes share, and the connection of each node to it: delayed, in order, and
+//! sometimes interrupted. Each node has the real queue of writes and the real credential cache in
+//! front of its connection.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -47,7 +48,8 @@ struct Shared {
     losses: AtomicU64,
     /// The writers of each slot.
     writers: Commits,
-    /// The entries that nodes have appended to logs, with the times of their commits. `None`: the store does not record them.
+    /// The entries that nodes have appended to logs, with the times of their commits. `None`: the
+    /// store does not record them.
     appends: Mutex<Option<Vec<(Instant, Write)>>>,
     /// The tables of [`Store::record_batches`], and the batches that have written to them.
     recorded: Mutex<(Vec<&'static str>, Vec<Batch>)>,
@@ -121,7 +123,8 @@ impl Store {
         self.0.cut.lock().clear();
     }
 
-    /// Removes the newest views from the register, as an asynchronous failover of a store can do. Returns their number.
+    /// Removes the newest views from the register, as an asynchronous failover of a store can do.
+    /// Returns their number.
     pub fn roll_back(&self, most: usize) -> usize {
         let mut views = self.0.views.lock();
         let keep = views.len().saturating_sub(most).max(1).min(views.len());
@@ -143,7 +146,8 @@ impl Store {
         }
     }
 
-    /// The allocated bytes of the process without those of the records. The store forgets its writers.
+    /// The allocated bytes of the process without those of the records. The store
+    /// forgets its writers.
     pub(crate) fn other_bytes(&self, live_bytes: fn() -> usize) -> usize {
         self.0.writers.reset();
         let copy = self.snapshot();
@@ -163,7 +167,8 @@ impl Store {
         self.0.writers.clear();
     }
 
-    /// Replaces all records while the nodes run. The nodes notice the loss, and cannot repeat their writes.
+    /// Replaces all records while the nodes run. The nodes notice the loss, and cannot
+    /// repeat their writes.
     pub fn lose_writes(&self, since: &Snapshot) {
         self.0.memory.copy_from(&since.memory);
         self.0.losses.fetch_add(1, Ordering::Relaxed);
@@ -306,7 +311,8 @@ impl Store {
         Ok(())
     }
 
-    /// The connection of a node to the store, and the task that runs it. The task ends with the node.
+    /// The connection of a node to the store, and the task that runs it. The task
+    /// ends with the node.
     pub fn connect(
         &self,
         of: HostId,

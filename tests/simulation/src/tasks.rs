@@ -1,4 +1,5 @@
-//! Lets a test add background tasks to each node. So this library does not depend on the crates of `node`.
+//! Lets a test add background tasks to each node. So this library does not depend on
+//! the crates of `node`.
 
 use std::fmt::Debug;
 use std::sync::Arc;

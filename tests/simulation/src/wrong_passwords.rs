@@ -1,4 +1,5 @@
-//! Forgotten devices that repeat an old password. They share the address of the user `u0`, and must not keep anybody out.
+//! Forgotten devices that repeat an old password. They share the address of the user `u0`, and must
+//! not keep anybody out.
 
 use muster_actors::storage::Batch;
 use tokio::time::sleep;

@@ -1,8 +1,9 @@
-//! Compares the work of the nodes for single operations with `counts.json`. `make bench-counts` also counts instructions.
+//! Compares the work of the nodes for single operations with `counts.json`. `make bench-counts`
+//! also counts instructions.
 //!
-//! `COUNTS=write` stores the measured counts in that file. `CALLGRIND_OUT` names the output file of callgrind.
-//! `SEED` chooses another history, whose counts must match too.
-//! `PHONES=1` measures the heap of three nodes for phone-like users instead.
+//! `COUNTS=write` stores the measured counts in that file. `CALLGRIND_OUT` names the output file of
+//! callgrind. `SEED` chooses another history, whose counts must match too. `PHONES=1` measures the
+//! heap of three nodes for phone-like users instead.
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
@@ -18,7 +19,8 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/counts.json");
 
-/// The deviation that a count may have in either direction. A small part of the idle work covers one more periodic task in a window.
+/// The deviation that a count may have in either direction. A small part of the idle work covers
+/// one more periodic task in a window.
 fn tolerance(name: &str, baseline: u64, idle: u64) -> u64 {
     match name {
         "instructions" => baseline / 20 + idle / 200,
@@ -59,7 +61,8 @@ fn allocations() -> usize {
     stats.allocations + stats.reallocations
 }
 
-/// Removes the cases with 1,000 delivery rules, which have no baseline. Each may cost 10 % more than the case without rules.
+/// Removes the cases with 1,000 delivery rules, which have no baseline. Each may cost 10 % more
+/// than the case without rules.
 fn check_rules(measured: &mut BTreeMap<String, Measurement>) {
     let cases: Vec<_> = measured
         .keys()

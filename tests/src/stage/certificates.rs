@@ -1,4 +1,5 @@
-//! The authority of a stage: it signs the certificates of the domains, of the nodes, and of clients that have one.
+//! The authority of a stage: it signs the certificates of the domains, of the nodes, and of
+//! clients that have one.
 
 use std::path::Path;
 

@@ -1,8 +1,10 @@
-//! The stages on which one of three simulated nodes is killed or drained, shortly after a stanza that the seed selects.
+//! The stages on which one of three simulated nodes is killed or drained, shortly after a stanza
+//! that the seed selects.
 //!
-//! A rehearsal in memory shows what each client does. An ordinary client gets stream management from a proxy, and can lose its node.
-//! All other clients connect to the nodes that stay. A scene in which a session lacks stream management is played only with a drain,
-//! because a kill may lose stanzas of that session.
+//! A rehearsal in memory shows what each client does. An ordinary client gets stream management
+//! from a proxy, and can lose its node. All other clients connect to the nodes that stay. A scene
+//! in which a session lacks stream management is played only with a drain, because a kill may lose
+//! stanzas of that session.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -60,7 +62,8 @@ impl Traffic {
             .then_some(rest)
     }
 
-    /// Whether the client uses stream management itself, or expects the ping that only a client without it gets.
+    /// Whether the client uses stream management itself, or expects the ping that only a
+    /// client without it gets.
     fn depends_on_management(&self) -> bool {
         let is_ping_of_server = |iq: &str| {
             let iq = format!("<iq{iq}");
@@ -74,7 +77,8 @@ impl Traffic {
         self.has_sent(ns::SM) || self.received.split("<iq").skip(1).any(is_ping_of_server)
     }
 
-    /// Whether the client can lose its connection unnoticed. A resumption repeats only stanzas, and needs the old password.
+    /// Whether the client can lose its connection unnoticed. A resumption repeats only stanzas, and
+    /// needs the old password.
     fn can_move(&self) -> bool {
         let is_bound_to_connection = self.received.contains("<stream:error")
             || self.has_sent(ns::CSI)
@@ -176,7 +180,8 @@ fn rehearse(scene: fn(&mut Stage)) -> Vec<Traffic> {
 }
 
 impl NodeEnd {
-    /// Plays the scene of this name while a node ends, unless the rules of this module exclude the scene.
+    /// Plays the scene of this name while a node ends, unless the rules of this module
+    /// exclude the scene.
     ///
     /// # Panics
     /// The scene does.

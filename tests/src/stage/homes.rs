@@ -1,4 +1,5 @@
-//! The stages with sites. The accounts of a scene alternate between two homes, so most conversations cross a link.
+//! The stages with sites. The accounts of a scene alternate between two homes, so most
+//! conversations cross a link.
 
 use std::collections::HashMap;
 

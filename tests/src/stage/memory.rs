@@ -1,5 +1,5 @@
-//! The stage in memory. Each player has its own stream into a test environment of sessions and rooms, without sockets, threads or
-//! clocks.
+//! The stage in memory. Each player has its own stream into a test environment of sessions and
+//! rooms, without sockets, threads or clocks.
 
 use std::cell::RefCell;
 use std::rc::Rc;

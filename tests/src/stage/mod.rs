@@ -42,7 +42,8 @@ pub use store::block_on;
 /// The password of every account of a stage.
 pub const PASSWORD: &str = "wherefore art thou";
 
-/// The options of the stages without a configuration file. Only the last domain permits anonymous logins and registration.
+/// The options of the stages without a configuration file. Only the last domain permits anonymous
+/// logins and registration.
 ///
 /// The account `admin` of each domain is its administrator, with each of these suffixes.
 fn options_with_admins(suffixes: Vec<LocalpartSuffix>) -> Options {
@@ -93,7 +94,8 @@ pub trait StageBackend {
         false
     }
 
-    /// Whether a player can resume its session unnoticed. The server then adds a `<delay/>` to late stanzas (XEP-0198 §5).
+    /// Whether a player can resume its session unnoticed. The server then adds a `<delay/>` to late
+    /// stanzas (XEP-0198 §5).
     fn has_resumptions(&self) -> bool {
         false
     }
@@ -160,7 +162,8 @@ impl Stage {
         }
     }
 
-    /// Machines in memory, with streams before them, all in one thread. Only this stage compares the replicas after each step.
+    /// Machines in memory, with streams before them, all in one thread. Only this stage compares
+    /// the replicas after each step.
     pub fn memory() -> Self {
         Self::new(
             Box::new(memory::MemoryBackend::default()),
@@ -209,8 +212,9 @@ impl Stage {
         Client::new(pipe, self.mask.clone())
     }
 
-    /// A player logs in (the account is created if needed), binds the resource of the JID, and sends initial presence.
-    /// Stanzas that it and the other clients of its account receive meanwhile are removed.
+    /// A player logs in (the account is created if needed), binds the resource of the JID, and
+    /// sends initial presence. Stanzas that it and the other clients of its account receive
+    /// meanwhile are removed.
     pub fn enter(&mut self, jid: &str) -> Player {
         let player = self.bind(jid);
         player.says("<presence/>");
@@ -224,7 +228,8 @@ impl Stage {
         player
     }
 
-    /// A player logs in (the account is made if needed) and binds the resource of the JID, without presence.
+    /// A player logs in (the account is made if needed) and binds the resource of the
+    /// JID, without presence.
     pub fn bind(&mut self, jid: &str) -> Player {
         self.account(jid.split('/').next().unwrap_or(jid));
         let player = self.visit();
@@ -312,13 +317,16 @@ impl SceneState {
     }
 }
 
-/// Makes each scene six tests. One runs in memory. The simulation has one node, three nodes, two sites, a kill and a drain.
+/// Makes each scene six tests. One runs in memory. The simulation has one node, three nodes, two
+/// sites, a kill and a drain.
 ///
 /// `make test` plays the scene in memory, and `make test-all` adds the other five.
 ///
-/// The feature `real-nodes` adds three tests on real nodes. Those whose names begin with `real_` are long tests.
+/// The feature `real-nodes` adds three tests on real nodes. Those whose names begin with
+/// `real_` are long tests.
 ///
-/// The scenes after `essential:` run more often. `make test` also plays them with the kill, and `make test-all` on a real node and cluster.
+/// The scenes after `essential:` run more often. `make test` also plays them with the kill, and
+/// `make test-all` on a real node and cluster.
 #[macro_export]
 macro_rules! on_every_stage {
     (essential: $($scenes:tt)*) => {

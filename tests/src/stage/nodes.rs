@@ -1,4 +1,5 @@
-//! The stages with real nodes: one, or a cluster of three over one SQLite file, in this process, on loopback ports of its own.
+//! The stages with real nodes: one, or a cluster of three over one SQLite file, in this process, on
+//! loopback ports of its own.
 //!
 //! Scenes share them: they are started when the first scene needs them and end with the process.
 
@@ -249,7 +250,8 @@ impl Nodes {
         );
     }
 
-    /// Calls the admin API of the first node that runs, and returns the status and the answer. `path` follows `/api/v1/`.
+    /// Calls the admin API of the first node that runs, and returns the status and the answer.
+    /// `path` follows `/api/v1/`.
     ///
     /// # Panics
     /// No node answers.

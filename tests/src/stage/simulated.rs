@@ -1,6 +1,8 @@
-//! The simulated stages: all parts of a node below its listeners, with a simulated network, store and clock.
+//! The simulated stages: all parts of a node below its listeners, with a simulated
+//! network, store and clock.
 //!
-//! Each scene has its own nodes, and its name determines its seed. `SEED=n` plays other seeds, and `LOG=debug` prints the log.
+//! Each scene has its own nodes, and its name determines its seed. `SEED=n` plays other seeds, and
+//! `LOG=debug` prints the log.
 
 use std::time::Duration;
 
@@ -16,9 +18,11 @@ use tokio::time::sleep;
 use super::homes::{NODES, SitesBackend};
 use super::{PASSWORD, SharedGroup, Stage, StageBackend, credentials, options_with_admins};
 
-/// The number of suffixes of localparts. The seed selects one, so the owners of the same names differ between scenes.
+/// The number of suffixes of localparts. The seed selects one, so the owners of the same names
+/// differ between scenes.
 const SUFFIXES: usize = 16;
-/// The time in which a stanza that must not arrive would arrive. It is longer than the server's wait for an acknowledgement.
+/// The time in which a stanza that must not arrive would arrive. It is longer than the server's
+/// wait for an acknowledgement.
 const QUIET_TIME: Duration = Duration::from_millis(300);
 /// Sites repeat all presence after their start, in up to three steps of one second.
 const SITE_REPAIR_TIME: Duration = Duration::from_secs(4);
@@ -88,7 +92,8 @@ impl SimulatedNodes {
         });
     }
 
-    /// A stage whose players connect to these nodes in turn. All stages of a simulation have the same accounts.
+    /// A stage whose players connect to these nodes in turn. All stages of a simulation have
+    /// the same accounts.
     pub fn stage(&self, doors: impl IntoIterator<Item = usize>) -> Stage {
         Stage::new(self.backend(doors), self.mask())
     }
@@ -270,7 +275,8 @@ impl Stage {
         SimulatedNodes::start(scene, 3).stage(0..3)
     }
 
-    /// Two simulated sites. Consecutive accounts have different homes, and each player connects at home.
+    /// Two simulated sites. Consecutive accounts have different homes, and each
+    /// player connects at home.
     pub fn sites(scene: &str) -> Self {
         let sites = SimulatedNodes::sites(scene, NODES);
         let backends = [0, 1].map(|site| sites[site].backend(0..NODES[site]));

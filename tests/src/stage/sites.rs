@@ -1,4 +1,5 @@
-//! Sites in this process. Each has its own SQLite file, and joins through the admin API. Proxies carry and cut the links.
+//! Sites in this process. Each has its own SQLite file, and joins through the admin API. Proxies
+//! carry and cut the links.
 
 use std::collections::BTreeMap;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -34,7 +35,8 @@ struct ProxiedLink {
 }
 
 impl Nodes {
-    /// Starts up to three sites with these numbers of nodes and these further settings, and waits until all links are up.
+    /// Starts up to three sites with these numbers of nodes and these further settings, and waits
+    /// until all links are up.
     ///
     /// # Panics
     /// A site does not start or join.
@@ -152,7 +154,8 @@ impl SiteNodes {
             .unwrap_or_default()
     }
 
-    /// Waits until the site `from` reports its link as `up`, `down` or `refused`, and returns the entry of the status.
+    /// Waits until the site `from` reports its link as `up`, `down` or `refused`, and returns the
+    /// entry of the status.
     ///
     /// # Panics
     /// The link does not reach the state in time.

@@ -63,7 +63,8 @@ impl Nodes {
         });
     }
 
-    /// Runs `muster backup` here, and `muster restore` for a new node, which is not started. Panics if either fails.
+    /// Runs `muster backup` here, and `muster restore` for a new node, which is not started.
+    /// Panics if either fails.
     pub fn restored_copy(&self) -> Self {
         const CONFIG: &str = "[node]\ndata = \".\"\n[storage]\npath = \"muster.db\"\n[[domain]]\nname = \"capulet.lit\"\n\
                               [[listener]]\nkind = \"http\"\naddress = \"127.0.0.1:1\"\n";

@@ -1,5 +1,5 @@
-//! The address of a cluster for servers of other domains. Connections go to its running nodes in turn, like those through a
-//! balancer, and can be held.
+//! The address of a cluster for servers of other domains. Connections go to its running nodes in
+//! turn, like those through a balancer, and can be held.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,5 +1,6 @@
-//! Message bodies that name the run, the time of sending and the message: `<body>RUN NANOSECONDS NUMBER
-//! padding</body>`. Messages that an earlier run left behind are not counted in a later one.
+//! Message bodies that name the run, the time of sending and the message:
+//! `<body>RUN NANOSECONDS NUMBER padding</body>`. Messages that an earlier run left behind are not
+//! counted in a later one.
 
 use std::io::Write as _;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

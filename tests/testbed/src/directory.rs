@@ -26,7 +26,8 @@ pub struct Directory {
     processes: [Option<Process>; SERVERS],
     domain: &'static str,
     password: String,
-    /// The names of the users. The first has no session that could be resumed, so an outage refuses its logins.
+    /// The names of the users. The first has no session that could be resumed, so an outage
+    /// refuses its logins.
     pub users: Vec<String>,
 }
 
@@ -105,7 +106,8 @@ impl Directory {
         Ok(())
     }
 
-    /// Authenticates with the password at a node, and returns `success` or the condition of the failure.
+    /// Authenticates with the password at a node, and returns `success` or the
+    /// condition of the failure.
     ///
     /// # Errors
     /// The node does not answer.

@@ -1,5 +1,5 @@
-//! Files and ports of a run. `muster up --prepare` writes them, and then the addresses are changed so that all
-//! connections between nodes pass the harness.
+//! Files and ports of a run. `muster up --prepare` writes them, and then the addresses are changed
+//! so that all connections between nodes pass the harness.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
@@ -13,7 +13,8 @@ use super::network::{NodeAddresses, Pids};
 use super::node::Node;
 use super::{StatusClient, TestbedConfig};
 
-/// Where `muster up` puts node k's ports: clear ones for clients at first - 1 + 10 k, the others as written here.
+/// Where `muster up` puts node k's ports: clear ones for clients at first - 1 + 10 k, the
+/// others as written here.
 const PORTS_PER_NODE: usize = 10;
 const LINK: usize = 52;
 const GOSSIP: usize = 53;
@@ -42,7 +43,8 @@ pub enum Store {
     RedisCluster,
     /// A PostgreSQL server.
     Postgres,
-    /// The empty PostgreSQL or Citus database at the URL in the variable `STORE_URL`. It gets no faults.
+    /// The empty PostgreSQL or Citus database at the URL in the variable `STORE_URL`.
+    /// It gets no faults.
     External,
 }
 
@@ -252,8 +254,8 @@ fn set(file: &mut Table, section: &str, key: &str, value: Value) {
     }
 }
 
-/// The start of a free range of ports. The search begins at an offset from the process id, so concurrent runs choose different
-/// ranges.
+/// The start of a free range of ports. The search begins at an offset from the process id, so
+/// concurrent runs choose different ranges.
 fn free_range(nodes: usize) -> anyhow::Result<usize> {
     const STEP: usize = 150;
     let span = nodes * PORTS_PER_NODE + 60;

@@ -1,6 +1,7 @@
 //! A cluster of real processes on this machine. The harness controls every connection between them.
 //!
-//! Fault injection and benchmarks share this crate. It also has their load generator, their measurements and their charts.
+//! Fault injection and benchmarks share this crate. It also has their load generator, their
+//! measurements and their charts.
 
 mod balancer;
 pub mod body;
@@ -90,7 +91,8 @@ pub struct TestbedConfig {
     pub peer: Option<Peer>,
     /// The settings of the cluster as a site, if it is one.
     pub site: Option<SiteConfig>,
-    /// Whether the cluster serves a benchmark. Its nodes then connect to each other directly, and log no commits.
+    /// Whether the cluster serves a benchmark. Its nodes then connect to each other directly,
+    /// and log no commits.
     pub is_measured: bool,
     /// Whether the listeners keep production's limits on connections and logins.
     pub is_rate_limited: bool,
@@ -151,7 +153,8 @@ pub trait StoreServer: Send {
         bail!("this store has no standby")
     }
 
-    /// Kills the primary, and starts the detached server as the primary. A second call reverses the first.
+    /// Kills the primary, and starts the detached server as the primary. A second call
+    /// reverses the first.
     ///
     /// # Errors
     /// There is no standby, or it does not start.
@@ -181,7 +184,8 @@ pub trait StoreServer: Send {
     fn data(&self) -> PathBuf;
 }
 
-/// Starts the servers of a store, and returns them with the `[storage]` section of the nodes. SQLite has neither.
+/// Starts the servers of a store, and returns them with the `[storage]` section of the nodes.
+/// SQLite has neither.
 fn start_store(
     config: &TestbedConfig,
     testbed: &Path,
@@ -293,7 +297,8 @@ impl Testbed {
         Ok(testbed)
     }
 
-    /// Creates accounts with `muster user import`, which reads these lines. A site becomes their home.
+    /// Creates accounts with `muster user import`, which reads these lines. A site
+    /// becomes their home.
     ///
     /// # Errors
     /// The command fails.
@@ -317,7 +322,8 @@ impl Testbed {
         format!("{}{}", self.nodes[node].name, self.name_suffix())
     }
 
-    /// The text that follows the name of a node, such as ` of tokyo`. It is empty for the only or first cluster of a domain.
+    /// The text that follows the name of a node, such as ` of tokyo`. It is empty for the only or
+    /// first cluster of a domain.
     #[must_use]
     pub fn name_suffix(&self) -> String {
         match &self.config.site {
@@ -465,8 +471,8 @@ impl Testbed {
         Ok(())
     }
 
-    /// Why the cluster has not recovered, if it has not. A recovered cluster has only ready nodes that agree, and moves
-    /// no slots.
+    /// Why the cluster has not recovered, if it has not. A recovered cluster has only ready nodes
+    /// that agree, and moves no slots.
     pub fn why_not_recovered(&mut self) -> Option<String> {
         let wanted: Vec<_> = (0..self.nodes.len())
             .filter(|number| self.nodes[*number].should_run)

@@ -48,7 +48,8 @@ pub struct Node {
 impl Node {
     /// Starts its process.
     pub(super) fn start(&mut self) -> anyhow::Result<u32> {
-        // The shell ignores SIGXFSZ, so that writes fail instead of killing the node. Then it executes the node.
+        // The shell ignores SIGXFSZ, so that writes fail instead of killing the node. Then it
+        // executes the node.
         let mut command = Command::new("sh");
         command
             .args(["-c", "trap '' XFSZ; exec \"$0\" serve --config \"$1\""])
@@ -204,7 +205,8 @@ impl Node {
         Ok(String::from_utf8_lossy(&done.stdout).into_owned())
     }
 
-    /// Starts a command of `muster` with the configuration of this node, and adds its output to `log`. Dropping the result kills it.
+    /// Starts a command of `muster` with the configuration of this node, and adds its output to
+    /// `log`. Dropping the result kills it.
     ///
     /// # Errors
     /// The program does not start.
@@ -220,7 +222,8 @@ impl Node {
         command
     }
 
-    /// Removes the listener that the clients of the harness use from the configuration, and returns the former text of the file.
+    /// Removes the listener that the clients of the harness use from the configuration, and returns
+    /// the former text of the file.
     ///
     /// # Errors
     /// The file cannot be read or written.

@@ -1,4 +1,5 @@
-//! PostgreSQL for the harness: a primary and its standby. Acknowledged writes survive the death of each.
+//! PostgreSQL for the harness: a primary and its standby. Acknowledged writes survive
+//! the death of each.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -38,7 +39,8 @@ fn storage_at(url: String) -> Table {
     storage
 }
 
-/// A primary and its standby. Their data is in the directory for temporary files, which their own user can read.
+/// A primary and its standby. Their data is in the directory for temporary files, which their
+/// own user can read.
 pub(crate) struct PostgresPair {
     primary: Postgres,
     standby: Postgres,
@@ -48,7 +50,8 @@ pub(crate) struct PostgresPair {
 }
 
 impl PostgresPair {
-    /// Starts both servers. Their log is in `testbed`. A measured cluster does not wait for the disk, which it shares.
+    /// Starts both servers. Their log is in `testbed`. A measured cluster does not wait for the
+    /// disk, which it shares.
     pub(crate) fn start(testbed: &Path, is_measured: bool) -> anyhow::Result<Self> {
         let directory = tempfile::tempdir()?;
         std::fs::set_permissions(&directory, Permissions::from_mode(0o755))?;

@@ -1,4 +1,5 @@
-//! CPU quotas: a control group that gives its processes a share of a core. Both versions of cgroups work.
+//! CPU quotas: a control group that gives its processes a share of a core. Both
+//! versions of cgroups work.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,8 @@ use anyhow::{Context, ensure};
 
 use crate::measure::Processes;
 
-/// The usual period. A process that has used its quota waits until the period ends, so a long period acts as a pause.
+/// The usual period. A process that has used its quota waits until the period ends, so a long
+/// period acts as a pause.
 const PERIOD_US: f64 = 10_000.0;
 /// The kernel refuses a smaller quota. A small share therefore has a longer period.
 const QUOTA_US_MIN: f64 = 1000.0;
@@ -67,7 +69,8 @@ impl Quota {
         Ok(())
     }
 
-    /// Limits all processes of the group together to a share of one core, such as 0.12. `None` lifts the limit.
+    /// Limits all processes of the group together to a share of one core, such as 0.12.
+    /// `None` lifts the limit.
     ///
     /// # Errors
     /// The share is below 0.001, or the kernel refuses it.
@@ -82,7 +85,8 @@ impl Quota {
             .try_for_each(|(name, value)| write(&self.directory.join(name), value))
     }
 
-    /// The user and system time of the present members since their start, with that of their ended children.
+    /// The user and system time of the present members since their start, with that of
+    /// their ended children.
     #[must_use]
     pub fn cpu(&self) -> Duration {
         Processes::new(self.members()).cpu()
@@ -128,7 +132,8 @@ fn write(file: &Path, value: &str) -> anyhow::Result<()> {
         .with_context(|| format!("{value} cannot be written to {}", file.display()))
 }
 
-/// The root of the hierarchy with the CPU controller, and whether it has version 2. A controller is in only one hierarchy.
+/// The root of the hierarchy with the CPU controller, and whether it has version 2. A controller is
+/// in only one hierarchy.
 fn cpu_hierarchy(mounts: &str) -> (PathBuf, bool) {
     let version_1 = mounts
         .lines()

@@ -1,4 +1,5 @@
-//! A Redis server or a sentinel that the harness runs. Acknowledged writes survive the death of its process.
+//! A Redis server or a sentinel that the harness runs. Acknowledged writes survive the
+//! death of its process.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -32,7 +33,8 @@ pub struct WriteCount {
 }
 
 impl Redis {
-    /// Starts a data server with these additional settings. A full synchronisation of a replica starts without delay.
+    /// Starts a data server with these additional settings. A full synchronisation of a replica
+    /// starts without delay.
     pub(super) fn start(directory: &Path, name: &str, settings: &str) -> anyhow::Result<Self> {
         Self::with_settings(
             directory,
@@ -111,7 +113,8 @@ impl Redis {
             .is_ok_and(|link| link == "up")
     }
 
-    /// Closes the replication links. Otherwise a suspended replica would later read the data that the kernel has kept for it.
+    /// Closes the replication links. Otherwise a suspended replica would later read the data that
+    /// the kernel has kept for it.
     ///
     /// # Errors
     /// The server does not answer.

@@ -9,7 +9,8 @@ use super::{Redis, RedisGroup, partner};
 
 const PAIRS: usize = 3;
 const HASH_SLOTS: usize = 16_384;
-/// A master is replaced after two seconds. Each replica stays in its pair, and takes over however old its data is.
+/// A master is replaced after two seconds. Each replica stays in its pair, and takes over
+/// however old its data is.
 const SETTINGS: &str = "cluster-enabled yes\ncluster-node-timeout 2000\ncluster-replica-validity-factor 0\n\
                         cluster-allow-replica-migration no\n";
 
@@ -22,7 +23,8 @@ impl RedisCluster {
     pub(super) fn start(directory: &Path) -> anyhow::Result<Self> {
         let mut servers: Vec<Redis> = Vec::new();
         for number in 0..2 * PAIRS {
-            // The default port of the cluster bus is 10,000 higher than that for clients, and is not reserved.
+            // The default port of the cluster bus is 10,000 higher than that for clients,
+            // and is not reserved.
             let bus = muster_dev::free_address()?.port();
             let settings = format!("{SETTINGS}cluster-port {bus}\n");
             let server = Redis::start(directory, &format!("redis-{number}"), &settings)?;

@@ -1,4 +1,5 @@
-//! Redis servers in pairs of a master and its replica. Sentinels or a Redis Cluster promote a replica when its master fails.
+//! Redis servers in pairs of a master and its replica. Sentinels or a Redis Cluster promote a
+//! replica when its master fails.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -85,7 +85,8 @@ impl TestbedConfig {
     }
 }
 
-/// Makes the first running cluster the primary site, joins the others, and waits until all links are up.
+/// Makes the first running cluster the primary site, joins the others, and waits
+/// until all links are up.
 ///
 /// # Errors
 /// A command fails, or a link does not come up.
@@ -144,7 +145,8 @@ pub fn wait_until_linked(testbeds: &[Testbed], time_max: Duration) -> anyhow::Re
     Ok(())
 }
 
-/// Why not every running node has a link without a backlog to every other site, if that is so. A busy machine needs a longer `in_flight`.
+/// Why not every running node has a link without a backlog to every other site, if that is so. A
+/// busy machine needs a longer `in_flight`.
 #[must_use]
 pub fn why_not_linked(testbeds: &[&Testbed], in_flight: Duration) -> Option<String> {
     let mut nodes = testbeds
@@ -178,7 +180,8 @@ pub fn why_not_linked(testbeds: &[&Testbed], in_flight: Duration) -> Option<Stri
     })
 }
 
-/// Why the home registries of the sites differ, if they do. It compares the numbers of accounts and rooms of each home.
+/// Why the home registries of the sites differ, if they do. It compares the numbers of accounts and
+/// rooms of each home.
 #[must_use]
 pub fn why_registries_differ(testbeds: &[&Testbed]) -> Option<String> {
     let counts = |site: &SiteStatus| (site.name.clone(), site.accounts, site.rooms);

@@ -1,4 +1,5 @@
-//! Direct access to the files of a store: a search, and a copy that stands for an asynchronous standby.
+//! Direct access to the files of a store: a search, and a copy that stands for an
+//! asynchronous standby.
 
 use std::fs::File;
 use std::io::Read;
@@ -16,7 +17,8 @@ const READ_BYTES: u64 = 1024 * 1024;
 pub const DICTIONARY: &[u8] = include_bytes!("../../../actors/storage/src/dictionary.txt");
 
 impl Testbed {
-    /// Those of the texts that occur in the files of the store. The search cannot read compressed messages.
+    /// Those of the texts that occur in the files of the store. The search cannot read
+    /// compressed messages.
     #[must_use]
     pub fn find_in_store(&self, texts: &[String]) -> Vec<String> {
         let mut paths: Vec<_> = SQLITE_FILES

@@ -1,4 +1,5 @@
-//! The network between sites. Each site dials each other site through a proxy, which delays, holds and counts the bytes.
+//! The network between sites. Each site dials each other site through a proxy, which delays, holds
+//! and counts the bytes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -18,7 +18,8 @@ pub struct Commit {
     pub epoch: u64,
 }
 
-/// Reads the logs of nodes. Of a node's commits in one slot and epoch it keeps the first and the last, which show every overlap.
+/// Reads the logs of nodes. Of a node's commits in one slot and epoch it keeps the first and the
+/// last, which show every overlap.
 pub(super) fn read(logs: impl Iterator<Item = (usize, impl BufRead)>) -> Vec<Commit> {
     let mut all = Vec::new();
     for (node, log) in logs {

@@ -1,6 +1,8 @@
-//! A cluster that has become the primary site writes records for its accounts and rooms, while it serves them.
+//! A cluster that has become the primary site writes records for its accounts and rooms,
+//! while it serves them.
 //!
-//! No registrar grants a name to another site before this work has ended. After a crash it begins again, and skips what is written.
+//! No registrar grants a name to another site before this work has ended. After a crash it begins
+//! again, and skips what is written.
 
 use std::sync::Arc;
 
@@ -76,7 +78,8 @@ impl Homes {
         Ok(())
     }
 
-    /// The epoch of this node's view, and the rooms in its memory. `None`: the node is no site yet, or rooms move to it.
+    /// The epoch of this node's view, and the rooms in its memory. `None`: the node is no site yet,
+    /// or rooms move to it.
     pub(super) fn running_rooms(&self) -> Option<(Epoch, Vec<BareJid>)> {
         let (epoch, mut rooms) = (self.membership.epoch(), vec![]);
         if !self.options.sites.is_enabled() || self.handovers.arriving_count() > 0 {
@@ -89,7 +92,8 @@ impl Homes {
         (self.membership.epoch() == epoch).then_some((epoch, rooms))
     }
 
-    /// Writes the missing records. A name that can be temporary gets a check, which releases it later.
+    /// Writes the missing records. A name that can be temporary gets a check, which
+    /// releases it later.
     async fn adopt(
         self: &Arc<Self>,
         mut addresses: Vec<BareJid>,

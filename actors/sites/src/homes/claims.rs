@@ -1,4 +1,5 @@
-//! Claims of names, the grants of a registrar, and the check that precedes the loading of an account or a room.
+//! Claims of names, the grants of a registrar, and the check that precedes the loading of an
+//! account or a room.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -84,7 +85,8 @@ impl Homes {
     /// Makes this site the home of a new account. The caller holds the lock of the account.
     ///
     /// # Errors
-    /// The name has another home, its registrar cannot decide now, or a site has not confirmed the removal of the previous account.
+    /// The name has another home, its registrar cannot decide now, or a site has not confirmed the
+    /// removal of the previous account.
     pub(crate) async fn claim_account(self: &Arc<Self>, address: &BareJid) -> Outcome {
         let (table, found) = (self.table_of_sites()?, self.read_home(address).await?);
         if Progress::generation(&table) > 0 && self.is_lost_in_recovery(address, &found).await? {
@@ -109,7 +111,8 @@ impl Homes {
 
     /// Makes sure that this site is the home of an address that an import or a restore has marked.
     ///
-    /// A release that has read the decision before this claim fails, and a later one finds the mark.
+    /// A release that has read the decision before this claim fails, and a later
+    /// one finds the mark.
     ///
     /// # Errors
     /// As for [`Homes::claim_account`]. Or the address is moving.
@@ -159,7 +162,8 @@ impl Homes {
         }
         let found = self.decide(address, |_| None).await?;
         self.check_copied(&found)?;
-        // The stanzas that the home has accepted before it began to hold them must still be handled.
+        // The stanzas that the home has accepted before it began to hold them
+        // must still be handled.
         let is_stopping = found
             .decision
             .moving
@@ -200,7 +204,8 @@ impl Homes {
         })
     }
 
-    /// Fails if this site still has the data of an address that has moved, and was removed at its new home.
+    /// Fails if this site still has the data of an address that has moved, and was
+    /// removed at its new home.
     fn check_cleaned(&self, address: &BareJid, found: &StoredHome) -> Result<(), HomeError> {
         match found.decision.moving.is_some() && self.record_in_use(address).is_none() {
             true => Err(HomeError::busy(
@@ -272,7 +277,8 @@ impl Homes {
         }
     }
 
-    /// Notes that a name of this site is needed now, and puts its record in front of its next stanzas.
+    /// Notes that a name of this site is needed now, and puts its record in front
+    /// of its next stanzas.
     async fn renew_name(
         self: &Arc<Self>,
         address: &BareJid,

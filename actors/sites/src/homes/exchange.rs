@@ -1,6 +1,7 @@
 //! Fetches the records that another site has and this site lacks. One node of each site does this.
 //!
-//! Two sites compare one digest for each bucket, so an exchange without differences is one small request.
+//! Two sites compare one digest for each bucket, so an exchange without differences is
+//! one small request.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -54,7 +55,8 @@ impl Request for ReadDigests {
     }
 }
 
-/// Asks for a page of one bucket. The response has the records, and `after` for the next page if there is one.
+/// Asks for a page of one bucket. The response has the records, and `after` for the next
+/// page if there is one.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReadRecords {
     bucket: u8,
@@ -78,7 +80,8 @@ impl Request for ReadRecords {
     }
 }
 
-/// Completes the registry of a new or recovered site, and compares it with the other sites from time to time.
+/// Completes the registry of a new or recovered site, and compares it with the other sites
+/// from time to time.
 pub(super) fn start(homes: Arc<Homes>) {
     // The sites whose records were fetched, with the generation of this site at that time.
     let (mut merged, mut next_round) = (vec![], Instant::now());
@@ -116,7 +119,8 @@ impl Homes {
         self.outdated.fetch_or(bit(site), Ordering::AcqRel);
     }
 
-    /// Fetches the records of the reachable sites that need it. Returns the last failure of such a site.
+    /// Fetches the records of the reachable sites that need it. Returns the last
+    /// failure of such a site.
     async fn exchange_records(
         self: &Arc<Self>,
         merged: &mut Vec<(SiteId, u64)>,

@@ -1,4 +1,5 @@
-//! Loads the registry from the store, and follows the logs in which the other nodes of this site note their changes.
+//! Loads the registry from the store, and follows the logs in which the other nodes of this site
+//! note their changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,11 +19,13 @@ use crate::Homes;
 
 /// The interval at which a node reads the changes that it was not told.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// A log without new entries is removed after this number of milliseconds. Its writer begins another one after half of that time.
+/// A log without new entries is removed after this number of milliseconds. Its writer begins
+/// another one after half of that time.
 pub(super) const LOG_IDLE_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// A node that could not read the logs for this number of milliseconds reads the whole index again.
 ///
-/// The wall clock measures it, because that clock also ends the logs, and advances while a machine is suspended.
+/// The wall clock measures it, because that clock also ends the logs, and advances while a
+/// machine is suspended.
 const LAG_MAX: u64 = 60 * 60 * 1_000;
 const RECORDS_PER_PAGE: usize = 4_096;
 const ENTRIES_PER_PAGE: usize = 256;
@@ -48,7 +51,8 @@ pub(super) fn start(homes: Arc<Homes>) {
 }
 
 impl Homes {
-    /// Reads all changes that were stored before this call. It also works during a stop, when the task has ended.
+    /// Reads all changes that were stored before this call. It also works during a stop, when
+    /// the task has ended.
     pub(super) async fn read_changes(self: &Arc<Self>) -> Result<(), StoreError> {
         let mut position = self.position.lock().await;
         let began = now();

@@ -1,7 +1,8 @@
 //! Data that one address keeps about an account of another site.
 //!
-//! Rooms, contacts and nodes write their indexes to their own store, so each site removes the rights of a removed account itself.
-//! Only the list of an account's rooms is also sent to its home, because its session reads that list.
+//! Rooms, contacts and nodes write their indexes to their own store, so each site removes the
+//! rights of a removed account itself. Only the list of an account's rooms is also sent to its
+//! home, because its session reads that list.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +28,8 @@ use crate::{Homes, LocalSite};
 
 /// The number of memberships in one notice.
 const MEMBERSHIPS_PER_NOTICE_MAX: usize = 256;
-/// The time limit for a site to confirm the removal of an account. The release of its name is repeated later.
+/// The time limit for a site to confirm the removal of an account. The release of its name
+/// is repeated later.
 const FORGET_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// A room lists these accounts of the receiving site as members (`true`), or no longer does.
@@ -93,7 +95,8 @@ impl SiteNotice for ForgetAccount {
         let service = local.accounts.service();
         let forgotten =
             accounts::forget_removed(&service, &account, removed_at, version, Some(fence)).await;
-        // Only one small write can fail, so each error counts as an outage. Without this notice, a new account could get old rights.
+        // Only one small write can fail, so each error counts as an outage. Without this notice, a
+        // new account could get old rights.
         forgotten.map_err(|error| StoreError::Unavailable(error.to_string()).into())
     }
 }
@@ -108,7 +111,8 @@ impl Homes {
             .filter(|home| *home != sites.me())
     }
 
-    /// The other sites that need a change for an account. During a move the copy can lack it, and only the old home knows the new one.
+    /// The other sites that need a change for an account. During a move the copy can lack it, and
+    /// only the old home knows the new one.
     fn possible_homes(&self, account: &BareJid) -> Vec<SiteId> {
         match self
             .options
@@ -121,7 +125,8 @@ impl Homes {
         }
     }
 
-    /// Sends the memberships among these writes of a room to the homes of their accounts. `done` stays open until the logs have them.
+    /// Sends the memberships among these writes of a room to the homes of their accounts. `done`
+    /// stays open until the logs have them.
     pub(crate) fn share_memberships(
         self: &Arc<Self>,
         room: &BareJid,
@@ -200,9 +205,11 @@ impl Homes {
             .all(Result::is_ok)
     }
 
-    /// Waits until all other sites have completed the removal of an account, and their earlier stanzas have arrived.
+    /// Waits until all other sites have completed the removal of an account, and their earlier
+    /// stanzas have arrived.
     ///
-    /// Otherwise a new account of that name could get the stanzas of the old one, or lose its own rights.
+    /// Otherwise a new account of that name could get the stanzas of the old one, or
+    /// lose its own rights.
     pub(crate) async fn await_forgotten(
         self: &Arc<Self>,
         account: &BareJid,

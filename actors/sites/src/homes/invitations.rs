@@ -1,6 +1,8 @@
-//! Invitations that another site stores. That site also creates the invited account, because it has reserved the name.
+//! Invitations that another site stores. That site also creates the invited account, because it has
+//! reserved the name.
 //!
-//! An invitation moves with its owner, but a reserved name stays. Then the home of the name creates the account.
+//! An invitation moves with its owner, but a reserved name stays. Then the home of the name
+//! creates the account.
 
 use std::sync::Arc;
 
@@ -48,7 +50,8 @@ impl Request for ReadInvitation {
     }
 }
 
-/// Creates an account with an invitation of the asked site. The response is the error for the new user, if there is one.
+/// Creates an account with an invitation of the asked site. The response is the error for the new
+/// user, if there is one.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RegisterInvited {
     pub(crate) account: BareJid,
@@ -88,8 +91,8 @@ impl Request for RegisterInvited {
     }
 }
 
-/// Creates the account whose name the asked site has reserved for an open invitation of the asking site.
-/// The response says whether the owner becomes a contact, or is the error for the new user.
+/// Creates the account whose name the asked site has reserved for an open invitation of the asking
+/// site. The response says whether the owner becomes a contact, or is the error for the new user.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RegisterReserved {
     registration: RegisterInvited,
@@ -138,7 +141,8 @@ impl Request for RegisterReserved {
 }
 
 impl Homes {
-    /// Creates an account with an invitation of this site. Returns whether the owner of the invitation becomes a contact.
+    /// Creates an account with an invitation of this site. Returns whether the owner of the
+    /// invitation becomes a contact.
     pub(crate) async fn register_invited(
         self: &Arc<Self>,
         account: &BareJid,
@@ -179,7 +183,8 @@ impl Homes {
         Ok(accounts::register(&host, account, &credentials, token).await?)
     }
 
-    /// An invitation and the site that stores it. The owner's home has the invitations of an account; any site has those of a domain.
+    /// An invitation and the site that stores it. The owner's home has the invitations of an
+    /// account; any site has those of a domain.
     ///
     /// # Errors
     /// There is no such invitation, or a site that may have it cannot be reached.

@@ -1,4 +1,5 @@
-//! Accounts that were lost with a removed site, or in a recovery. Each site removes their rights, before their names are used again.
+//! Accounts that were lost with a removed site, or in a recovery. Each site removes their rights,
+//! before their names are used again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,7 +25,8 @@ use crate::Homes;
 const INTERVAL: Duration = Duration::from_secs(1);
 const RECORDS_PER_PAGE: usize = 1_000;
 
-/// Fails while a removed account still has rights at the asked site, or the asking site lacks stanzas that these rights have caused.
+/// Fails while a removed account still has rights at the asked site, or the asking site lacks
+/// stanzas that these rights have caused.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ConfirmForgotten {
     pub(crate) account: BareJid,
@@ -66,7 +68,8 @@ impl Request for ConfirmForgotten {
     }
 }
 
-/// Removes the rights of lost accounts, once for each removed site. [`ConfirmForgotten`] covers an account that a node has missed.
+/// Removes the rights of lost accounts, once for each removed site. [`ConfirmForgotten`] covers an
+/// account that a node has missed.
 pub(super) fn start(homes: Arc<Homes>) {
     let mut done = Vec::<SiteId>::new();
     homes
@@ -101,14 +104,16 @@ pub(super) fn start(homes: Arc<Homes>) {
 }
 
 impl Homes {
-    /// Whether this site got the name before its recovery, and has neither the account nor a later removal of it.
+    /// Whether this site got the name before its recovery, and has neither the account nor a
+    /// later removal of it.
     pub(super) async fn is_lost_in_recovery(
         self: &Arc<Self>,
         address: &BareJid,
         found: &StoredHome,
     ) -> Result<bool, HomeError> {
         let table = self.table_of_sites()?;
-        // A generation is the time of the recovery in seconds. A version is the time of the grant in milliseconds.
+        // A generation is the time of the recovery in seconds. A version is the time of the
+        // grant in milliseconds.
         let recovered_at = Progress::generation(&table).saturating_mul(1_000);
         let is_older = |it: HomeRecord| {
             (it.home, it.state) == (table.me, HomeState::Active) && it.version < recovered_at
@@ -136,7 +141,8 @@ impl Homes {
         Ok(())
     }
 
-    /// Waits until all sites know that a name is free, and have removed the rights of a lost account.
+    /// Waits until all sites know that a name is free, and have removed the rights
+    /// of a lost account.
     pub(super) async fn confirm_release(
         self: &Arc<Self>,
         entry: &HomeEntry,
@@ -179,7 +185,8 @@ impl Homes {
         Ok(())
     }
 
-    /// Begins to remove the rights of a lost account, unless that was done before or the name has a newer record.
+    /// Begins to remove the rights of a lost account, unless that was done before or the name
+    /// has a newer record.
     async fn forget_lost(
         self: &Arc<Self>,
         account: &BareJid,

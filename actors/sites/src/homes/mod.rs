@@ -1,4 +1,5 @@
-//! The home registry at work: its storage, the grants of names, and the exchange of records between sites.
+//! The home registry at work: its storage, the grants of names, and the exchange of
+//! records between sites.
 //!
 //! [`muster_proto::site::homes`] has the decisions and the stored forms.
 
@@ -60,14 +61,16 @@ crate::parts::part! {
         exchange_due: Refresher<()>,
         /// Limits the queries to other registrars about unknown rooms.
         lookups: Mutex<TokenBucket>,
-        /// The addresses with a running task for their move, and whether the task must look at the store again.
+        /// The addresses with a running task for their move, and whether the task must look
+        /// at the store again.
         moves: Mutex<BTreeMap<BareJid, bool>>,
         gates: Mutex<BTreeMap<BareJid, moves::held::Gate>>,
         unlocated: Mutex<muster_cluster::map::HashMap<BareJid, unlocated::UnlocatedAddress>>,
     }
 }
 
-/// Why the registry could not answer or change. A later attempt can succeed. The texts are for users and administrators.
+/// Why the registry could not answer or change. A later attempt can succeed. The texts are for
+/// users and administrators.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HomeError {
     /// The store of this site has failed.
@@ -126,7 +129,8 @@ fn running(homes: &Weak<Homes>) -> Option<Arc<Homes>> {
 }
 
 impl Homes {
-    /// Starts the tasks of the registry if this cluster is a site, and reads all records that the store has now.
+    /// Starts the tasks of the registry if this cluster is a site, and reads all records that
+    /// the store has now.
     pub(crate) async fn load_homes(self: &Arc<Self>) {
         self.start_homes();
         while self.options.sites.is_enabled() && self.read_changes().await.is_err() {
@@ -194,7 +198,8 @@ impl Homes {
             .map_or(vec![], |table| table.peers().map(|(id, _)| id).collect())
     }
 
-    /// Reads the table of sites. A step that must reach all sites needs this, because the store can know a new site before this node does.
+    /// Reads the table of sites. A step that must reach all sites needs this, because the store can
+    /// know a new site before this node does.
     async fn refresh_sites(&self) -> Result<(), HomeError> {
         let is_read = self.links.refresh_site_table().await;
         is_read

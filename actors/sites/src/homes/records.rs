@@ -67,12 +67,14 @@ impl Request for ListRooms {
     }
 }
 
-/// A step that each node of this site takes when a home changes. The response says whether it has succeeded.
+/// A step that each node of this site takes when a home changes. The response says
+/// whether it has succeeded.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum NodeRequest {
     /// See [`Homes::flush_routes`].
     FlushTo(SiteId),
-    /// The node acts by this record and by the stored table of sites, and then flushes its routes to the home.
+    /// The node acts by this record and by the stored table of sites, and then flushes its
+    /// routes to the home.
     Flush(HomeEntry),
     /// See [`Homes::pause_holding`].
     Pause(BareJid),
@@ -92,7 +94,8 @@ impl Request for NodeRequest {
             Self::Flush(entry) => {
                 homes.learn_record(&entry);
                 homes.expect_pause(&entry.address);
-                // The copy has the memberships before the flush. Later ones must go to all sites, including a new one.
+                // The copy has the memberships before the flush. Later ones must go to all sites,
+                // including a new one.
                 homes.refresh_sites().await.is_ok() && homes.flush_routes(entry.record.home).await
             }
             Self::Pause(address) => homes.pause_holding(&address).await,
@@ -158,10 +161,11 @@ impl Homes {
         StoredHome::read(address, decision, listed)
     }
 
-    /// Replaces the decision about an address, unless `decide` returns none. Returns what is stored afterwards.
+    /// Replaces the decision about an address, unless `decide` returns none. Returns what is
+    /// stored afterwards.
     ///
-    /// `decide` runs again if another change came first. A new record is published. After a crash, the check that is written with
-    /// the decision publishes it.
+    /// `decide` runs again if another change came first. A new record is published. After a crash,
+    /// the check that is written with the decision publishes it.
     pub(super) fn decide(
         self: &Arc<Self>,
         address: &BareJid,
@@ -211,7 +215,8 @@ impl Homes {
         ))
     }
 
-    /// Sends an unpublished record to the other sites, and then adds it to the index. This node knows the record afterwards.
+    /// Sends an unpublished record to the other sites, and then adds it to the index. This node
+    /// knows the record afterwards.
     async fn publish(
         self: &Arc<Self>,
         address: &BareJid,
@@ -233,7 +238,8 @@ impl Homes {
         Ok(found)
     }
 
-    /// Appends a record to the logs for all other sites, in front of the later stanzas of its address.
+    /// Appends a record to the logs for all other sites, in front of the later
+    /// stanzas of its address.
     pub(super) async fn announce_record(
         self: &Arc<Self>,
         entry: &HomeEntry,
@@ -281,7 +287,8 @@ impl Homes {
         Ok(())
     }
 
-    /// As [`Homes::store_records`], for the records that a site may send. Returns whether it may send all.
+    /// As [`Homes::store_records`], for the records that a site may send. Returns
+    /// whether it may send all.
     ///
     /// A true record that is left out comes again from its home or its registrar.
     pub(super) async fn keep_records(
@@ -319,7 +326,8 @@ impl Homes {
             {
                 record.state = HomeState::Releasing;
             }
-            // A recovered site still has the data of an address that was moved or removed meanwhile.
+            // A recovered site still has the data of an address that was moved or
+            // removed meanwhile.
             if known.home == me && (record.home != me || record.state == HomeState::Removed) {
                 let cleaning = Move {
                     to: record.home,
@@ -344,7 +352,8 @@ impl Homes {
         self.store_records(kept).await.map(|()| are_all)
     }
 
-    /// Notes that the data of an address that has moved here is missing, if it is. Only a recovered site can lack it.
+    /// Notes that the data of an address that has moved here is missing, if it is. Only a
+    /// recovered site can lack it.
     async fn expect_copy(
         self: &Arc<Self>,
         address: &BareJid,
@@ -377,7 +386,8 @@ impl Homes {
             != Timestamp::default())
     }
 
-    /// Adds records to the index, unless it has newer ones. Returns when the nodes of this site know them.
+    /// Adds records to the index, unless it has newer ones. Returns when the nodes of
+    /// this site know them.
     pub(super) fn store_records(
         self: &Arc<Self>,
         kept: Vec<HomeEntry>,
@@ -397,8 +407,8 @@ impl Homes {
             if known < Some(entry.record) {
                 writes.push(entry.write());
                 writes.extend(known.map(|known| entry.with(known).removal()));
-                // Nothing may use the name here, if the answer to a claim was lost or this site was recovered.
-                // Adopted records have version 1.
+                // Nothing may use the name here, if the answer to a claim was lost or this site was
+                // recovered. Adopted records have version 1.
                 let is_own = entry.record.home == me && entry.record.version > 1;
                 if is_own || entry.record.state == HomeState::Releasing {
                     writes.push(stored::check(&entry.address, Timestamp(now().0 + RETRY)));
@@ -415,7 +425,8 @@ impl Homes {
         .await
     }
 
-    /// Stores changes of the index together with an entry of this node's log, and then tells all nodes.
+    /// Stores changes of the index together with an entry of this node's log, and
+    /// then tells all nodes.
     pub(super) async fn write_changes(
         self: &Arc<Self>,
         changes: HomeChanges,
@@ -440,7 +451,8 @@ impl Homes {
         self.tell_nodes(changes).await
     }
 
-    /// Waits until each other active member knows these stored changes. A joining member that misses them reads them from the store.
+    /// Waits until each other active member knows these stored changes. A joining member that
+    /// misses them reads them from the store.
     pub(super) async fn tell_nodes(&self, changes: HomeChanges) -> Result<(), HomeError> {
         let confirmed = self.requests.confirm(&HomesChanged(changes)).await;
         confirmed.map_err(|_| HomeError::busy("A node of this site has not confirmed the change."))

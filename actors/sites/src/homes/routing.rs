@@ -41,7 +41,8 @@ impl Homes {
         }
     }
 
-    /// Sends a stanza to its receivers at other sites, with one entry for each site. Returns the other receivers.
+    /// Sends a stanza to its receivers at other sites, with one entry for each site. Returns
+    /// the other receivers.
     pub(crate) fn fanout_to_sites(
         self: &Arc<Self>,
         stanza: &Stanza,
@@ -74,7 +75,8 @@ impl Homes {
         };
         let receivers_max = (FANOUT_BYTES_MAX / stanza.bytes()).clamp(1, receivers_max);
         for (site, mut to) in elsewhere {
-            // The last presence of a client goes to its contacts and to its rooms at once. Only the latter wait.
+            // The last presence of a client goes to its contacts and to its rooms at once.
+            // Only the latter wait.
             if self.options.sites.is_down(site) {
                 let count = to.len();
                 to.retain(|to| !Class::of(stanza, to, &self.options.load()).is_transient(stanza));

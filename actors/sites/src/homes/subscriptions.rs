@@ -1,7 +1,8 @@
-//! After a recovery, the recovered site and each of its peers send a comparison for every subscription between them.
+//! After a recovery, the recovered site and each of its peers send a comparison for every
+//! subscription between them.
 //!
-//! [`muster_proto::session::subscription_repair`] has the decisions. The nodes share the buckets of the home registry,
-//! and the store records each finished bucket.
+//! [`muster_proto::session::subscription_repair`] has the decisions. The nodes share the buckets of
+//! the home registry, and the store records each finished bucket.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

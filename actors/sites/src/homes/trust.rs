@@ -60,7 +60,8 @@ impl Homes {
         recovered_at > 0 && (now().0 / 1_000 < until || self.is_recovering())
     }
 
-    /// Whether a site may send this entry. Otherwise its sender gets an error, because a move can cause the refusal.
+    /// Whether a site may send this entry. Otherwise its sender gets an error, because a move can
+    /// cause the refusal.
     pub(crate) async fn admit_content(
         self: &Arc<Self>,
         from: SiteId,
@@ -108,7 +109,8 @@ impl Homes {
         Ok(false)
     }
 
-    /// The work that answers a request of another site, if that site may send it. `None`: sites have no such request.
+    /// The work that answers a request of another site, if that site may send it. `None`: sites
+    /// have no such request.
     pub(crate) fn answer_site(
         self: &Arc<Self>,
         from: SiteId,

@@ -1,7 +1,8 @@
 //! Keeps the order of the stanzas for an account or a room whose home was unknown.
 //!
-//! A stanza for an address without a record waits in an entity of this site, which looks for the home. When the record arrives, later
-//! stanzas would go directly to the home. So the node of their sender keeps them until its earlier ones are safe.
+//! A stanza for an address without a record waits in an entity of this site, which looks for the
+//! home. When the record arrives, later stanzas would go directly to the home. So the node of their
+//! sender keeps them until its earlier ones are safe.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,12 +22,14 @@ use crate::Homes;
 
 /// The number of later stanzas that a node keeps for one address. Further ones get an error.
 const LATER_MAX: usize = 4_096;
-/// Later requests and direct messages wait at most this long, and then get an error. The time exceeds the time limit of a registrar.
+/// Later requests and direct messages wait at most this long, and then get an error. The time
+/// exceeds the time limit of a registrar.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// The stanzas of one node for one address.
 pub(super) struct UnlocatedAddress {
-    /// Each stanza that was routed without a record has a receiver, until it is safe. The channel carries no values.
+    /// Each stanza that was routed without a record has a receiver, until it is safe. The channel
+    /// carries no values.
     earlier: watch::Sender<()>,
     /// `Some`: a task sends these stanzas after the earlier ones.
     later: Option<Vec<(Stanza, DeliveryContext)>>,
@@ -39,7 +42,8 @@ impl UnlocatedAddress {
 }
 
 impl Homes {
-    /// Routes a stanza at a site. The stanza passes no earlier one that waits for the record of its receiver.
+    /// Routes a stanza at a site. The stanza passes no earlier one that waits for the
+    /// record of its receiver.
     pub(crate) fn route_in_order(self: &Arc<Self>, stanza: Stanza, mut delivery: DeliveryContext) {
         let Some(address) = stanza.to.as_ref().and_then(|to| self.account_or_room(to)) else {
             return self.router.route_again(stanza, delivery);
@@ -138,7 +142,8 @@ impl Homes {
         }
     }
 
-    /// Takes the later stanzas whose senders can repeat them. Presence, room messages and answers continue to wait.
+    /// Takes the later stanzas whose senders can repeat them. Presence, room messages and
+    /// answers continue to wait.
     fn take_refusable(&self, address: &BareJid) -> Vec<(Stanza, DeliveryContext)> {
         let mut addresses = self.unlocated.lock();
         let Some(later) = addresses.get_mut(address).and_then(|it| it.later.as_mut()) else {

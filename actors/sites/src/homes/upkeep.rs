@@ -1,6 +1,8 @@
-//! Runs the checks that are due: releases unused names, forgets old removals, and completes interrupted changes.
+//! Runs the checks that are due: releases unused names, forgets old removals, and completes
+//! interrupted changes.
 //!
-//! The owner of an address's slot runs its checks, because it knows whether a temporary room exists.
+//! The owner of an address's slot runs its checks, because it knows whether a
+//! temporary room exists.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,7 +34,8 @@ use super::HomeError;
 use crate::Homes;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The task counts as failing for this time after a failed check, because the steps before its repetition prove nothing.
+/// The task counts as failing for this time after a failed check, because the steps before its
+/// repetition prove nothing.
 const FAILURE_TIME: Duration = Duration::from_millis(2 * RETRY);
 const CHECKS_PER_PAGE: usize = 256;
 const CHECKS_AT_ONCE: usize = 16;
@@ -226,8 +229,8 @@ impl Homes {
 
     /// Releases a name that was unused after `seen` was read.
     ///
-    /// A creation that has claimed the name before `seen` cannot write after this node has had the lock of the account.
-    /// A later claim changes the decision, and so prevents the release.
+    /// A creation that has claimed the name before `seen` cannot write after this node has had the
+    /// lock of the account. A later claim changes the decision, and so prevents the release.
     async fn release_unused(
         self: &Arc<Self>,
         address: &BareJid,
@@ -268,7 +271,8 @@ impl Homes {
         self.decide(address, replace).await.map(drop)
     }
 
-    /// Frees the name of a purged account at once, if all sites can be reached. Otherwise a check does it later.
+    /// Frees the name of a purged account at once, if all sites can be reached. Otherwise a
+    /// check does it later.
     ///
     /// The caller must not hold the lock of the account.
     pub(crate) async fn release_account(
@@ -325,7 +329,8 @@ impl Homes {
         .await
     }
 
-    /// Removes a decision, unless it has changed since `seen`. A mark delays other changes meanwhile.
+    /// Removes a decision, unless it has changed since `seen`. A mark delays other
+    /// changes meanwhile.
     async fn remove_decision(&self, address: &BareJid, seen: &StoredHome) -> Result<(), HomeError> {
         if seen.decision == Decision::default() {
             return Ok(());

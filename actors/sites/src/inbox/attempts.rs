@@ -11,7 +11,8 @@ use muster_proto::stanza::{Condition, ErrorType, Kind, MessageType, StanzaError}
 use super::InboxTask;
 
 impl InboxTask {
-    /// Stores the attempt to deliver a message to a room. Returns the error for its sender if the message must not be routed.
+    /// Stores the attempt to deliver a message to a room. Returns the error for its sender if the
+    /// message must not be routed.
     pub(super) async fn begin_attempt(
         &self,
         entry: &Received,

@@ -9,7 +9,8 @@ use muster_proto::site::link::{BATCH_BYTES, Batch};
 
 use crate::links::frames::TREE_BYTES_MAX;
 
-/// An entry counts with at least this fraction of its memory, so that a full inbox has a bounded size.
+/// An entry counts with at least this fraction of its memory, so that a full inbox
+/// has a bounded size.
 const EXPANSION_MAX: usize = 16;
 
 /// The header of a batch, and its entries.

@@ -1,6 +1,8 @@
-//! The connection of an inbox: it reads the entries of one partition, routes them, and confirms the stored cursor.
+//! The connection of an inbox: it reads the entries of one partition, routes them, and confirms
+//! the stored cursor.
 //!
-//! An inbox runs on the node that has accepted the connection. It first ends older inboxes of its partition on all active members.
+//! An inbox runs on the node that has accepted the connection. It first ends older inboxes of its
+//! partition on all active members.
 
 mod attempts;
 mod decode;
@@ -49,17 +51,21 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 const CURSOR_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval at which a paused inbox checks its node.
 const PAUSE_INTERVAL: Duration = Duration::from_millis(100);
-/// The connection ends if an entry is not safe after this time. The next connection repeats the entry.
+/// The connection ends if an entry is not safe after this time. The next connection
+/// repeats the entry.
 const OPEN_TIME_MAX: Duration = Duration::from_secs(45);
-/// The time for which a draining node waits until the routed entries are safe and the cursor is stored.
+/// The time for which a draining node waits until the routed entries are safe and
+/// the cursor is stored.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(5);
 /// The number of receivers whose stored ids an inbox keeps in memory.
 const RECEIPTS_MAX: usize = 16_384;
 /// The entries of a backlog for one request to the pacer.
 const PACED_ENTRIES: usize = 16;
-/// For the pacer, each part of this size counts as a further entry. Large entries would otherwise fill the links between nodes.
+/// For the pacer, each part of this size counts as a further entry. Large entries would otherwise
+/// fill the links between nodes.
 const PACED_ENTRY_BYTES: usize = 4_096;
-/// The cost of an entry, in copies of a stanza. One unit of the pacer's credit pays for [`COPIES_PER_UNIT`].
+/// The cost of an entry, in copies of a stanza. One unit of the pacer's credit pays for
+/// [`COPIES_PER_UNIT`].
 const COPIES_PER_ENTRY: usize = 8;
 const COPIES_PER_UNIT: usize = 32;
 
@@ -103,8 +109,9 @@ impl InboxHandle {
     }
 }
 
-/// A routed entry that is not safe yet. An entity that is discarded or evicted drops its completions, and with them this value.
-/// Then the connection ends at once, and the next one repeats the entry.
+/// A routed entry that is not safe yet. An entity that is discarded or evicted drops its
+/// completions, and with them this value. Then the connection ends at once, and the next one
+/// repeats the entry.
 struct OpenEntry(Option<Arc<InboxHandle>>);
 
 impl OpenEntry {
@@ -125,7 +132,8 @@ impl Drop for OpenEntry {
 /// The inboxes that this node runs.
 pub(crate) type Inboxes = Mutex<BTreeMap<LogId, Arc<InboxHandle>>>;
 
-/// A node of this site ends its inbox for that site and partition, because the sender has a newer connection.
+/// A node of this site ends its inbox for that site and partition, because the sender has
+/// a newer connection.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct CloseInbox(SiteId, Partition);
 
@@ -229,7 +237,8 @@ impl InboxTask {
         let others = self.local.membership.active_others();
         let close = CloseInbox(self.site, self.partition);
         let closed = self.local.requests.ask_each(others, &close).await;
-        // A silent node can still be a member, because pings use another connection. The outbox connects again.
+        // A silent node can still be a member, because pings use another connection. The
+        // outbox connects again.
         if closed.iter().any(Result::is_err) {
             return Err(io::Error::other("a slow node may still run this inbox"));
         }
@@ -371,9 +380,11 @@ impl InboxTask {
         Ok(())
     }
 
-    /// Follows the routed entries after the end of the connection, until the stored cursor covers them or another inbox begins.
+    /// Follows the routed entries after the end of the connection, until the stored cursor covers
+    /// them or another inbox begins.
     ///
-    /// The next connection can come days later. Receivers have forgotten the keys of these entries by then.
+    /// The next connection can come days later. Receivers have forgotten the keys of
+    /// these entries by then.
     async fn store_last_cursors(&self) {
         loop {
             let unstored = self.handle.inbox.lock().unstored();
@@ -553,7 +564,8 @@ impl InboxTask {
             Content::Fanout { stanza, to }
                 if stanza.kind == Kind::Message(MessageType::Groupchat) =>
             {
-                // Each client gets its copy in a step of its own. The id of this very entry proves only the first of these steps.
+                // Each client gets its copy in a step of its own. The id of this very entry proves
+                // only the first of these steps.
                 let mut accounts = BTreeSet::new();
                 let has_later =
                     |to: &Jid| stored(to).any(|last| last.covers(cursor) && *last != cursor);

@@ -1,8 +1,9 @@
-//! Applies the notices of an inbox. A notice that cannot be read, or is always rejected, is set aside.
-//! A notice that waits for a node, a lock, another site or the store is repeated without a limit.
+//! Applies the notices of an inbox. A notice that cannot be read, or is always rejected,
+//! is set aside. A notice that waits for a node, a lock, another site or the store is
+//! repeated without a limit.
 //!
-//! An inbox stores a random token before its first notice, and after each failure. The writes of a notice require that token.
-//! So the store refuses the late write of an earlier inbox or attempt.
+//! An inbox stores a random token before its first notice, and after each failure. The writes of a
+//! notice require that token. So the store refuses the late write of an earlier inbox or attempt.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -60,7 +61,8 @@ struct Failures {
 }
 
 impl Failures {
-    /// Counts a failure, and returns the pause before the next attempt. `None`: the notice must be set aside.
+    /// Counts a failure, and returns the pause before the next attempt. `None`: the notice
+    /// must be set aside.
     fn count(&mut self, error: &NoticeError, is_node_healthy: bool) -> Option<Duration> {
         let is_rejected = is_node_healthy && error.is_rejection();
         let pause = RETRY.limit(self.all);
@@ -88,7 +90,8 @@ impl InboxTask {
         {
             return Ok(());
         }
-        // A store that rejects all writes also rejects this one. Then the next connection repeats the notice.
+        // A store that rejects all writes also rejects this one. Then the next connection
+        // repeats the notice.
         self.set_aside(
             number,
             Content::Notice {
@@ -105,7 +108,8 @@ impl InboxTask {
         Ok(())
     }
 
-    /// Repeats a notice until it succeeds. Returns `false` if this version cannot read it, or if it is always rejected.
+    /// Repeats a notice until it succeeds. Returns `false` if this version cannot read it, or if it
+    /// is always rejected.
     async fn apply_notice(
         &self,
         handler: &NoticeHandler,
@@ -117,7 +121,8 @@ impl InboxTask {
         let outage = muster_metrics::Outage::of("site notices", &site);
         loop {
             let fence = self.take_fence().await;
-            // A successor closes this inbox before it stores its token. So only the newest inbox uses the newest token.
+            // A successor closes this inbox before it stores its token. So only the newest inbox
+            // uses the newest token.
             self.check_open()?;
             let attempt = match fence {
                 Ok(fence) => self.attempt_notice(handler, notice, fence).await,

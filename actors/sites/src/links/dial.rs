@@ -31,7 +31,8 @@ const FAILURE_MEMORY: Duration = Duration::from_secs(60);
 const ADDRESSES_MAX: usize = 64;
 
 impl Links {
-    /// Opens a connection to any node of that site, on the thread of the caller. The attempt ends within 15 seconds.
+    /// Opens a connection to any node of that site, on the thread of the caller. The attempt ends
+    /// within 15 seconds.
     ///
     /// # Errors
     /// No node answered in time, or one side has refused the other.
@@ -61,7 +62,8 @@ impl Links {
         dialled.map_err(|_| io::Error::other("no address answers in time"))?
     }
 
-    /// Only TCP and TLS run in parallel, so that the other site accepts at most one connection at a time.
+    /// Only TCP and TLS run in parallel, so that the other site accepts at most one
+    /// connection at a time.
     async fn race_addresses(
         self: &Arc<Self>,
         site: SiteId,
@@ -119,7 +121,8 @@ impl Links {
         tls.secure(TcpStream::connect(address).await?, true).await
     }
 
-    /// The IP addresses of a site, in the order of the attempts. The order is random, so that connections spread over the nodes.
+    /// The IP addresses of a site, in the order of the attempts. The order is random, so that
+    /// connections spread over the nodes.
     async fn resolve_site(&self, site: SiteId) -> io::Result<Vec<SocketAddr>> {
         let table = self
             .options

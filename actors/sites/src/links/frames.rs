@@ -1,4 +1,5 @@
-//! Frames on connections between sites: a length of four bytes, most significant first, and that many bytes.
+//! Frames on connections between sites: a length of four bytes, most significant first,
+//! and that many bytes.
 
 use std::io;
 

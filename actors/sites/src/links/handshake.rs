@@ -1,4 +1,5 @@
-//! The greetings on a new connection. The dialling site sends an [`Opening`], and the accepting site an [`Acceptance`].
+//! The greetings on a new connection. The dialling site sends an [`Opening`], and the accepting
+//! site an [`Acceptance`].
 
 use std::collections::BTreeSet;
 use std::io;
@@ -40,7 +41,8 @@ const HANDSHAKES_PER_NETWORK_MAX: usize = 256;
 /// The number of networks of other sites that a node remembers.
 const KNOWN_NETWORKS_MAX: usize = 4096;
 
-/// The limits of incoming handshakes. The networks of sites have their own, so that strangers cannot lock sites out.
+/// The limits of incoming handshakes. The networks of sites have their own, so that strangers
+/// cannot lock sites out.
 pub(crate) struct HandshakeLimits {
     /// The networks from which a node has shown a valid certificate.
     known_networks: Mutex<BTreeSet<IpAddr>>,
@@ -320,7 +322,8 @@ impl Links {
         in_time(write_json(&mut secured.stream, &answer)).await
     }
 
-    /// Accepts a connection of another simulated site. It has no TLS, so its greeting alone names the site.
+    /// Accepts a connection of another simulated site. It has no TLS, so its greeting
+    /// alone names the site.
     pub fn connect_site(self: &Arc<Self>, pipe: Box<dyn Pipe>) {
         let links = self.clone();
         if links.serves_sites() {
@@ -334,8 +337,9 @@ impl Links {
         }
     }
 
-    /// Accepts a connection at the listener for sites. The socket must be non-blocking.
-    /// The caller's port follows [`Self::serves_sites`]. The node closes the connection if too many handshakes are in progress.
+    /// Accepts a connection at the listener for sites. The socket must be non-blocking. The
+    /// caller's port follows [`Self::serves_sites`]. The node closes the connection if too many
+    /// handshakes are in progress.
     pub fn accept_site(self: &Arc<Self>, tcp: TcpStream, from: IpAddr) {
         let links = self.clone();
         let Some(tls) = links.tls.load_full() else {

@@ -1,7 +1,8 @@
 //! The state of this node's links to the other sites.
 //!
-//! Each node keeps one connection for requests and heartbeats to each site. It regards a link as down when no heartbeat
-//! was answered for [`DOWN_AFTER`]. An answer needs both directions, so both sites notice a one-way cut.
+//! Each node keeps one connection for requests and heartbeats to each site. It regards a link as
+//! down when no heartbeat was answered for [`DOWN_AFTER`]. An answer needs both directions, so both
+//! sites notice a one-way cut.
 
 pub(crate) mod connections;
 mod dial;
@@ -43,7 +44,8 @@ use crate::LocalSite;
 pub const DOWN_AFTER: Duration = Duration::from_secs(15);
 /// The interval at which that time is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The pauses between attempts to connect to a site. A connection that outlasts the longest pause counts as a success.
+/// The pauses between attempts to connect to a site. A connection that outlasts the longest pause
+/// counts as a success.
 pub(crate) const REDIAL: Backoff = Backoff::millis(50, 2_000);
 /// The number of tokens that wait for their check. Further ones get an error.
 const JOIN_REQUESTS_MAX: usize = 8;
@@ -116,7 +118,8 @@ pub enum LinkState {
 /// One node's report of a link.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LinkReport {
-    /// The other site. The node's own site stands for its listener, which is reported only if it has failed.
+    /// The other site. The node's own site stands for its listener, which is reported
+    /// only if it has failed.
     pub site: SiteId,
     /// The state.
     pub state: LinkState,
@@ -201,7 +204,8 @@ impl SiteLink {
         self.is_down.send_replace(true);
     }
 
-    /// Declares the link down when answers stay out. Returns `true` when the other site is removed, and `false` when this one stops.
+    /// Declares the link down when answers stay out. Returns `true` when the other site is removed,
+    /// and `false` when this one stops.
     async fn watch(&self, links: &Arc<Links>) -> bool {
         while let Some(table) = links
             .options
@@ -288,7 +292,8 @@ impl Links {
             .map_or_else(|| "unknown".to_owned(), |table| table.name(site).to_owned())
     }
 
-    /// The versions and capabilities in the last greeting of that site. During its upgrade, its nodes can differ.
+    /// The versions and capabilities in the last greeting of that site. During its upgrade,
+    /// its nodes can differ.
     pub(crate) fn site_version(&self, site: SiteId) -> Option<SiteVersion> {
         let link = self.site_link(site)?;
         link.health.lock().version.clone()
@@ -346,7 +351,8 @@ impl Links {
         self.tls.store(Some(Arc::new(tls)));
     }
 
-    /// Replaces the table's addresses of some sites for this node. Only the first call has an effect.
+    /// Replaces the table's addresses of some sites for this node. Only the first
+    /// call has an effect.
     pub fn replace_site_addresses(&self, addresses: BTreeMap<String, Vec<String>>) {
         drop(self.addresses.set(addresses));
     }
@@ -363,7 +369,8 @@ impl Links {
         requests
     }
 
-    /// The reports of the links of each node that answers within two seconds, with the name of the node.
+    /// The reports of the links of each node that answers within two seconds, with
+    /// the name of the node.
     pub async fn site_link_reports(&self) -> Vec<(String, Vec<LinkReport>)> {
         let ask = async |member: &Member| {
             Some((
@@ -392,7 +399,8 @@ impl Links {
         self.simulated.get_or_init(|| environment);
     }
 
-    /// Completes with the reason when this site is outdated or removed. The node has ended its sessions by then.
+    /// Completes with the reason when this site is outdated or removed. The node has ended
+    /// its sessions by then.
     pub async fn site_stopped(&self, system: &System) -> String {
         let mut tables = self.watch_site_table();
         loop {

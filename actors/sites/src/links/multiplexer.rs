@@ -1,7 +1,8 @@
 //! The connection for requests: many requests and their responses at once, and heartbeats.
 //!
-//! A message is JSON. A large message is cut into parts, and small messages pass between them. So a large request delays
-//! neither heartbeats nor small requests. The first byte of a frame tells which of these it holds.
+//! A message is JSON. A large message is cut into parts, and small messages pass between them. So a
+//! large request delays neither heartbeats nor small requests. The first byte of a frame tells
+//! which of these it holds.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -37,18 +38,22 @@ use crate::Links;
 const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The maximum size of a part.
 const PART_BYTES: usize = 32 * 1024;
-/// The open requests of this node to one site, counted in parts: 1,024 small ones, or 32 MiB. Further requests wait.
+/// The open requests of this node to one site, counted in parts: 1,024 small ones, or 32 MiB.
+/// Further requests wait.
 const OPEN_PARTS_MAX: usize = 1024;
-/// The permits for the requests of one other site at this node: 4,096 small ones, or 256 MiB. Further ones get an error.
+/// The permits for the requests of one other site at this node: 4,096 small ones, or 256 MiB.
+/// Further ones get an error.
 const ANSWERS_MAX: usize = 4096;
-/// The memory for which an unfinished message, a request or an unsent response needs another permit.
+/// The memory for which an unfinished message, a request or an unsent response
+/// needs another permit.
 const PERMIT_BYTES: usize = 64 * 1024;
 const BUSY: &str = "The other site has too many requests. Please try again later.";
 /// The time after which the work for a request is given up.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(600);
 /// The pause between an answered heartbeat and the next one.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// The time limit for the answer to a heartbeat. Then another node of the site is tried, before the link is down.
+/// The time limit for the answer to a heartbeat. Then another node of the site is tried,
+/// before the link is down.
 const HEARTBEAT_TIME_MAX: Duration = Duration::from_secs(6);
 
 /// The kinds of frames.
@@ -305,7 +310,8 @@ impl AskingSide<'_> {
             {
                 local.on_site_connected(self.link.site);
             }
-            // The store must not delay heartbeats. After a failure, the next answer has the table again.
+            // The store must not delay heartbeats. After a failure, the next answer
+            // has the table again.
             if let Some(table) =
                 table.filter(|_| merge.as_ref().is_none_or(JoinHandle::is_finished))
             {

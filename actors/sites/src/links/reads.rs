@@ -1,4 +1,5 @@
-//! Reads of the stores of other sites, and requests to all sites. [`muster_proto::site::reads`] selects and merges.
+//! Reads of the stores of other sites, and requests to all sites. [`muster_proto::site::reads`]
+//! selects and merges.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,7 +96,8 @@ impl Links {
         ))
     }
 
-    /// Asks all other sites at once. Returns the answers, and the names of the sites that have given none in time.
+    /// Asks all other sites at once. Returns the answers, and the names of the sites that have
+    /// given none in time.
     pub(crate) async fn ask_peers<'a, T>(
         &self,
         time_max: Duration,

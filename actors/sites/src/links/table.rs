@@ -1,4 +1,5 @@
-//! The stored table of sites. A node changes it by compare-and-set, and then makes all nodes of its site read it.
+//! The stored table of sites. A node changes it by compare-and-set, and then makes all nodes
+//! of its site read it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,7 +64,8 @@ pub enum SiteTableError {
     Store(#[from] StoreError),
 }
 
-/// Computes the next table from the stored one. It runs again if another node has changed the table meanwhile.
+/// Computes the next table from the stored one. It runs again if another node has changed
+/// the table meanwhile.
 pub type TableChange<'a> = &'a mut dyn FnMut(Option<SiteTable>) -> Result<SiteTable, String>;
 
 /// Reads the table. `None`: the cluster is no site.
@@ -126,8 +128,9 @@ impl Links {
         });
     }
 
-    /// Changes the stored table, and waits until the nodes of this site act by it.
-    /// A node that misses the change reads it after the next change of the view, or within the interval of the settings.
+    /// Changes the stored table, and waits until the nodes of this site act by it. A node
+    /// that misses the change reads it after the next change of the view, or within the
+    /// interval of the settings.
     ///
     /// # Errors
     /// See [`SiteTableError`].
@@ -156,7 +159,8 @@ impl Links {
         Ok(next.expect("each change stores a table"))
     }
 
-    /// Stores the newer facts in the table of an authenticated site. For a branch, see [`SiteTable::credible`].
+    /// Stores the newer facts in the table of an authenticated site. For a branch, see
+    /// [`SiteTable::credible`].
     ///
     /// # Errors
     /// See [`SiteTableError`].
@@ -210,7 +214,8 @@ impl Links {
     }
 }
 
-/// Reads the table of sites before the node enters its cluster. Waits while the store is unavailable.
+/// Reads the table of sites before the node enters its cluster. Waits while the
+/// store is unavailable.
 pub(crate) async fn admit(storage: &dyn Storage, sites: &Sites) -> Result<(), StartError> {
     loop {
         match read_site_table(storage).await {

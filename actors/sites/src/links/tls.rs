@@ -1,7 +1,8 @@
-//! TLS between sites: version 1.3, with certificates of the sites' own certificate authority on both sides.
+//! TLS between sites: version 1.3, with certificates of the sites' own certificate
+//! authority on both sides.
 //!
-//! The handshake completes with any certificate, and its result is checked afterwards. So a refused site learns the reason,
-//! and a cluster without a certificate can present a token.
+//! The handshake completes with any certificate, and its result is checked afterwards. So a refused
+//! site learns the reason, and a cluster without a certificate can present a token.
 
 use std::io;
 use std::pin::Pin;

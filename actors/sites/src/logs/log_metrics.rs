@@ -49,7 +49,8 @@ impl Logs {
     }
 }
 
-/// Sets the gauges of a site. Its counters start at zero, so that an alert sees their first increase.
+/// Sets the gauges of a site. Its counters start at zero, so that an alert sees
+/// their first increase.
 #[allow(clippy::cast_precision_loss)] // gauges are floating point
 pub(crate) fn report(site: &str, backlog: Backlog) {
     muster_site_backlog_entries(site.to_owned()).set(backlog.entries as f64);

@@ -1,7 +1,8 @@
 //! The ordered, durable logs between sites: notices, the outboxes of this node, and their backlogs.
 //!
-//! Each direction of a link has partitions, chosen by the sender's slot. An outbox is an entity. An inbox is not, because its
-//! whole state is stored. After a recovery the cursors roll back with the store, and peers repeat the entries.
+//! Each direction of a link has partitions, chosen by the sender's slot. An outbox is an entity. An
+//! inbox is not, because its whole state is stored. After a recovery the cursors roll back with the
+//! store, and peers repeat the entries.
 
 pub(crate) mod log_metrics;
 pub(crate) mod retries;
@@ -41,7 +42,8 @@ pub(crate) const NODE_TIME_MAX: Duration = Duration::from_secs(3);
 /// The interval at which [`Logs::await_confirmed`] asks the outbox.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// An entry of a log that is no stanza and no order. It is JSON, has reserved space, and never expires.
+/// An entry of a log that is no stanza and no order. It is JSON, has reserved space,
+/// and never expires.
 pub trait SiteNotice: Serialize + DeserializeOwned + 'static {
     /// Its name in the protocol between sites.
     const NAME: &'static str;
@@ -49,11 +51,13 @@ pub trait SiteNotice: Serialize + DeserializeOwned + 'static {
     /// The sites that may send this notice.
     fn senders(&self) -> Senders<'_>;
 
-    /// Applies the notice at the receiving site, after all earlier entries of its partition are safe. Later entries wait.
-    /// The inbox repeats the notice after an error and after a failover, so it must be idempotent.
-    /// The inbox sets a notice aside that keeps failing. An error of an unavailable store does not count.
+    /// Applies the notice at the receiving site, after all earlier entries of its partition are
+    /// safe. Later entries wait. The inbox repeats the notice after an error and after a failover,
+    /// so it must be idempotent. The inbox sets a notice aside that keeps failing. An error of an
+    /// unavailable store does not count.
     ///
-    /// `fence` is a condition that fails after another attempt has begun. A write that can replace newer data must begin with it.
+    /// `fence` is a condition that fails after another attempt has begun. A write that can replace
+    /// newer data must begin with it.
     fn apply(
         self,
         local: Arc<LocalSite>,
@@ -124,7 +128,8 @@ pub(crate) fn outbox_slot((site, partition): LogId) -> Slot {
 }
 
 impl Logs {
-    /// Appends a notice to a log for another site. The completion is settled when this site has stored the notice.
+    /// Appends a notice to a log for another site. The completion is settled when this site has
+    /// stored the notice.
     pub(crate) fn notify_site<N: SiteNotice>(
         self: &Arc<Self>,
         site: SiteId,
@@ -171,7 +176,8 @@ impl Logs {
         );
     }
 
-    /// Waits until that site has confirmed the entries that a partition has now, and those that this node has routed to it.
+    /// Waits until that site has confirmed the entries that a partition has now, and those that
+    /// this node has routed to it.
     ///
     /// # Errors
     /// The link is down, or the outbox does not answer.
@@ -268,7 +274,8 @@ impl Logs {
         statuses
     }
 
-    /// Loads the outboxes that this node owns, so that a backlog is sent without new input. Called periodically.
+    /// Loads the outboxes that this node owns, so that a backlog is sent without new input.
+    /// Called periodically.
     pub(crate) fn wake_outboxes(self: &Arc<Self>) {
         let Some(table) = self.options.sites.table() else {
             return;
@@ -295,7 +302,8 @@ impl Logs {
                     outbox::address(site, partition),
                     outbox_slot((site, partition)),
                 );
-                // A running outbox lacks its task if it has arrived before the table that names this node.
+                // A running outbox lacks its task if it has arrived before the table
+                // that names this node.
                 if self.membership.owns(Outbox::ROLE, slot)
                     && !self.handovers.awaits(Outbox::ROLE, slot)
                 {

@@ -1,8 +1,11 @@
-//! Orders and notices that their outbox could not take. Each node offers them again, one at a time and in their order.
+//! Orders and notices that their outbox could not take. Each node offers them again, one at a time
+//! and in their order.
 //!
-//! An attempt has a key of its own, because the delivery tracker of the outbox can have recorded the key of the refused one.
+//! An attempt has a key of its own, because the delivery tracker of the outbox can have recorded
+//! the key of the refused one.
 //!
-//! A queue drops no entry. While a queue is full, the sources of such entries wait or fail: see [`muster_actors::other_sites::SiteHandle::are_retries_full`].
+//! A queue drops no entry. While a queue is full, the sources of such entries wait or fail: see
+//! [`muster_actors::other_sites::SiteHandle::are_retries_full`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -51,7 +54,8 @@ impl RetryQueue {
         self.entries.len() >= ENTRIES_MAX || self.bytes >= BYTES_MAX
     }
 
-    /// Whether another node repeats the entry, and no repetition is lost as a duplicate. A delivery tracker can have recorded its key.
+    /// Whether another node repeats the entry, and no repetition is lost as a duplicate. A delivery
+    /// tracker can have recorded its key.
     fn can_leave_to_sender(&self, delivery: &DeliveryContext) -> bool {
         delivery.from_node.is_some() && delivery.key.is_none_or(|key| self.keys.contains(&key))
     }
@@ -64,7 +68,8 @@ enum Queued {
     First,
     /// The queue has the entry.
     Waiting,
-    /// The queue is full. The node that has sent the entry gets no confirmation, so it keeps and repeats the entry.
+    /// The queue is full. The node that has sent the entry gets no confirmation, so it keeps and
+    /// repeats the entry.
     LeftToSender,
 }
 
@@ -140,7 +145,8 @@ impl RetryQueues {
 }
 
 impl Logs {
-    /// As [`until_safe`], for a function that appends orders or notices. It is not called while too many of them wait.
+    /// As [`until_safe`], for a function that appends orders or notices. It is not called while too
+    /// many of them wait.
     pub(crate) async fn until_appended(
         &self,
         append: impl FnOnce(Completion),

@@ -14,7 +14,8 @@ use super::log_metrics;
 use crate::Logs;
 
 impl Logs {
-    /// Appends a stanza or an order to the log for that site. The completion is settled when this site has stored the entry.
+    /// Appends a stanza or an order to the log for that site. The completion is settled when this
+    /// site has stored the entry.
     pub(crate) fn send_to_site(
         self: &Arc<Self>,
         site: SiteId,
@@ -22,7 +23,8 @@ impl Logs {
         mut delivery: DeliveryContext,
     ) {
         content.shorten_error(&self.options.load());
-        // An order has no sender that could repeat it, so it follows the record of its receiver. Sites soon agree on that record.
+        // An order has no sender that could repeat it, so it follows the record of its receiver.
+        // Sites soon agree on that record.
         if let Content::Order { to, .. } = &content
             && self
                 .options
@@ -122,7 +124,8 @@ impl Logs {
         );
     }
 
-    /// An outbox cannot take an input now. An entry with reserved space is offered again, and any other is refused.
+    /// An outbox cannot take an input now. An entry with reserved space is offered again, and
+    /// any other is refused.
     pub(crate) fn refuse_log_input(
         self: &Arc<Self>,
         input: outbox::Input,

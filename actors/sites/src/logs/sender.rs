@@ -1,4 +1,5 @@
-//! The connection of an outbox: a task on the node of its owner sends the written entries and reads their confirmations.
+//! The connection of an outbox: a task on the node of its owner sends the written entries and reads
+//! their confirmations.
 //!
 //! A connection that keeps up gets new entries from memory. Any other reads the log in pages.
 
@@ -100,7 +101,8 @@ impl FeedState {
 }
 
 impl Logs {
-    /// Passes the status and the written entries of an outbox to its connection. The first call starts the task.
+    /// Passes the status and the written entries of an outbox to its connection. The first
+    /// call starts the task.
     pub(crate) fn publish_outbox(self: &Arc<Self>, machine: &mut Outbox) {
         let (id, events) = (machine.destination(), machine.take_events());
         let Some(status) = machine.status() else {
@@ -293,7 +295,8 @@ impl OutboxTask {
                 confirmed = position;
                 self.feed.changed.notify_one();
             }
-            // A heartbeat repeats the position, because a busy outbox can refuse it, and a previous owner can pass on an older one.
+            // A heartbeat repeats the position, because a busy outbox can refuse it, and a previous
+            // owner can pass on an older one.
             if confirmed != status.confirmed {
                 self.tell_outbox(Input::Confirmed(confirmed));
             }
@@ -384,7 +387,8 @@ impl OutboxTask {
         }
     }
 
-    /// The next written entries. The size of a page follows the size of the entries on the last one.
+    /// The next written entries. The size of a page follows the size of the
+    /// entries on the last one.
     async fn entries_after(&self, position: u64, page_entries: &mut usize) -> io::Result<Entries> {
         let (recent, written) = {
             let mut state = self.feed.state.lock();

@@ -1,7 +1,9 @@
-//! Removes the clients of this site from the rooms of another site, after that site has lost their traffic or their occupants.
+//! Removes the clients of this site from the rooms of another site, after that site has lost their
+//! traffic or their occupants.
 //!
-//! No later check finds a gap in the traffic of a room. So the step is repeated until all active members have confirmed it in one view.
-//! A member confirms when the step is safe in all its sessions, and only if no session can have moved meanwhile.
+//! No later check finds a gap in the traffic of a room. So the step is repeated until all active
+//! members have confirmed it in one view. A member confirms when the step is safe in all its
+//! sessions, and only if no session can have moved meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -69,12 +71,14 @@ impl Request for LeaveRooms {
 pub(super) struct LeaveState {
     /// The slots that no finished visit of the sessions has covered.
     slots: Mutex<BTreeMap<SiteId, BTreeSet<Slot>>>,
-    /// For each recovered site: its generation and the view at the last finished visit. Each visit holds this lock.
+    /// For each recovered site: its generation and the view at the last finished visit. Each
+    /// visit holds this lock.
     visits: tokio::sync::Mutex<BTreeMap<SiteId, (u64, Epoch)>>,
 }
 
 impl Repairs {
-    /// Returns when all clients of this site have safely left these rooms. The caller repeats the call after an error.
+    /// Returns when all clients of this site have safely left these rooms. The caller repeats the
+    /// call after an error.
     pub(super) async fn leave_rooms_everywhere(
         &self,
         site: SiteId,
@@ -108,7 +112,8 @@ impl Repairs {
         Ok(())
     }
 
-    /// Removes the clients of this site from the rooms of a recovered site. Each node does this, because any node can die.
+    /// Removes the clients of this site from the rooms of a recovered site. Each node does this,
+    /// because any node can die.
     pub(super) fn leave_rooms_after_recovery(self: &Arc<Self>, site: SiteId, generation: u64) {
         if sabotage::is_on(sabotage::SITE_NO_REPAIR) {
             return;
@@ -122,7 +127,8 @@ impl Repairs {
         });
     }
 
-    /// Fails unless this node has applied exactly that view, and has all the sessions that the view gives it.
+    /// Fails unless this node has applied exactly that view, and has all the sessions that
+    /// the view gives it.
     fn check_sessions_stay(&self, epoch: Epoch) -> Result<(), String> {
         let table = self.membership.table();
         let stores_sessions = self.lifecycle.draining.load(Ordering::Relaxed)
@@ -178,7 +184,8 @@ impl Repairs {
             return Err("this node knows another generation of the site".into());
         }
 
-        // Each node sends this request. A second visit would remove the clients that have entered again.
+        // Each node sends this request. A second visit would remove the clients that
+        // have entered again.
         let mut visits = self.leaving.visits.lock().await;
         if visits.get(&site) != Some(&(generation, epoch)) {
             self.visit_sessions(site, RepairStep::Recovered).await?;

@@ -1,4 +1,5 @@
-//! Lookups and connections with a name server that loses queries, fails, or names private and silent targets.
+//! Lookups and connections with a name server that loses queries, fails, or names private
+//! and silent targets.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -25,7 +26,8 @@ enum Fault {
     ServFail(&'static str),
 }
 
-/// Starts a name server with an SRV record for each of these loopback ports. The rules allow loopback.
+/// Starts a name server with an SRV record for each of these loopback ports. The
+/// rules allow loopback.
 async fn name_server(ports: Vec<u16>, fault: Fault) -> Rules {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let name_server = socket.local_addr().ok();

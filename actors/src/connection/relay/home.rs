@@ -1,4 +1,5 @@
-//! The home's side of a relay. Its socket has a link to the visited site in place of a connection to the client.
+//! The home's side of a relay. Its socket has a link to the visited site in place of a
+//! connection to the client.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -28,7 +29,8 @@ use crate::requests::{Request, SiteSenders};
 /// The time in which the visited site must send its first frame.
 const OPEN_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Asks the home for the hashes of an account. The visited site then offers the same SCRAM mechanisms as the home.
+/// Asks the home for the hashes of an account. The visited site then offers the same SCRAM
+/// mechanisms as the home.
 #[derive(Serialize, Deserialize)]
 pub struct ScramHashes {
     pub(super) account: BareJid,
@@ -107,7 +109,8 @@ impl Socket {
         )
     }
 
-    /// Ends the connection when the visited site falls silent. A managed client can resume its session.
+    /// Ends the connection when the visited site falls silent. A managed client can
+    /// resume its session.
     pub(in crate::connection) fn watch_visited_site(ctx: &mut Context<Self>) {
         ctx.run_interval(HEARTBEAT_TIME, |socket, ctx| {
             if let Io::Relay(link) = &mut socket.io

@@ -57,7 +57,8 @@ impl RelayLink {
         !self.output.is_empty()
     }
 
-    /// Whether the other side is known to have closed the connection. Earlier frames may still be unread.
+    /// Whether the other side is known to have closed the connection. Earlier frames
+    /// may still be unread.
     pub fn is_closed_by_peer(&self) -> bool {
         self.is_closed
     }
@@ -130,7 +131,8 @@ impl RelayLink {
         })
     }
 
-    /// Sends a heartbeat, and returns whether the other side is alive. The caller must poll the link again afterwards.
+    /// Sends a heartbeat, and returns whether the other side is alive. The caller must poll the
+    /// link again afterwards.
     pub(super) fn beat(&mut self, sites: &Sites) -> bool {
         if !self.is_busy() {
             self.send(&RelayFrame::Heartbeat);

@@ -1,6 +1,8 @@
-//! The relay of a client's stream to the home of its account. [`muster_proto::stream::relay`] has the decisions.
+//! The relay of a client's stream to the home of its account. [`muster_proto::stream::relay`]
+//! has the decisions.
 //!
-//! The socket at the visited site reads from one side only while it has nothing to write to the other.
+//! The socket at the visited site reads from one side only while it has nothing to
+//! write to the other.
 
 mod home;
 mod link;
@@ -158,7 +160,8 @@ impl Socket {
             .is_some_and(|home| home.link.is_busy())
     }
 
-    /// Writes to the home, and takes its frames once the client has read the earlier ones. Returns whether any has arrived.
+    /// Writes to the home, and takes its frames once the client has read the earlier ones. Returns
+    /// whether any has arrived.
     pub(super) fn exchange_with_home(
         &mut self,
         cx: &mut std::task::Context<'_>,
@@ -167,7 +170,8 @@ impl Socket {
         let Some(link) = self.home_link() else {
             return false;
         };
-        // After an error the last frames of the home can still be read. The end of the connection follows them.
+        // After an error the last frames of the home can still be read. The end of the
+        // connection follows them.
         let _ = link.poll_flush(cx);
         if self.unsent.len() > 0 || self.state != State::Open {
             return false;

@@ -1,8 +1,10 @@
-//! The decisions that give each input one effect, and each request one response (RFC 6120 §8.2.3). The entity actor only obeys them.
-//! They change no tracker and no effect, and get the time and random bits as arguments. A closure is a fact that few cases need.
+//! The decisions that give each input one effect, and each request one response (RFC 6120 §8.2.3).
+//! The entity actor only obeys them. They change no tracker and no effect, and get the time and
+//! random bits as arguments. A closure is a fact that few cases need.
 //!
-//! The sender of a request repeats it until a step of the request is replicated. From then on the replica has the response, or it
-//! has the [open request](muster_proto::machine::OpenRequest), which the next owner runs again.
+//! The sender of a request repeats it until a step of the request is replicated. From then on the
+//! replica has the response, or it has the [open request](muster_proto::machine::OpenRequest),
+//! which the next owner runs again.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +42,8 @@ pub enum Turn {
     AfterRelocation,
     /// The stream ends. Otherwise it would stay open, and all that it sends would be lost.
     Never,
-    /// The machine requests a repetition. A report of this input would make the socket discard the missing ones.
+    /// The machine requests a repetition. A report of this input would make the socket
+    /// discard the missing ones.
     AfterRepetition,
     /// The input waits until the earlier inputs of its session are safe.
     AfterOwnInputs,
@@ -52,7 +55,8 @@ pub enum Turn {
     Now,
 }
 
-/// Decides when an input is handled. `is_clear` tells whether all earlier inputs of clients are safe.
+/// Decides when an input is handled. `is_clear` tells whether all earlier inputs
+/// of clients are safe.
 pub fn turn(
     input: ClientInput,
     connection: Connection,
@@ -82,8 +86,9 @@ pub enum Treatment {
     Skip,
 }
 
-/// The key of an event of a session's socket. `event` is its number at that socket. `None`: a repetition has no second effect.
-/// `oldest` is the number of the session's oldest unsafe input, in the numbering that the key uses.
+/// The key of an event of a session's socket. `event` is its number at that socket. `None`: a
+/// repetition has no second effect. `oldest` is the number of the session's oldest unsafe input, in
+/// the numbering that the key uses.
 pub fn event_key(
     entity: u64,
     input: ClientInput,
@@ -118,16 +123,19 @@ pub fn treat_event(
         return (Treatment::Skip, None);
     }
     let runs_again = || is_request == Some(true) && !tracker.is_confirmed(key);
-    // The machine knows the stanzas that it has counted. For those, the tracker has only the replicated steps.
+    // The machine knows the stanzas that it has counted. For those, the tracker has only
+    // the replicated steps.
     (
         treatment(tracker.contains(key), runs_again),
         matches!(input, Input::Client { .. }).then_some(key),
     )
 }
 
-/// As [`treat_event`], for an input from another entity, node or site. The machine can ask for a new attempt.
+/// As [`treat_event`], for an input from another entity, node or site. The machine can ask
+/// for a new attempt.
 ///
-/// `owner` is this node, if the step can have effects without a change. A snapshot can bring the record to a successor while they are only here.
+/// `owner` is this node, if the step can have effects without a change. A snapshot can bring the
+/// record to a successor while they are only here.
 pub fn treat_routed(
     key: IdempotencyKey,
     owner: Option<Incarnation>,
@@ -185,7 +193,8 @@ pub fn delivered_before(
         .collect()
 }
 
-/// The key that the tracker forgets after a refusal, so that a client of the API can send its message again.
+/// The key that the tracker forgets after a refusal, so that a client of the API can send
+/// its message again.
 pub fn retry_key(delivery: &DeliveryContext) -> Option<IdempotencyKey> {
     delivery
         .key
@@ -211,7 +220,8 @@ pub fn identity(input: &Input, delivery: &DeliveryContext) -> Option<u64> {
     Some(hash64(parts.map(u64::to_be_bytes).as_flattened()))
 }
 
-/// Whether a step with these effects answers a connection. If so, whether that response has a second copy.
+/// Whether a step with these effects answers a connection. If so, whether that response
+/// has a second copy.
 fn response_is_kept<M: Machine>(effects: &[Effect<M>]) -> Option<bool> {
     effects.iter().find_map(|effect| match effect {
         Effect::Socket(_, ToSocket::SmStanza(_, it) | ToSocket::KeyedStanza(_, it))
@@ -229,8 +239,9 @@ fn is_first_routed_step(delivery: &DeliveryContext) -> bool {
     !delivery.is_request && delivery.origin.is_none() && delivery.replies == 0
 }
 
-/// The responses for clients without stream management, each with its index and with a key. The key makes a response a pending effect.
-/// `has_open_request`: the step opens or closes a request. Without one, a query needs no copy, because its socket repeats it.
+/// The responses for clients without stream management, each with its index and with a key. The key
+/// makes a response a pending effect. `has_open_request`: the step opens or closes a request.
+/// Without one, a query needs no copy, because its socket repeats it.
 pub fn keyed_responses<M: Machine>(
     entity: u64,
     delivery: &DeliveryContext,
@@ -241,7 +252,8 @@ pub fn keyed_responses<M: Machine>(
         return Vec::new();
     }
 
-    // A former owner can have passed a response on without any change. Here, the same step can also begin a deferred request.
+    // A former owner can have passed a response on without any change. Here, the same step can also
+    // begin a deferred request.
     let has_key_of_input = !has_open_request || is_first_routed_step(delivery);
     let mut names = EffectNumbering::default();
     let keyed = |(index, effect): (usize, &Effect<M>)| match effect {
@@ -268,7 +280,8 @@ pub fn has_continuation<M: Machine>(effect: &Effect<M>) -> bool {
     )
 }
 
-/// The key under which the tracker records a step that has changes and these effects. `is_open`: the step opens a request.
+/// The key under which the tracker records a step that has changes and these effects. `is_open`:
+/// the step opens a request.
 pub fn step_key<M: Machine>(
     delivery: &DeliveryContext,
     effects: &[Effect<M>],
@@ -285,10 +298,12 @@ pub fn step_key<M: Machine>(
     })
 }
 
-/// The key of the input, if the step passes that input on or answers it. The effects derive their keys from it, even if the step is replicated.
+/// The key of the input, if the step passes that input on or answers it. The effects derive their
+/// keys from it, even if the step is replicated.
 ///
-/// The first attempt may have changed nothing, for example before another device enabled carbons, or before a rule removed an occupant.
-/// Its effects had this key. The input must stay unsafe until the effects are safe, so that its watermark does not pass them.
+/// The first attempt may have changed nothing, for example before another device enabled carbons,
+/// or before a rule removed an occupant. Its effects had this key. The input must stay unsafe until
+/// the effects are safe, so that its watermark does not pass them.
 pub fn inherited_key<M: Machine>(
     delivery: &DeliveryContext,
     effects: &[Effect<M>],
@@ -350,11 +365,12 @@ pub struct Sender {
     pub shares_connections: bool,
 }
 
-/// Whether the input of a replicated step stays unsafe until the pending effects are safe. Otherwise the replica alone protects them.
-/// `key` is the [`inherited_key`] of the effects. `is_local` tells whether this server has an address.
+/// Whether the input of a replicated step stays unsafe until the pending effects are safe.
+/// Otherwise the replica alone protects them. `key` is the [`inherited_key`] of the effects.
+/// `is_local` tells whether this server has an address.
 ///
-/// The input waits for each message that the receiver may store, because both copies of the step can be lost.
-/// A request waits too, so that a slow receiver slows its sender.
+/// The input waits for each message that the receiver may store, because both copies of the step
+/// can be lost. A request waits too, so that a slow receiver slows its sender.
 pub fn awaits_effects<M: Machine>(
     sender: Sender,
     delivery: &DeliveryContext,
@@ -373,7 +389,8 @@ pub fn awaits_effects<M: Machine>(
             Kind::Message(_) if sender.is_account && stanza.trace.is_awaited() => true,
             Kind::Message(MessageType::Chat | MessageType::Normal) => true,
             Kind::Message(MessageType::Groupchat) if sender.is_account => true,
-            // A component or another server sends for many users, so a slow receiver must slow all its stanzas.
+            // A component or another server sends for many users, so a slow receiver must
+            // slow all its stanzas.
             _ => sender.shares_connections && !stanza.is_answer(),
         }
     };
@@ -389,11 +406,13 @@ fn passes_set_request_on<M: Machine>(delivery: &DeliveryContext, effects: &[Effe
             .any(|effect| matches!(effect, Effect::Route(it) if it.kind == Kind::Iq(IqType::Set)))
 }
 
-/// Whether a step without changes must be replicated. `exists`: the address exists. Others get no replica for a refusal.
+/// Whether a step without changes must be replicated. `exists`: the address exists. Others get no
+/// replica for a refusal.
 ///
-/// A socket does not repeat an answered request, so only the replica can repeat the effects beside the response.
-/// The next owner could accept a refused message or change after all, for example when its sender is no longer blocked.
-/// Its flow control could defer a repeated `set` request to another address. That request would get a new key, and run twice.
+/// A socket does not repeat an answered request, so only the replica can repeat the effects beside
+/// the response. The next owner could accept a refused message or change after all, for example
+/// when its sender is no longer blocked. Its flow control could defer a repeated `set` request to
+/// another address. That request would get a new key, and run twice.
 pub fn must_replicate<M: Machine>(
     delivery: &DeliveryContext,
     effects: &[Effect<M>],
@@ -421,9 +440,11 @@ pub fn must_replicate<M: Machine>(
             || effects.iter().any(is_refusal) && exists())
 }
 
-/// Whether a step ignores the entry of another site. An account with sessions must replicate that step.
+/// Whether a step ignores the entry of another site. An account with sessions must
+/// replicate that step.
 ///
-/// That site repeats all entries after the stored cursor. The next owner would drop the later ones, and could accept this one in their state.
+/// That site repeats all entries after the stored cursor. The next owner would drop the later ones,
+/// and could accept this one in their state.
 pub fn ignores_site_entry<M: Machine>(delivery: &DeliveryContext, effects: &[Effect<M>]) -> bool {
     delivery.arrival.is_some()
         && delivery.key.is_some()
@@ -431,16 +452,18 @@ pub fn ignores_site_entry<M: Machine>(delivery: &DeliveryContext, effects: &[Eff
         && effects.is_empty()
 }
 
-/// Whether the nodes of sockets may hold the only second copy of a step. Pending effects need the backup node.
+/// Whether the nodes of sockets may hold the only second copy of a step. Pending effects
+/// need the backup node.
 pub fn may_defer<M: Machine>(is_changed: bool, effects: &[Effect<M>]) -> bool {
     let is_for_socket = |it: &Effect<M>| matches!(it, Effect::Socket(_, it) if !matches!(it, ToSocket::KeyedStanza(..)));
     !is_changed || effects.iter().all(is_for_socket)
 }
 
-/// The key that the socket of a session keeps with its stanzas of a deferred step. `seen` is the [`step_key`].
-/// `is_whole_response`: no other socket gets an output, and this one gets a response.
+/// The key that the socket of a session keeps with its stanzas of a deferred step. `seen` is the
+/// [`step_key`]. `is_whole_response`: no other socket gets an output, and this one gets a response.
 ///
-/// `None`: the next owner could not complete a step that has reached only some sockets, so the step must be replicated.
+/// `None`: the next owner could not complete a step that has reached only some sockets, so the step
+/// must be replicated.
 pub fn copy_key(
     delivery: &DeliveryContext,
     seen: Option<IdempotencyKey>,
@@ -454,13 +477,14 @@ pub fn copy_key(
     }
 }
 
-/// Numbers the effects of a step for their idempotency keys. The number depends on the receiver, so it is the same if
-/// the step is repeated.
+/// Numbers the effects of a step for their idempotency keys. The number depends on the receiver, so
+/// it is the same if the step is repeated.
 #[derive(Default)]
 pub struct EffectNumbering {
     /// The name of each of the first effects.
     first: Vec<u64>,
-    /// The number of later uses of each name. A room that ends sends one stanza to each of its occupants.
+    /// The number of later uses of each name. A room that ends sends one stanza to
+    /// each of its occupants.
     later: BTreeMap<u64, u64>,
 }
 
@@ -480,8 +504,8 @@ impl EffectNumbering {
         }
     }
 
-    /// The key of the next stanza without a number for a socket. It is the same if another owner repeats the step.
-    /// `failovers` is the number of owners that have died with the entity.
+    /// The key of the next stanza without a number for a socket. It is the same if another owner
+    /// repeats the step. `failovers` is the number of owners that have died with the entity.
     pub fn stanza_key(
         &mut self,
         entity: u64,
@@ -495,7 +519,8 @@ impl EffectNumbering {
                 .map(u64::to_be_bytes)
                 .as_flattened(),
         );
-        // A repeated step can write other stanzas as well. Those of another kind or sender shift no key.
+        // A repeated step can write other stanzas as well. Those of another kind or
+        // sender shift no key.
         if !(delivery.is_request && is_response(stanza)) {
             name ^= hash64(stanza.kind.name().as_bytes()).rotate_left(delivery.replies);
             name ^= stanza
@@ -507,10 +532,12 @@ impl EffectNumbering {
             actor: entity,
             name: self.count(name),
         });
-        // A socket also repeats requests if the target of a handover dies. That is no failover of the entity.
+        // A socket also repeats requests if the target of a handover dies. That is no
+        // failover of the entity.
         let has_unique_key =
             delivery.replies == 0 || is_response(stanza) || stanza.facts.contains(Facts::RESULT);
-        // Each owner passes a repeated response on, also after a handover. The results of an archive arrive in one input with their response.
+        // Each owner passes a repeated response on, also after a handover. The results of an
+        // archive arrive in one input with their response.
         let is_passed_on = is_first_routed_step(delivery)
             && (is_response(stanza) || stanza.facts.contains(Facts::RESULT));
         let is_repeated =

@@ -1,4 +1,5 @@
-//! The delivery tracker of an entity: inputs that it has handled, and effects that are not safe yet. The backup holds a copy.
+//! The delivery tracker of an entity: inputs that it has handled, and effects that are not safe
+//! yet. The backup holds a copy.
 
 mod receivers;
 mod stored;
@@ -33,9 +34,11 @@ const PRUNE_THRESHOLD: usize = 8;
 const GROWTH_MAX: usize = 64;
 /// The limit of entries for sources. Beyond it the one that has been silent for longest is removed.
 pub(crate) const SOURCES_MAX: usize = 4_096;
-/// The further sources that an entity keeps if it fans out. Each occupant of a very large room is a source.
+/// The further sources that an entity keeps if it fans out. Each occupant of a very
+/// large room is a source.
 const FANOUT_SOURCES_MAX: usize = 65_536;
-/// The numbers of a source that is silent for longer can have wrapped around, and are void: one week, besides the retention.
+/// The numbers of a source that is silent for longer can have wrapped around, and are void: one
+/// week, besides the retention.
 const VALID_SECONDS: u32 = 7 * 86_400;
 /// A tracker without pending effects keeps room for at most so many steps.
 const IDLE_CAPACITY_MAX: usize = 16;
@@ -43,7 +46,8 @@ const IDLE_CAPACITY_MAX: usize = 16;
 /// Handled inputs and pending effects of an entity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeliveryTracker {
-    /// Sorted by [`range_of`]. An account may have received messages from hundreds of rooms, and each input needs a look-up.
+    /// Sorted by [`range_of`]. An account may have received messages from hundreds of rooms, and
+    /// each input needs a look-up.
     sources: Vec<Source>,
     all_pending: VecDeque<PendingEffects>,
     large: Option<Box<LargeTracker>>,
@@ -94,8 +98,8 @@ impl LargeTracker {
     }
 }
 
-/// The number that reports the long fan-outs of a step as safe, while its writes can still wait for the store.
-/// No pending step has this number. The function is its own inverse.
+/// The number that reports the long fan-outs of a step as safe, while its writes can still wait for
+/// the store. No pending step has this number. The function is its own inverse.
 pub fn fanouts_of(number: u32) -> u32 {
     number ^ (1 << 31)
 }
@@ -153,7 +157,8 @@ impl From<ClusterTime> for TrackerTime {
     }
 }
 
-/// A source of inputs, or adjacent sources from which the same numbers have arrived. A login causes hundreds of those.
+/// A source of inputs, or adjacent sources from which the same numbers have arrived. A login causes
+/// hundreds of those.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Source {
     /// The source that has created the entry.
@@ -172,7 +177,8 @@ pub struct PendingEffects {
     pub number: u32,
     /// The cluster time of the step, in seconds.
     pub at: u32,
-    /// The key that replaces the one of their number: see [`inherited_key`](super::exactly_once::inherited_key).
+    /// The key that replaces the one of their number: see
+    /// [`inherited_key`](super::exactly_once::inherited_key).
     pub key: Option<IdempotencyKey>,
     /// Messages to others, and writes to the store.
     #[serde(serialize_with = "wire::known")]
@@ -187,7 +193,8 @@ pub enum Item {
     Fanout(Stanza, Vec<Jid>),
     Order(BareJid, Order),
     Store(Vec<Write>),
-    /// A fan-out of a large room. Only a [`TrackerDelta`] has the difference here; a tracker keeps it apart.
+    /// A fan-out of a large room. Only a [`TrackerDelta`] has the difference here; a
+    /// tracker keeps it apart.
     LongFanout(Stanza, Difference),
     /// A request without a response. It has a number of its own.
     Request(Box<OpenRequest>),
@@ -200,7 +207,8 @@ pub enum Item {
 pub struct TrackerDelta {
     /// The inputs that the earlier steps of a batch have handled, oldest first.
     pub seen_earlier: Vec<IdempotencyKey>,
-    /// The effects of these steps and of unsafe steps without changes, and the requests that the last step has opened.
+    /// The effects of these steps and of unsafe steps without changes, and the requests that the
+    /// last step has opened.
     pub pending_earlier: Vec<PendingEffects>,
     /// The input that was handled.
     pub seen: Option<IdempotencyKey>,
@@ -216,7 +224,8 @@ pub struct TrackerDelta {
 #[derive(Clone, Copy)]
 pub struct Sequence<'a> {
     receiver: &'a str,
-    /// Direct stanzas have their own numbers. A further effect of a repeated step, such as a presence, must not take their keys.
+    /// Direct stanzas have their own numbers. A further effect of a repeated step, such as a
+    /// presence, must not take their keys.
     is_direct: bool,
 }
 
@@ -229,7 +238,8 @@ impl<'a> Sequence<'a> {
         }
     }
 
-    /// The sequence of a routed stanza. A response keeps its number if a repeated query finds more results.
+    /// The sequence of a routed stanza. A response keeps its number if a repeated query
+    /// finds more results.
     fn of(stanza: &'a Stanza) -> Option<Self> {
         let receiver = if is_response(stanza) {
             "/response"
@@ -276,7 +286,8 @@ impl Item {
         })
     }
 
-    /// The effects that have a receiver, for [`DeliveryTracker::add_routed`]. Each fan-out has its whole list.
+    /// The effects that have a receiver, for [`DeliveryTracker::add_routed`]. Each fan-out
+    /// has its whole list.
     pub fn routed<M: Machine>(effects: &[Effect<M>]) -> Vec<Self> {
         let item = |effect: &Effect<M>| match effect {
             Effect::Fanout { stanza, to } => Some(Self::Fanout(stanza.clone(), to.clone())),
@@ -285,7 +296,8 @@ impl Item {
         effects.iter().filter_map(item).collect()
     }
 
-    /// The receiver of an effect, if it has one. Empty for many receivers. All IQ responses share one name.
+    /// The receiver of an effect, if it has one. Empty for many receivers. All IQ
+    /// responses share one name.
     pub fn receiver_of<M: Machine>(effect: &Effect<M>) -> Option<Sequence<'_>> {
         match effect {
             Effect::Route(stanza) => Sequence::of(stanza),
@@ -367,7 +379,8 @@ impl DeliveryTracker {
         IdempotencyKey::new(source, number, oldest.map_or(number, |it| it.number))
     }
 
-    /// The key of an input, with a watermark that passes no pending effects of its source, up to the number `last_inherited`.
+    /// The key of an input, with a watermark that passes no pending effects of its source, up to
+    /// the number `last_inherited`.
     pub fn limit_watermark(&self, key: IdempotencyKey, last_inherited: u32) -> IdempotencyKey {
         let inherited = self
             .all_pending
@@ -384,7 +397,8 @@ impl DeliveryTracker {
         }
     }
 
-    /// Records the effects of a step, if any of them must survive. `key` becomes [`PendingEffects::key`].
+    /// Records the effects of a step, if any of them must survive. `key` becomes
+    /// [`PendingEffects::key`].
     pub fn add_pending<M: Machine>(
         &mut self,
         effects: &[Effect<M>],
@@ -399,9 +413,11 @@ impl DeliveryTracker {
         )
     }
 
-    /// As [`Self::add_pending`], for a step that has changed only the record of an open request. It omits the data of the request's writes.
+    /// As [`Self::add_pending`], for a step that has changed only the record of an open request. It
+    /// omits the data of the request's writes.
     ///
-    /// A new owner runs an open request again. The writes of an answered one could overwrite later changes of other writers.
+    /// A new owner runs an open request again. The writes of an answered one could overwrite later
+    /// changes of other writers.
     pub fn add_pending_of_request<M: Machine>(
         &mut self,
         effects: &[Effect<M>],
@@ -433,7 +449,8 @@ impl DeliveryTracker {
         Some(self.push_with_lists(items, lists, key, now))
     }
 
-    /// Records the result of [`Item::routed`] as the pending effects of one step. `key` is the key of its input.
+    /// Records the result of [`Item::routed`] as the pending effects of one step. `key` is
+    /// the key of its input.
     pub fn add_routed(
         &mut self,
         items: Vec<Item>,
@@ -547,8 +564,8 @@ impl DeliveryTracker {
         self.all_pending.iter()
     }
 
-    /// Frees spare capacity. A room can stay quiet for days, so its tracker also removes silent sources.
-    /// Returns the time after which another call can free more.
+    /// Frees spare capacity. A room can stay quiet for days, so its tracker also removes silent
+    /// sources. Returns the time after which another call can free more.
     pub fn shrink(&mut self, time: TrackerTime) -> Option<Duration> {
         let has_many = |tracker: &Self| time.fans_out && tracker.sources.len() >= PRUNE_THRESHOLD;
         if has_many(self) {
@@ -568,7 +585,8 @@ impl DeliveryTracker {
         }
     }
 
-    /// Excludes the time in which no node ran from the silence of each source. The restored entities still repeat their effects.
+    /// Excludes the time in which no node ran from the silence of each source. The restored
+    /// entities still repeat their effects.
     pub fn exclude_downtime(&mut self, downtime: Duration) {
         let seconds = u32::try_from(downtime.as_secs()).unwrap_or(u32::MAX);
         let further = self
@@ -589,7 +607,8 @@ impl DeliveryTracker {
         all.map(|source| source.at).max()
     }
 
-    /// The pending effects for a new owner, without any [`Item::LongFanout`]. A fan-out that is safe has no receivers.
+    /// The pending effects for a new owner, without any [`Item::LongFanout`]. A fan-out that is
+    /// safe has no receivers.
     pub fn to_repeat(&self) -> Vec<PendingEffects> {
         let mut all: Vec<_> = self.all_pending.iter().cloned().collect();
         let Some(large) = &self.large else { return all };
@@ -652,7 +671,8 @@ impl DeliveryTracker {
             .is_some_and(|source| source.numbers.is_confirmed(key.number))
     }
 
-    /// Whether the input is older than the records of the tracker, and these have nothing of its source or only later inputs.
+    /// Whether the input is older than the records of the tracker, and these have nothing of its
+    /// source or only later inputs.
     pub fn may_have_missed(&self, key: IdempotencyKey) -> bool {
         self.is_before_records(key)
             && self
@@ -660,7 +680,8 @@ impl DeliveryTracker {
                 .is_none_or(|it| it.numbers.has_skipped(key.number))
     }
 
-    /// Whether the input is a repetition whose first attempt is older than the records of the tracker.
+    /// Whether the input is a repetition whose first attempt is older than the
+    /// records of the tracker.
     pub fn is_before_records(&self, key: IdempotencyKey) -> bool {
         key.first_sent()
             .is_some_and(|sent| sent <= self.complete_since)
@@ -718,7 +739,8 @@ impl DeliveryTracker {
         }
     }
 
-    /// Forgets an input that is the only one of its source, so that its repetition is handled again.
+    /// Forgets an input that is the only one of its source, so that its
+    /// repetition is handled again.
     pub fn forget(&mut self, key: IdempotencyKey) {
         let stays = |it: &mut Source| {
             if range_of(it.name) == range_of(key.source) && it.numbers.has_only(key.number) {

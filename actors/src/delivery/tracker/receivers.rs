@@ -1,6 +1,8 @@
-//! The long lists of receivers in the tracker of a room. Each list is kept and replicated as its difference from the previous one.
+//! The long lists of receivers in the tracker of a room. Each list is kept and replicated as its
+//! difference from the previous one.
 //!
-//! So the backup node gets the address of an occupant once, and a pending message has the same size in a room of any size.
+//! So the backup node gets the address of an occupant once, and a pending message has the same size
+//! in a room of any size.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,7 +17,8 @@ const LONG_MIN: usize = 256;
 /// The index of the [`ReceiverLog`] for messages to all occupants.
 pub(super) const MESSAGES: usize = 0;
 
-/// The index of the [`ReceiverLog`] for a stanza of a room. Messages, presence and affiliations have different receivers.
+/// The index of the [`ReceiverLog`] for a stanza of a room. Messages, presence and affiliations
+/// have different receivers.
 pub(super) fn log_of(stanza: &Stanza) -> usize {
     match stanza.kind {
         Kind::Message(MessageType::Groupchat) => MESSAGES,

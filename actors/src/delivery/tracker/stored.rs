@@ -1,4 +1,5 @@
-//! The handled inputs of a tracker in the store. Only a [maintenance](muster_proto::maintenance) stores them.
+//! The handled inputs of a tracker in the store. Only a
+//! [maintenance](muster_proto::maintenance) stores them.
 
 use muster_cluster::Incarnation;
 use muster_proto::machine::Timestamp;
@@ -9,7 +10,8 @@ use super::{DeliveryTracker, SOURCES_MAX, Source, TrackerTime, VALID_SECONDS, ra
 /// The idempotency keys of an entity that has ended. They expire as they do in a tracker.
 #[derive(Serialize, Deserialize)]
 pub struct StoredKeys {
-    /// The node that has run the entity: see [`KeySource::Received`](crate::delivery::key_source::KeySource::Received).
+    /// The node that has run the entity: see
+    /// [`KeySource::Received`](crate::delivery::key_source::KeySource::Received).
     pub owner: Incarnation,
     /// The date of the write. The cluster time can begin again after the death of all nodes.
     date: Timestamp,
@@ -36,7 +38,8 @@ impl StoredKeys {
         }
     }
 
-    /// Removes the keys that can be [single](crate::delivery::completion::IdempotencyKey::is_single).
+    /// Removes the keys that can be
+    /// [single](crate::delivery::completion::IdempotencyKey::is_single).
     pub fn remove_single(&mut self) {
         self.sources.retain(|source| !source.numbers.has_only(1));
     }
@@ -65,7 +68,8 @@ impl DeliveryTracker {
         }
     }
 
-    /// Gives stored keys to a tracker that has recorded nothing. Its records do not count as complete for that earlier time.
+    /// Gives stored keys to a tracker that has recorded nothing. Its records do not count as
+    /// complete for that earlier time.
     pub fn restore_keys(&mut self, keys: StoredKeys) {
         self.sources = keys.sources;
         self.sources.sort_by_key(|source| range_of(source.name));

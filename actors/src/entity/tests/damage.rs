@@ -33,7 +33,8 @@ impl Feature for Recorder {
     }
 }
 
-/// Stores the writes, of which the first is damaged. Checks that each stanza of Romeo gets an error.
+/// Stores the writes, of which the first is damaged. Checks that each stanza of
+/// Romeo gets an error.
 async fn refusing(writes: Vec<Write>, stanzas: &[&str]) -> Arc<NodeContext> {
     let (mut features, (sender, mut heard)) = (muster_features::all(), mpsc::channel(8));
     features.insert(0, Box::new(Recorder(sender)));
@@ -173,7 +174,8 @@ async fn no_message_overtakes_the_mailbox_of_an_entity_whose_load_has_failed() {
         );
     };
 
-    // The first message comes while the load fails. The second one comes while the first one still waits.
+    // The first message comes while the load fails. The second one comes while the
+    // first one still waits.
     let node = context.clone();
     let on_failure = callback(move || {
         drop(crate::storage::Storage::write(

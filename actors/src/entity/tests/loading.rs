@@ -1,4 +1,5 @@
-//! The requests to the store for accounts that are not in memory. Presence causes none, and a probe causes one.
+//! The requests to the store for accounts that are not in memory. Presence causes none, and
+//! a probe causes one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

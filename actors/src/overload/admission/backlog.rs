@@ -1,8 +1,9 @@
-//! The admitted logins that wait for this server: for the store, a password hash, the rate of sessions, or an owner.
-//! This module is pure: times are arguments.
+//! The admitted logins that wait for this server: for the store, a password hash, the rate of
+//! sessions, or an owner. This module is pure: times are arguments.
 //!
-//! They form a *backlog* if their number exceeds the logins that have completed in the last six seconds.
-//! By Little's law, a further login would then wait longer than that. Its client might leave first, and its handshake would be wasted.
+//! They form a *backlog* if their number exceeds the logins that have completed in the last six
+//! seconds. By Little's law, a further login would then wait longer than that. Its client might
+//! leave first, and its handshake would be wasted.
 
 use std::collections::hash_map::Entry;
 use std::time::Duration;
@@ -26,7 +27,8 @@ pub(super) struct Wait {
 /// The waiting logins, and the completed ones.
 #[derive(Default)]
 pub(super) struct Backlog {
-    /// The number of waiting logins for each key. The logins of one account have one key, so they cannot form a backlog.
+    /// The number of waiting logins for each key. The logins of one account have one key, so they
+    /// cannot form a backlog.
     waiting: HashMap<u64, usize>,
     /// The number of those logins that wait for a password hash.
     awaiting_hashes: usize,

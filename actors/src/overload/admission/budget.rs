@@ -1,4 +1,5 @@
-//! The budget of logins: the part of the processor time that they may use until they have a session. This module is pure.
+//! The budget of logins: the part of the processor time that they may use until they have a
+//! session. This module is pure.
 //!
 //! | state of the node | share of logins |
 //! |---|---|
@@ -6,7 +7,8 @@
 //! | online users wait, here or at the busier peers | a third |
 //! | admitted logins form a [backlog](super::backlog) | one part in 32 |
 //!
-//! The node measures what a turn costs, and gives as many turns as the share pays for. So no rate is configured.
+//! The node measures what a turn costs, and gives as many turns as the share pays for. So no
+//! rate is configured.
 
 use std::time::Duration;
 
@@ -26,12 +28,14 @@ const COST_INITIAL: Duration = Duration::from_millis(2);
 const COST_MIN: Duration = Duration::from_micros(250);
 /// The number of turns over which the costs are averaged.
 ///
-/// The work of a turn is counted up to a second after the turn. With a short average, that lag makes the rate oscillate.
+/// The work of a turn is counted up to a second after the turn. With a short average, that lag
+/// makes the rate oscillate.
 const TURNS_AVERAGED: u32 = 128;
 
 /// The moving averages of the cost of a turn.
 ///
-/// The higher one applies. So strangers get fewer turns if their handshakes are costly, and no more turns if they stay silent.
+/// The higher one applies. So strangers get fewer turns if their handshakes are costly, and no more
+/// turns if they stay silent.
 pub(super) struct Budget {
     of_all_turns: Duration,
     of_logins: Duration,

@@ -1,8 +1,10 @@
-//! The turn of an admitted connection, which lasts until the connection has a session. It measures the cost of the login.
+//! The turn of an admitted connection, which lasts until the connection has a session. It measures
+//! the cost of the login.
 //!
-//! A turn holds nothing that other connections need, so a silent peer delays nobody.
-//! But an attacker could collect turns, and use them all at once. So the first read and the TLS handshake must happen within [`TURN_TIME`],
-//! and a turn covers only [`TURN_BYTES`] of input. A connection that needs more waits for another turn.
+//! A turn holds nothing that other connections need, so a silent peer delays nobody. But an
+//! attacker could collect turns, and use them all at once. So the first read and the TLS handshake
+//! must happen within [`TURN_TIME`], and a turn covers only [`TURN_BYTES`] of input. A connection
+//! that needs more waits for another turn.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -18,8 +20,9 @@ use super::{AdmissionQueue, Gate, Path, PeerClass, QueueEntry};
 
 /// The time after a turn in which the node begins to read, and works on a TLS handshake.
 const TURN_TIME: Duration = Duration::from_secs(1);
-/// The steps from a turn to the end of STARTTLS. At a busy node each of them waits, and that delay extends [`TURN_TIME`].
-/// Otherwise most logins would need a second turn, and their clients would give up in the middle of their handshakes.
+/// The steps from a turn to the end of STARTTLS. At a busy node each of them waits, and that delay
+/// extends [`TURN_TIME`]. Otherwise most logins would need a second turn, and their clients would
+/// give up in the middle of their handshakes.
 const HANDSHAKE_STEPS: u32 = 8;
 /// The longest delay of a step that counts.
 const STEP_DELAY_MAX: Duration = Duration::from_millis(500);
@@ -73,7 +76,8 @@ impl LoginTurn {
 
     /// Counts a step of the login that has occupied its thread for this time.
     ///
-    /// The processor time is estimated from that, because [its clock](crate::overload::cpu_quota::thread_time) is too costly to read.
+    /// The processor time is estimated from that, because
+    /// [its clock](crate::overload::cpu_quota::thread_time) is too costly to read.
     pub(crate) fn count_step(&mut self, elapsed: Duration) {
         let mut state = self.queue.state.lock();
         let work = elapsed
@@ -84,14 +88,16 @@ impl LoginTurn {
         state.budget.count_work(work);
     }
 
-    /// Counts the processor time of a password hash. It counts only if the login succeeds, so guesses do not reduce the budget.
+    /// Counts the processor time of a password hash. It counts only if the login succeeds, so
+    /// guesses do not reduce the budget.
     pub(crate) fn count_hash(&mut self, work: Duration) {
         self.work += work;
     }
 
     /// The login waits for this server. `account` is set if the peer has proved to have it.
     ///
-    /// A wait for a directory or another server must not count, because a tenant or a stranger could prolong it.
+    /// A wait for a directory or another server must not count, because a tenant or a
+    /// stranger could prolong it.
     pub(crate) fn begin_wait(&mut self, account: Option<&BareJid>) {
         self.enter_backlog(Wait {
             key: self.key(account),
@@ -112,7 +118,8 @@ impl LoginTurn {
 
     /// As [`Self::begin_wait`], for the hash of a password.
     ///
-    /// That wait does not count while most passwords are wrong. Otherwise guesses from many networks would slow down all logins.
+    /// That wait does not count while most passwords are wrong. Otherwise guesses from many
+    /// networks would slow down all logins.
     pub(crate) fn begin_wait_for_hash(&mut self) {
         let is_guessing = self.queue.state.lock().peers.do_most_logins_fail();
         if is_guessing {
@@ -146,8 +153,8 @@ impl LoginTurn {
         }
     }
 
-    /// Takes a token of the [rate of sessions](super::session_rate). `None`: the session may start at once.
-    /// Otherwise the caller waits for the future.
+    /// Takes a token of the [rate of sessions](super::session_rate). `None`: the session may start
+    /// at once. Otherwise the caller waits for the future.
     pub(crate) fn pace_session(&self) -> Option<impl Future<Output = ()> + use<>> {
         let mut entry = self.queue.enter(Gate::Sessions, self.path);
         entry
@@ -167,8 +174,8 @@ impl LoginTurn {
         });
     }
 
-    /// The turn of an HTTP connection continues for an XMPP stream, which needs a token of its address.
-    /// Returns `false` if the address has none. The stream then takes a turn of its own.
+    /// The turn of an HTTP connection continues for an XMPP stream, which needs a token of its
+    /// address. Returns `false` if the address has none. The stream then takes a turn of its own.
     pub(crate) fn take_token(&mut self) -> bool {
         let path = self.path.with_rate_limit(true);
         let now = clock::now();
@@ -228,10 +235,12 @@ impl LoginTurn {
         self.queue.update(|state| state.connections.tokens += 1.0);
     }
 
-    /// Runs a TLS handshake, or other work before a login, on one of the `threads` of an HTTP listener, and counts its time.
-    /// The caller limits that time, which includes the waits for further turns.
+    /// Runs a TLS handshake, or other work before a login, on one of the `threads` of an HTTP
+    /// listener, and counts its time. The caller limits that time, which includes the waits
+    /// for further turns.
     pub async fn run<T>(&mut self, threads: usize, handshake: impl Future<Output = T>) -> T {
-        // The budget is a share of all cores. With this weight, it is the same share of the listener's threads.
+        // The budget is a share of all cores. With this weight, it is the same share of the
+        // listener's threads.
         let weight = (self.queue.state.lock().conditions.cores / threads as f64).max(1.0);
 
         let mut handshake = pin!(handshake);
@@ -252,7 +261,8 @@ impl LoginTurn {
     }
 }
 
-/// The deadline of a turn that begins now. A later delay does not move it, because an attacker could cause that delay.
+/// The deadline of a turn that begins now. A later delay does not move it, because an attacker
+/// could cause that delay.
 fn deadline_of_turn(queue: &AdmissionQueue) -> Duration {
     let delay = queue.state.lock().conditions.delay;
     clock::now() + TURN_TIME + HANDSHAKE_STEPS * delay.min(STEP_DELAY_MAX)

@@ -5,8 +5,9 @@
 //! | [`Gate::Connections`] | each new connection, before TLS | what the [budget] of logins pays for |
 //! | [`Gate::Sessions`] | each new session, at its bind | that of a [controller](session_rate) |
 //!
-//! At both gates, classes of peers, their networks and their addresses take [turns]. The rate of each address is [limited](peers) too.
-//! A connection enters the queue when its peer has sent something. One that closes leaves the queue at no cost.
+//! At both gates, classes of peers, their networks and their addresses take [turns]. The rate of
+//! each address is [limited](peers) too. A connection enters the queue when its peer has sent
+//! something. One that closes leaves the queue at no cost.
 
 mod backlog;
 mod budget;
@@ -43,7 +44,8 @@ use turns::{Path, Turns};
 // queue: New connections, before TLS | {WAIT_MAX} of waiting | classes, networks and addresses in turn; in a standing queue the newest of an address first | – | The connection is refused. One that closes costs nothing.
 // queue: New sessions, at their bind | one for each admitted connection | that of new connections | – | The login times out.
 
-/// The longest wait of a new connection. Most clients give up earlier, and each refusal causes another attempt.
+/// The longest wait of a new connection. Most clients give up earlier, and each refusal
+/// causes another attempt.
 pub const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The number of administrators' addresses that a node remembers.
 const ADMINISTRATORS_MAX: usize = 64;
@@ -63,7 +65,8 @@ pub enum PeerClass {
     Server,
     /// An external component.
     Component,
-    /// A peer that was admitted earlier: its login has paused, or its BOSH session needs a further connection.
+    /// A peer that was admitted earlier: its login has paused, or its BOSH session needs a
+    /// further connection.
     Known,
     /// A client that this other site relays.
     Relayed(SiteId),
@@ -213,7 +216,8 @@ impl AdmissionQueue {
         })
     }
 
-    /// Waits until `input` completes. A silent connection takes no turn and no token of its address, so it delays nobody.
+    /// Waits until `input` completes. A silent connection takes no turn and no token of its
+    /// address, so it delays nobody.
     pub(crate) async fn wait_for_input(
         &self,
         time_max: Duration,
@@ -227,8 +231,8 @@ impl AdmissionQueue {
 
     /// Waits for the turn of a new connection.
     ///
-    /// With `is_rate_limited`, the turn needs a token of the address.
-    /// `leaves` completes when the connection has ended. It is polled only if the connection has to wait.
+    /// With `is_rate_limited`, the turn needs a token of the address. `leaves` completes when the
+    /// connection has ended. It is polled only if the connection has to wait.
     ///
     /// # Errors
     /// The connection must be closed.
@@ -257,7 +261,8 @@ impl AdmissionQueue {
         Ok(LoginTurn::new(&entry))
     }
 
-    /// Waits for the turns that cover an HTTP request with this number of bytes of XML. Returns the last one.
+    /// Waits for the turns that cover an HTTP request with this number of bytes of XML.
+    /// Returns the last one.
     ///
     /// # Errors
     /// The request must be refused.
@@ -361,8 +366,9 @@ impl AdmissionQueue {
         silent + self.state.lock().connections.waiting.len()
     }
 
-    /// The number of logins that wait at a gate, without the connections from networks of [strangers](peers).
-    /// While online users wait, each step of an admitted login waits too. Those logins then count as well.
+    /// The number of logins that wait at a gate, without the connections from networks of
+    /// [strangers](peers). While online users wait, each step of an admitted login waits too. Those
+    /// logins then count as well.
     pub(crate) fn waiting_users(&self) -> usize {
         let state = self.state.lock();
         let connections = match state.connections.waiting.len() {

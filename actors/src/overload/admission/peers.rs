@@ -1,11 +1,13 @@
 //! The use of the admission queue by each network and each address. Times are arguments.
 //!
-//! - Each turn takes a token of its address, and a login gives it back. So the rate limit slows only peers that do not log in.
-//!   A connection that leaves before its turn has taken nothing.
-//! - A network whose turns rarely lead to a login consists of *strangers*. Their waiting is no sign that the node lacks capacity.
-//!   Neither is the waiting of a network in which an address uses up its tokens.
+//! - Each turn takes a token of its address, and a login gives it back. So the rate limit slows
+//!   only peers that do not log in. A connection that leaves before its turn has taken nothing.
+//! - A network whose turns rarely lead to a login consists of *strangers*. Their waiting is no
+//!   sign that the node lacks capacity. Neither is the waiting of a network in which an address
+//!   uses up its tokens.
 //! - The repeated logins of one account count as failures, because a loop is no crowd of users.
-//! - A network without a login yet is judged by the first turns of all such networks. So an attacker gains nothing from fresh addresses.
+//! - A network without a login yet is judged by the first turns of all such networks. So an
+//!   attacker gains nothing from fresh addresses.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -162,7 +164,8 @@ impl Peers {
         self.failures > self.logins
     }
 
-    /// Whether fewer than half of the recent turns of this network have led to a login, or it has reached its rate limit.
+    /// Whether fewer than half of the recent turns of this network have led to a login, or it has
+    /// reached its rate limit.
     pub(super) fn has_strangers(&self, network: u64) -> bool {
         self.networks
             .get(&network)
@@ -203,7 +206,8 @@ impl Peers {
         self.tokens.retain(|_, bucket| !bucket.is_full(now));
         self.networks.retain(|_, network| {
             network.is_at_rate_limit = false;
-            // A network of strangers that gets few turns must not become a network of users by waiting.
+            // A network of strangers that gets few turns must not become a network
+            // of users by waiting.
             if network.waiting == 0 || network.logins > 0 {
                 network.turns /= 2;
                 network.logins /= 2;

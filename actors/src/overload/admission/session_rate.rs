@@ -1,21 +1,25 @@
 //! The rate at which a node starts new sessions. This module is pure: times are arguments.
 //!
-//! A new session can cost thirty times as much as its handshake: its client loads contacts, joins rooms and reads archives.
-//! That work happens later and on all nodes, so the node cannot measure it. The rate follows its effect, the delay of online users.
-//! A resumption causes no such work, and does not wait for this rate.
+//! A new session can cost thirty times as much as its handshake: its client loads contacts, joins
+//! rooms and reads archives. That work happens later and on all nodes, so the node cannot measure
+//! it. The rate follows its effect, the delay of online users. A resumption causes no such work,
+//! and does not wait for this rate.
 //!
-//! The rate grows while sessions wait for it and online users do not wait. Otherwise it shrinks to its initial value.
-//! A long delay also divides the rate at once. So very costly sessions get less than the initial rate.
+//! The rate grows while sessions wait for it and online users do not wait. Otherwise it shrinks to
+//! its initial value. A long delay also divides the rate at once. So very costly sessions get less
+//! than the initial rate.
 
 use std::time::Duration;
 
 use super::{Conditions, Rate};
 
-/// The initial sessions a second, for each core. A core starts about so many sessions with 50 contacts and five rooms.
+/// The initial sessions a second, for each core. A core starts about so many sessions with 50
+/// contacts and five rooms.
 const RATE_INITIAL: f64 = 16.0;
 /// The factor by which the rate shrinks in a second while online users wait.
 ///
-/// The delay shows the cost of a session only after several seconds. Larger steps in either direction make the rate oscillate.
+/// The delay shows the cost of a session only after several seconds. Larger steps in either
+/// direction make the rate oscillate.
 const DECREASE: f64 = 0.95;
 /// The same while no session waits. The next sessions may cost much more than the last ones did.
 const DECREASE_UNUSED: f64 = 0.7;
@@ -23,9 +27,11 @@ const DECREASE_UNUSED: f64 = 0.7;
 const INCREASE_MIN: f64 = 1.05;
 /// The same at an idle node.
 const INCREASE_MAX: f64 = 16.0;
-/// The delay that halves the rate at once. The divisor grows with the square of the delay, so a short delay changes little.
+/// The delay that halves the rate at once. The divisor grows with the square of the delay, so a
+/// short delay changes little.
 const DELAY_HALVING: Duration = Duration::from_millis(500);
-/// The largest number by which a long delay divides the rate. So each core starts a session a second in any overload.
+/// The largest number by which a long delay divides the rate. So each core starts a session a
+/// second in any overload.
 const DIVISOR_MAX: f64 = 16.0;
 
 /// The controller.
@@ -46,7 +52,8 @@ impl SessionRate {
         }
     }
 
-    /// Adjusts the rate for the time that has passed. `is_needed`: sessions have waited in that time.
+    /// Adjusts the rate for the time that has passed. `is_needed`: sessions have
+    /// waited in that time.
     pub(super) fn advance(&mut self, passed: Duration, conditions: Conditions, is_needed: bool) {
         let factor = if !is_needed {
             DECREASE_UNUSED

@@ -1,8 +1,10 @@
-//! The order of waiting connections: round robin over classes, over the networks of a class, and over the addresses of a network.
-//! So many connections from one address, or many addresses in one network, get no more turns than one.
+//! The order of waiting connections: round robin over classes, over the networks of a class, and
+//! over the addresses of a network. So many connections from one address, or many addresses in one
+//! network, get no more turns than one.
 //!
-//! This order ignores the age of connections. In the order of arrival, a long queue would admit only clients that are about to give up.
-//! One address can stand for many clients. Its connections keep their order until they wait long, and then the newest goes first.
+//! This order ignores the age of connections. In the order of arrival, a long queue would admit
+//! only clients that are about to give up. One address can stand for many clients. Its connections
+//! keep their order until they wait long, and then the newest goes first.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -16,12 +18,15 @@ const ORDERED_WAIT_MAX: Duration = Duration::from_secs(2);
 const LEVELS: usize = 3;
 /// Marks the number of an IPv6 network.
 const IPV6: u64 = 1 << 48;
-/// Marks the number of a site. A site can invent addresses, so all its clients count as one network.
+/// Marks the number of a site. A site can invent addresses, so all its clients
+/// count as one network.
 const SITE: u64 = 2 << 48;
-/// Marks the number of a class for the connections to which the rate limit of their address applies.
+/// Marks the number of a class for the connections to which the rate limit of
+/// their address applies.
 const RATE_LIMITED: u64 = 1;
 
-/// The class, the network and the address of a connection. A network has 24 bits in IPv4 and 48 in IPv6, where an address has 64.
+/// The class, the network and the address of a connection. A network has 24 bits in IPv4 and 48 in
+/// IPv6, where an address has 64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Path([u64; LEVELS]);
 
@@ -139,7 +144,8 @@ impl<T> Turns<T> {
         self.arrivals.insert(number, (now, path.network()));
     }
 
-    /// Removes the item that has its turn. Returns it with its path. Paths that are not eligible skip their turns.
+    /// Removes the item that has its turn. Returns it with its path. Paths that are not
+    /// eligible skip their turns.
     pub(super) fn pop(
         &mut self,
         is_eligible: &impl Fn(Path) -> bool,
@@ -161,7 +167,8 @@ impl<T> Turns<T> {
         Some((path, self.remove(path, number)?))
     }
 
-    /// The eligible path that has the next turn, among those that share the levels of `parent` above `level`.
+    /// The eligible path that has the next turn, among those that share the levels of
+    /// `parent` above `level`.
     fn next_path(
         &self,
         parent: Path,
@@ -200,7 +207,8 @@ impl<T> Turns<T> {
         Some(item)
     }
 
-    /// The lowest value from `least` on at this level, among the items that share the higher levels of `parent`.
+    /// The lowest value from `least` on at this level, among the items that share the higher
+    /// levels of `parent`.
     fn first_child(&self, parent: Path, level: usize, least: u64) -> Option<u64> {
         let mut first = parent.filled(level, 0);
         first.0[level] = least;

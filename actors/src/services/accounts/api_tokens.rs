@@ -1,4 +1,5 @@
-//! Finds out whether the API token that has created a link still exists. One node's file, or another site, can have it.
+//! Finds out whether the API token that has created a link still exists. One node's file, or
+//! another site, can have it.
 
 use std::sync::Arc;
 

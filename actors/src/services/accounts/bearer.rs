@@ -41,11 +41,12 @@ impl AccountService {
         }
     }
 
-    /// The account of a token's user, which can be disabled. A directory is asked first, because its mirror can be out of date.
-    /// Only while the directory is unavailable, the mirror decides.
+    /// The account of a token's user, which can be disabled. A directory is asked first, because
+    /// its mirror can be out of date. Only while the directory is unavailable, the mirror decides.
     ///
     /// # Errors
-    /// The directory has no such user, or the mirror cannot be updated. See also [`single_sign_on::admit`].
+    /// The directory has no such user, or the mirror cannot be updated. See also
+    /// [`single_sign_on::admit`].
     pub async fn admit(
         &self,
         user: &Identity,

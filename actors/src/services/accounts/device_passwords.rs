@@ -13,7 +13,8 @@ use super::AccountService;
 use crate::account_providers::key_derivation;
 
 impl AccountService {
-    /// Creates a device password and returns it. `seen` is the account as it was when its user was authenticated.
+    /// Creates a device password and returns it. `seen` is the account as it was when its user
+    /// was authenticated.
     ///
     /// # Errors
     /// See [`device_passwords::add`].
@@ -24,7 +25,8 @@ impl AccountService {
         name: String,
         lifetime: Option<Duration>,
     ) -> Result<String, AccountError> {
-        // The password needs the salts of the source's keys. During an outage it gets others, and then works only with PLAIN.
+        // The password needs the salts of the source's keys. During an outage it gets others, and
+        // then works only with PLAIN.
         let domain = address.domain().as_str();
         let complete = match self.providers.capabilities(domain).scram {
             [] => None,

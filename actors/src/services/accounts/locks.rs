@@ -1,6 +1,7 @@
 //! Fences the messages of an operation that can have lost its lock.
 //!
-//! A node records its messages first, and then lets the store check the lock. So a later holder of the lock finds that record.
+//! A node records its messages first, and then lets the store check the lock. So a later holder of
+//! the lock finds that record.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,8 @@ impl Request for HasLockMessages {
 }
 
 impl NodeContext {
-    /// Permits messages under the lock with this condition. After an error, the lock may have another holder.
+    /// Permits messages under the lock with this condition. After an error, the lock may
+    /// have another holder.
     pub(super) async fn check_lock(&self, condition: Write) -> Result<LockReference, StoreError> {
         let me = self.membership.me();
         let reference = self.deliveries.under_locks.open(&condition.key().owner);
@@ -43,7 +45,8 @@ impl NodeContext {
             .ok_or(StoreError::Stale)
     }
 
-    /// Whether all members report that they have no unhandled message under the lock of this account.
+    /// Whether all members report that they have no unhandled message under the
+    /// lock of this account.
     pub(super) async fn are_lock_messages_handled(&self, account: BareJid) -> bool {
         let request = HasLockMessages(account);
         let answers = self

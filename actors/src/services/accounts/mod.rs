@@ -43,7 +43,8 @@ use crate::runtime::live_options::BorrowedOptions;
 use crate::storage::Storage;
 use crate::tasks::report_progress;
 
-/// Runs operations on accounts. It keeps the options that it has used, so a permanent task takes a new one for each step.
+/// Runs operations on accounts. It keeps the options that it has used, so a permanent task takes a
+/// new one for each step.
 pub struct AccountService {
     /// The accounts and the store.
     pub providers: Arc<AccountProviders>,

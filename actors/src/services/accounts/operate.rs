@@ -74,7 +74,8 @@ impl Request for Operate {
 }
 
 impl NodeContext {
-    /// Operations run further operations at other sites, so the type of this future must not contain itself.
+    /// Operations run further operations at other sites, so the type of this future must
+    /// not contain itself.
     fn operate_here(
         self: Arc<Self>,
         account: BareJid,

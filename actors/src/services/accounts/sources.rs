@@ -13,13 +13,16 @@ fn name_is_taken() -> Refusal {
 }
 
 impl AccountService {
-    /// Checks a password, and returns the account, which can be disabled. The first login of a source's user creates it.
+    /// Checks a password, and returns the account, which can be disabled. The first login of a
+    /// source's user creates it.
     ///
-    /// An unknown account of a domain without sources costs `iterations` of PBKDF2. The caller may cancel the check at any time.
-    /// The check waits for the turn of `share`, which is usually [`ShareKey::of_network`].
+    /// An unknown account of a domain without sources costs `iterations` of PBKDF2. The caller may
+    /// cancel the check at any time. The check waits for the turn of `share`, which is usually
+    /// [`ShareKey::of_network`].
     ///
     /// # Errors
-    /// The login is refused. [`Failure::TemporaryAuthFailure`] means that the store, the provider or a source gave no answer.
+    /// The login is refused. [`Failure::TemporaryAuthFailure`] means that the store, the provider
+    /// or a source gave no answer.
     pub async fn log_in(
         &self,
         address: &BareJid,
@@ -62,10 +65,11 @@ impl AccountService {
         Err(Failure::NotAuthorized.because(NO_ACCOUNT))
     }
 
-    /// The account with the SCRAM keys that its source holds. The keys are neither stored nor cached.
+    /// The account with the SCRAM keys that its source holds. The keys are neither
+    /// stored nor cached.
     ///
-    /// Anybody can cause this call, so it creates nothing. For a user without an account, it returns unclaimed credentials and
-    /// that user. [`Self::claim`] then follows the proof.
+    /// Anybody can cause this call, so it creates nothing. For a user without an account, it
+    /// returns unclaimed credentials and that user. [`Self::claim`] then follows the proof.
     pub(crate) async fn with_source_keys(
         &self,
         address: &BareJid,
@@ -106,8 +110,9 @@ impl AccountService {
         Ok((found, None))
     }
 
-    /// Creates the account of a user who has proved the keys of [`Self::with_source_keys`].
-    /// The source is asked again, because a client can delay its proof until the user has lost the name or the password.
+    /// Creates the account of a user who has proved the keys of [`Self::with_source_keys`]. The
+    /// source is asked again, because a client can delay its proof until the user has lost the
+    /// name or the password.
     pub(crate) async fn claim(
         &self,
         address: &BareJid,
@@ -132,7 +137,8 @@ impl AccountService {
         }
     }
 
-    /// Makes the account agree with the user who has its name in a source now. An outage of that source leaves a mirror as it is.
+    /// Makes the account agree with the user who has its name in a source now. An outage of that
+    /// source leaves a mirror as it is.
     pub(crate) async fn confirm(
         &self,
         address: &BareJid,
@@ -180,7 +186,8 @@ impl AccountService {
             return Ok(found);
         }
         let mirrored = match &self.process {
-            // The write has its own task. A login that is cancelled during the write would leave the account locked.
+            // The write has its own task. A login that is cancelled during the write would leave
+            // the account locked.
             Process::Node(context) => {
                 let (host, address, external) =
                     (context.accounts(), address.clone(), external.clone());

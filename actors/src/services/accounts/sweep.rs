@@ -1,6 +1,8 @@
-//! Divides the daily pass among the nodes. In a step, each node lists and examines one page of addresses.
+//! Divides the daily pass among the nodes. In a step, each node lists and examines one
+//! page of addresses.
 //!
-//! A node tells the next one where its page ends, before it examines the page. So only positions cross the links.
+//! A node tells the next one where its page ends, before it examines the page. So only
+//! positions cross the links.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,7 +88,8 @@ impl AccountService {
         sweep::step(self, (name, kind), visit_after).await
     }
 
-    /// Returns the position up to which all addresses are examined. So a pass ends although each of its steps has a failure.
+    /// Returns the position up to which all addresses are examined. So a pass ends although each of
+    /// its steps has a failure.
     async fn sweep_pages(&self, pages: SweepPages) -> Result<Option<String>, StoreError> {
         let SweepPages {
             host,

@@ -1,7 +1,8 @@
 //! The two barriers of a handover. Each waits for all active members, without a time limit.
 //!
 //! A *view acknowledgement* tells this node that no message of an older view is on its way here.
-//! A *flush* tells this node that its own messages have arrived, so that those of the next owner cannot overtake them.
+//! A *flush* tells this node that its own messages have arrived, so that those of the next owner
+//! cannot overtake them.
 
 use muster_cluster::map::HashMap;
 use muster_cluster::{Epoch, Incarnation};

@@ -1,4 +1,5 @@
-//! The state of the slots that move to or from this node. The router reads it, and [`crate::handover`] advances it.
+//! The state of the slots that move to or from this node. The router reads it, and
+//! [`crate::handover`] advances it.
 
 pub mod barriers;
 pub mod parked;
@@ -44,13 +45,15 @@ pub struct Handovers {
     has_moves: AtomicBool,
     /// Messages whose senders had a newer view than this node, in order.
     pub(crate) early: Mutex<EarlyMessages>,
-    /// Whether early messages wait or are being handled. It changes under their lock, which is not needed otherwise.
+    /// Whether early messages wait or are being handled. It changes under their lock, which is
+    /// not needed otherwise.
     pub(crate) has_early: AtomicBool,
     /// The last view that this node has applied completely.
     pub(crate) applied_epoch: AtomicU64,
 }
 
-/// The knowledge of a node about the second copies of all entities. A view lowers it, and only the reports of all members raise it.
+/// The knowledge of a node about the second copies of all entities. A view lowers it, and only the
+/// reports of all members raise it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Redundancy {
     /// Entities of any node can lack a replica, also those of this node.
@@ -71,7 +74,8 @@ pub(crate) struct Moves {
     pub(crate) old_owners: BTreeMap<Incarnation, GivenSlots>,
     /// Whether the next death can lose entities.
     pub(crate) redundancy: Redundancy,
-    /// When a periodic check first found that no slot and no entity had advanced since the previous one.
+    /// When a periodic check first found that no slot and no entity had advanced
+    /// since the previous one.
     pub(crate) stalled_since: Option<Instant>,
 }
 
@@ -86,7 +90,8 @@ impl Moves {
             {
                 moving.handover.finish(action);
                 if action == Action::Flush {
-                    // The next owner may die with these entities, and then a later arrival needs their replicas.
+                    // The next owner may die with these entities, and then a later arrival
+                    // needs their replicas.
                     moving.passed.clear();
                 }
             }
@@ -101,11 +106,13 @@ pub(crate) struct MovingSlot {
     pub(crate) parked: ParkedCalls,
     /// The entities that were told to leave, and are still here.
     pub(crate) leaving: Vec<EntityName>,
-    /// The entities that have left since the last departure finished. The first arrival must not promote their replicas.
+    /// The entities that have left since the last departure finished. The first arrival must not
+    /// promote their replicas.
     pub(crate) passed: Vec<EntityName>,
     /// The replicas of a dead owner that other nodes have sent.
     pub(crate) orphans: Vec<(EntityName, EntitySnapshot)>,
-    /// The losses that were reported while the slot arrived. An entity that starts later must still learn of them.
+    /// The losses that were reported while the slot arrived. An entity that starts later must
+    /// still learn of them.
     pub(crate) losses: Vec<LostAddresses>,
 }
 
@@ -215,7 +222,8 @@ impl Handovers {
             Route::Park => {}
         }
 
-        // A call of an older view can have had its effect, so it must get no error. The queue of its sender bounds such calls.
+        // A call of an older view can have had its effect, so it must get no error. The queue of
+        // its sender bounds such calls.
         let parked_max = if input::is_owed(input) {
             PARKED_MAX + MUST_DELIVER_MAX
         } else {
@@ -225,7 +233,8 @@ impl Handovers {
             return ParkResult::Full(call);
         }
 
-        // The call may have waited for the view that has removed its sender: see `ParkedCalls::discard_from`.
+        // The call may have waited for the view that has removed its sender: see
+        // `ParkedCalls::discard_from`.
         let parked = ParkedCall {
             kind: kind.id,
             address: address.clone(),
@@ -240,7 +249,8 @@ impl Handovers {
         ParkResult::Waits
     }
 
-    /// Parks a call that this node had sent to a dead owner. Returns the call if its slot does not wait.
+    /// Parks a call that this node had sent to a dead owner. Returns the call if its
+    /// slot does not wait.
     pub fn park_repetition(
         &self,
         kind: &KindInfo,
@@ -269,7 +279,8 @@ impl Handovers {
         None
     }
 
-    /// Records that an entity must leave with its slot. Returns the destination, or `None` if the slot stays.
+    /// Records that an entity must leave with its slot. Returns the destination, or `None`
+    /// if the slot stays.
     pub(crate) fn add_leaving(&self, slot_key: SlotKey, entity: EntityName) -> Option<Incarnation> {
         self.with_slot(slot_key, |moving| {
             let to = moving.handover.destination()?;
@@ -337,7 +348,8 @@ impl Handovers {
         message: &NodeMessage,
     ) -> Epoch {
         match message {
-            // A request for slots needs the complete list of leaving ones. A slot starts after dead nodes' calls are discarded.
+            // A request for slots needs the complete list of leaving ones. A slot starts after dead
+            // nodes' calls are discarded.
             NodeMessage::RequestSlots { .. } | NodeMessage::SlotsMoved { .. } => {
                 self.applied_epoch()
             }
@@ -345,7 +357,8 @@ impl Handovers {
         }
     }
 
-    /// Defers a message whose sender had a newer view. Returns the message if it can be handled now.
+    /// Defers a message whose sender had a newer view. Returns the message if it
+    /// can be handled now.
     pub fn defer_if_early(
         &self,
         membership: &Membership,

@@ -1,7 +1,8 @@
 //! The calls that wait for an arriving slot.
 //!
-//! A sender routes each message by its current view. So its older messages arrive late, through earlier owners or as repetitions.
-//! Each message names the epoch in which it was first routed, and that restores the order.
+//! A sender routes each message by its current view. So its older messages arrive late, through
+//! earlier owners or as repetitions. Each message names the epoch in which it was first routed, and
+//! that restores the order.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +50,8 @@ impl ParkedCalls {
         self.0.keys().next().copied()
     }
 
-    /// Discards the calls of dead nodes. Earlier calls of these nodes can be lost, and the repetition brings all in order.
+    /// Discards the calls of dead nodes. Earlier calls of these nodes can be lost, and the
+    /// repetition brings all in order.
     pub(crate) fn discard_from(&mut self, is_dead: impl Fn(Incarnation) -> bool) {
         let is_discarded = |call: &ParkedCall| call.replaceable_sender().is_some_and(&is_dead);
         reached!("parked-message-of-dead-node", if self.0.values().flatten().any(is_discarded));
@@ -60,7 +62,8 @@ impl ParkedCalls {
         });
     }
 
-    /// Removes the calls that were first routed before this epoch. Returns them in the order in which they were sent.
+    /// Removes the calls that were first routed before this epoch. Returns them in the order in
+    /// which they were sent.
     pub(crate) fn take_before(&mut self, epoch: Epoch) -> Vec<ParkedCall> {
         let later = self.0.split_off(&epoch);
         let earlier = std::mem::replace(&mut self.0, later);
@@ -70,7 +73,8 @@ impl ParkedCalls {
 
 /// Sorts the events of each socket, and removes their duplicates. Other calls keep their positions.
 ///
-/// A socket repeats the events that a dead previous owner has lost only after it has sent later ones here.
+/// A socket repeats the events that a dead previous owner has lost only after it has
+/// sent later ones here.
 fn order_events(calls: impl Iterator<Item = ParkedCall>) -> Vec<ParkedCall> {
     let mut events: BTreeMap<SocketId, BTreeMap<u64, ParkedCall>> = BTreeMap::new();
     let mut positions = Vec::new();

@@ -1,4 +1,5 @@
-//! A map with slots as keys. A view can move all slots, so the map is an array and computes no hashes.
+//! A map with slots as keys. A view can move all slots, so the map is an array and
+//! computes no hashes.
 
 use muster_cluster::{Role, Slot};
 
@@ -50,7 +51,8 @@ impl<V> SlotMap<V> {
         self.entries.get_mut(index_of(key))?.as_deref_mut()
     }
 
-    /// Returns the value of a slot, which gets the default value if it has none. The slot must be below [`Slot::COUNT`].
+    /// Returns the value of a slot, which gets the default value if it has none. The slot must be
+    /// below [`Slot::COUNT`].
     pub(crate) fn add(&mut self, key: SlotKey) -> &mut V
     where
         V: Default,

@@ -26,7 +26,8 @@ pub(crate) struct TableDiff {
     pub(crate) moved: Vec<(SlotKey, Incarnation)>,
     /// Slots of dead owners. Their sockets must attach again.
     pub(crate) owner_died: Vec<SlotKey>,
-    /// Slots whose owner and backup node died, or that no node can take over. Nothing of them is left.
+    /// Slots whose owner and backup node died, or that no node can take over.
+    /// Nothing of them is left.
     pub(crate) state_lost: HashSet<SlotKey>,
     pub(crate) dead: HashSet<Incarnation>,
     alive: BTreeSet<Incarnation>,

@@ -1,8 +1,9 @@
-//! Compares the bytes of every record that crosses links with those on file, for this version and the one before. A
-//! difference means that nodes of two versions misread each other. [`muster_proto::wire`] has the rules for changes.
+//! Compares the bytes of every record that crosses links with those on file, for this version and
+//! the one before. A difference means that nodes of two versions misread each other.
+//! [`muster_proto::wire`] has the rules for changes.
 //!
-//! `GOLDEN=write cargo test -p muster-actors golden` writes the file of this version. The file of the previous version
-//! never changes.
+//! `GOLDEN=write cargo test -p muster-actors golden` writes the file of this version. The file of
+//! the previous version never changes.
 
 mod adapters;
 mod fuzz;

@@ -1,4 +1,5 @@
-//! A server that goes back in time gets the changes of access again, from any node and in their order.
+//! A server that goes back in time gets the changes of access again, from any node
+//! and in their order.
 
 use std::sync::Arc;
 
@@ -31,7 +32,8 @@ pub(crate) async fn open_nodes(config: &Config) -> Vec<Arc<dyn Storage>> {
     nodes
 }
 
-/// Two nodes change the same records, and one of them stops. Then `go_back` removes these changes from the store.
+/// Two nodes change the same records, and one of them stops. Then `go_back` removes these
+/// changes from the store.
 pub(crate) async fn survives(nodes: Vec<Arc<dyn Storage>>, go_back: impl FnOnce()) {
     let add = async |node: usize, owner: &str, number: u32| {
         let change = |old: Option<&Vec<u32>>| {

@@ -1,4 +1,5 @@
-//! Several queries in one request get the replies of single queries, and keep their place among the writes.
+//! Several queries in one request get the replies of single queries, and keep their
+//! place among the writes.
 
 use muster_store::{Key, Query, Reply, Write, collection};
 

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use crate::{Backend, Config, Kind, Record, Storage, postgres, redis};
 
-/// Opens a store only if it has no record and no view, because the contract overwrites and removes both.
+/// Opens a store only if it has no record and no view, because the contract
+/// overwrites and removes both.
 pub(crate) async fn open_if_unused(config: &Config) -> Result<Arc<dyn Backend>, String> {
     let mut has_records = false;
     let mut visit = |_: Record<'_>| {

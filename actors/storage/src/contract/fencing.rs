@@ -1,4 +1,5 @@
-//! A node that no longer owns a slot cannot write to it. Neither can a writer whose condition fails.
+//! A node that no longer owns a slot cannot write to it. Neither can a writer
+//! whose condition fails.
 
 use muster_cluster::{Epoch, Slot};
 use muster_store::{Key, Query, Reply, StoreError, Write, collection};

@@ -191,7 +191,8 @@ async fn a_batch_of_several_slots_is_known_in_each(store: &Arc<dyn Backend>) {
     );
 }
 
-/// The first attempt of a batch has only its first part. So a store on several servers writes the second part with the retry.
+/// The first attempt of a batch has only its first part. So a store on several servers writes the
+/// second part with the retry.
 async fn a_late_part_does_not_replace_the_write_of_the_next_owner(store: &Arc<dyn Backend>) {
     let (room, other_room, index) = ("room@parts.lit", "other@parts.lit", "index@parts.lit");
     let batch = |owner, epoch, value| {

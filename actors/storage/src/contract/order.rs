@@ -29,7 +29,8 @@ async fn a_query_sees_only_earlier_writes(store: &StoreUnderTest) {
         asked.push((n, store.0.query(Query::Document(key()))));
         asked.push((n, store.0.query(Query::Document(key()))));
         if n % 7 == 0 {
-            // Lets the store serve waiting requests, so that the next round begins in another state.
+            // Lets the store serve waiting requests, so that the next round
+            // begins in another state.
             tokio::task::yield_now().await;
             let _ = store.0.query(Query::Document(key())).await;
         }

@@ -58,7 +58,8 @@ async fn fill(store: &StoreUnderTest, log: &Key) {
         .await;
 }
 
-/// Reads all pages of a search. Returns the ids that match, and the number of entries that the store has returned.
+/// Reads all pages of a search. Returns the ids that match, and the number of entries that the
+/// store has returned.
 async fn read(store: &StoreUnderTest, log: &Key, terms: &str, mut page: Page) -> (Vec<u64>, usize) {
     let (search, mut found, mut returned) = (search(terms), Vec::new(), 0);
     loop {

@@ -1,4 +1,5 @@
-//! Streams of bits, and Huffman codes. A stream fills each byte from its lowest bit, and ends with a set bit.
+//! Streams of bits, and Huffman codes. A stream fills each byte from its lowest bit, and
+//! ends with a set bit.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -82,7 +83,8 @@ pub(super) struct HuffmanCode {
 }
 
 impl HuffmanCode {
-    /// The code for symbols with these weights. Numbers break ties, so the result is always the same.
+    /// The code for symbols with these weights. Numbers break ties, so the result
+    /// is always the same.
     pub(super) fn new(weights: impl Iterator<Item = u32>) -> Self {
         let mut roots: BinaryHeap<_> = weights.zip(0_usize..).map(Reverse).collect();
         let (symbols, mut children) = (roots.len(), Vec::new());

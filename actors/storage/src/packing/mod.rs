@@ -1,6 +1,8 @@
-//! A lossless encoding of short messages. Zstandard saves little on them, because they consist of fixed markup and random ids.
+//! A lossless encoding of short messages. Zstandard saves little on them, because they consist of
+//! fixed markup and random ids.
 //!
-//! A message is a list of [`symbols`] in fixed Huffman codes. A symbol is a byte, a phrase, or the start of a run such as a key.
+//! A message is a list of [`symbols`] in fixed Huffman codes. A symbol is a byte, a phrase, or the
+//! start of a run such as a key.
 
 mod bits;
 mod symbols;
@@ -174,7 +176,8 @@ impl Context {
     }
 }
 
-/// The symbol and the length of the best run at the start of a text, which may repeat `earlier`. `None`: no run saves space.
+/// The symbol and the length of the best run at the start of a text, which may repeat `earlier`.
+/// `None`: no run saves space.
 fn first_run(text: &[u8], earlier: &[u8], context: Context) -> Option<(usize, usize)> {
     let bytes = || text.iter().copied().take(RUN_BYTES_MAX);
     // A repetition ends where a phrase can begin.
@@ -215,7 +218,8 @@ fn first_run(text: &[u8], earlier: &[u8], context: Context) -> Option<(usize, us
     savings.max().map(|(_, run)| run)
 }
 
-/// Encodes the entry `id` in the archive of `owner`. The entry can have any bytes. `None`: the entry is too long.
+/// Encodes the entry `id` in the archive of `owner`. The entry can have any bytes. `None`: the
+/// entry is too long.
 pub(super) fn pack(owner: &str, id: u64, xml: &[u8]) -> Option<Vec<u8>> {
     if xml.len() > XML_BYTES_MAX {
         return None;

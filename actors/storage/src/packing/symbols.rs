@@ -1,4 +1,5 @@
-//! The symbols of a packed message, and estimates of their frequency. Stored entries depend on each text and number here.
+//! The symbols of a packed message, and estimates of their frequency. Stored entries depend on each
+//! text and number here.
 //!
 //! The symbols below 256 stand for bytes.
 
@@ -27,7 +28,8 @@ pub(super) const PHRASE: usize = 264;
 /// The first phrase that is not a part of an address.
 pub(super) const MARKUP: usize = PHRASE + 6;
 
-/// Frequent texts with their weights. Markup is in its usual order, and a weight counts only the uses out of this order.
+/// Frequent texts with their weights. Markup is in its usual order, and a weight counts only the
+/// uses out of this order.
 pub(super) const PHRASES: &[(u32, &str)] = &[
     (4, "@conference."),
     (16, "/Conversations."),

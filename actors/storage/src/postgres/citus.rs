@@ -1,8 +1,9 @@
 //! Citus distributes the tables by slot. It also places, moves and splits their shards.
 //!
-//! A group of requests takes one call for each Citus worker. The calls go [directly](super::direct) to the workers.
-//! The function names the tables of the shards, because Citus would plan most statements again for each execution.
-//! The function first checks that its worker still has these shards. After a refusal, a new session reads the placement again.
+//! A group of requests takes one call for each Citus worker. The calls go [directly](super::direct)
+//! to the workers. The function names the tables of the shards, because Citus would plan most
+//! statements again for each execution. The function first checks that its worker still has these
+//! shards. After a refusal, a new session reads the placement again.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +36,8 @@ const SHARDS: &str = "SELECT shard.shardid, groupid,
 /// Takes the lock that Citus takes for a write. A move of a shard waits for it. 5 is `ShareLock`.
 /// At a higher isolation level, [`CHECK`] would not see a move that ends during the wait.
 ///
-/// A query needs the lock too. The old worker can commit a move later than the new one, which then already takes writes.
+/// A query needs the lock too. The old worker can commit a move later than the new one, which then
+/// already takes writes.
 pub(super) const LOCK: &str = "PERFORM lock_shard_metadata(5, _shards);
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         RAISE 'set default_transaction_isolation to read committed';
@@ -196,7 +198,8 @@ impl Placement {
         muster_cluster::hash64(&times).cast_signed()
     }
 
-    /// A statement of PL/pgSQL that runs `code` with the tables of the shard `_shard[i]`. Moves do not change its text.
+    /// A statement of PL/pgSQL that runs `code` with the tables of the shard `_shard[i]`. Moves do
+    /// not change its text.
     pub(super) fn on_shard(&self, code: &str) -> String {
         binary_search(&self.shards, code)
     }
@@ -222,7 +225,8 @@ fn binary_search(shards: &[Shard], code: &str) -> String {
     format!("IF _shard[i] < {id} THEN {low}; ELSE {high}; END IF")
 }
 
-/// A statement that distributes new tables if the database has Citus. `definitions` has their `CREATE TABLE` statements.
+/// A statement that distributes new tables if the database has Citus. `definitions` has their
+/// `CREATE TABLE` statements.
 pub(super) fn distribute(definitions: &str) -> String {
     let tables = definitions
         .split("CREATE TABLE ")

@@ -1,6 +1,7 @@
 //! A connection that leaves no statement running when it is dropped.
 //!
-//! PostgreSQL does not notice a closed socket while a statement waits. Such a connection would count for `max_connections`.
+//! PostgreSQL does not notice a closed socket while a statement waits. Such a connection would
+//! count for `max_connections`.
 
 use std::future::poll_fn;
 use std::ops::Deref;
@@ -16,9 +17,11 @@ use super::errors;
 
 /// A dropped connection without a statement ends within this time.
 const END_TIME_MAX: Duration = Duration::from_millis(100);
-/// The number of cancel requests for one statement. The server ignores one that arrives before the statement has begun.
+/// The number of cancel requests for one statement. The server ignores one that arrives before the
+/// statement has begun.
 const CANCELS_MAX: usize = 3;
-/// The routine of PostgreSQL that waits for synchronous standbys. It warns if it is cancelled, and the commit still succeeds.
+/// The routine of PostgreSQL that waits for synchronous standbys. It warns if it is cancelled, and
+/// the commit still succeeds.
 const STANDBY_WAIT: &str = "SyncRepWaitForLSN";
 
 /// An open connection.

@@ -1,7 +1,10 @@
-//! The connections of a session to the workers of Citus. With them, queries and writes do not pass the coordinator.
-//! It only [confirms the workers](super::session::PostgresSession::confirm_workers) for each group of queries.
+//! The connections of a session to the workers of Citus. With them, queries and
+//! writes do not pass the coordinator. It only
+//! [confirms the workers](super::session::PostgresSession::confirm_workers) for
+//! each group of queries.
 //!
-//! A task opens them, and repeats its attempt until it succeeds. Meanwhile the coordinator delegates the calls.
+//! A task opens them, and repeats its attempt until it succeeds. Meanwhile the coordinator
+//! delegates the calls.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -30,7 +30,8 @@ pub(super) fn retry_action(error: &Error) -> RetryAction {
     {
         return RetryAction::Retry;
     }
-    // A new session creates missing functions. Behind a pooler, a failover does not always end the connection.
+    // A new session creates missing functions. Behind a pooler, a failover does not always
+    // end the connection.
     let is_blocked = [
         SqlState::READ_ONLY_SQL_TRANSACTION,
         SqlState::LOCK_NOT_AVAILABLE,

@@ -1,7 +1,7 @@
 //! The two functions in the database: one runs a list of queries, and the other a list of writes.
 //!
-//! A list of any length takes one statement and one round trip. PostgreSQL caches the plans within a function, so a
-//! connection has no prepared statements or settings, and works behind any pooler.
+//! A list of any length takes one statement and one round trip. PostgreSQL caches the plans within
+//! a function, so a connection has no prepared statements or settings, and works behind any pooler.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -19,12 +19,14 @@ use super::direct::WorkerConnections;
 use super::schema;
 use super::session::{STARTED, Value, run, signed};
 
-/// One execution of a statement within a function, with its arguments. A statement reads `field` as `_field[i]`.
+/// One execution of a statement within a function, with its arguments. A statement reads
+/// `field` as `_field[i]`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Call<'a> {
     /// The index of the statement in the list of its function.
     pub(super) statement: usize,
-    /// The number of following calls that belong to this one. A statement with `$run` handles them all at once.
+    /// The number of following calls that belong to this one. A statement with `$run`
+    /// handles them all at once.
     pub(super) joined: usize,
     /// The index of the query, or the first slot of the batch.
     pub(super) request: usize,
@@ -63,7 +65,8 @@ impl<'a> Call<'a> {
     }
 }
 
-/// A parameter of a function: an array with one element for each call. It has a name, a type and the source of its elements.
+/// A parameter of a function: an array with one element for each call. It has a name, a type and
+/// the source of its elements.
 type Parameter = (
     &'static str,
     &'static str,
@@ -123,7 +126,8 @@ static PARAMETERS: [Parameter; 16] = [
     }),
 ];
 
-/// Each statement follows one index in its order. Its plan is made once and must not depend on the size of the tables then.
+/// Each statement follows one index in its order. Its plan is made once and must not depend on the
+/// size of the tables then.
 const SETTINGS: &str = "SET plan_cache_mode = force_generic_plan SET enable_seqscan = off
     SET enable_bitmapscan = off SET enable_sort = off SET jit = off";
 
@@ -134,7 +138,8 @@ const KEY: &str = "slot = _slot[i] AND owner = _owner[i] AND collection = _colle
 const ARCHIVE: &str =
     "archives WHERE slot = _slot[i] AND archive = (SELECT number FROM archive_keys WHERE $key)";
 
-/// `$run` in a statement: the indices `k` of the call and the joined ones, without those of skipped batches.
+/// `$run` in a statement: the indices `k` of the call and the joined ones, without those
+/// of skipped batches.
 const RUN: &str = "generate_series(i, i + _joined[i]) AS k WHERE _request[k] <> ALL (skipped)";
 /// The same for a call without joined ones. Its plan is faster to start.
 const RUN_OF_ONE: &str = "(SELECT i AS k) AS one WHERE true";
@@ -149,7 +154,8 @@ pub(super) struct Source {
     pub(super) body: &'static str,
     /// The text before each statement.
     pub(super) prefix: &'static str,
-    /// The statements. `$log` is the table and the condition for the log of the call. `$archive` is the same for archives only.
+    /// The statements. `$log` is the table and the condition for the log of the call. `$archive` is
+    /// the same for archives only.
     pub(super) statements: &'static [&'static str],
 }
 
@@ -171,7 +177,8 @@ impl Source {
         let body = match placement {
             None => self.body.replace("$statement", &cases),
             Some(placement) => {
-                // A stable function has one snapshot, which is older than its lock. That snapshot must have the shards too.
+                // A stable function has one snapshot, which is older than its lock. That snapshot
+                // must have the shards too.
                 let check = if self.returns.ends_with("STABLE") {
                     citus::CHECK
                 } else {
@@ -196,7 +203,8 @@ enum Distribution {
     Local,
     /// All servers of Citus.
     Everywhere,
-    /// All servers of Citus. The coordinator delegates each call to the worker that has the slot `_route`.
+    /// All servers of Citus. The coordinator delegates each call to the worker that has
+    /// the slot `_route`.
     ByRoute,
 }
 
@@ -248,7 +256,8 @@ impl Definition {
     }
 }
 
-/// A function that locks shards of Citus, and then checks in a new snapshot that they are on this worker.
+/// A function that locks shards of Citus, and then checks in a new snapshot that they
+/// are on this worker.
 fn lock_function() -> Definition {
     let body = format!("BEGIN {} {} END", citus::LOCK, citus::CHECK);
     Definition::new(
@@ -257,7 +266,8 @@ fn lock_function() -> Definition {
     )
 }
 
-/// A function for the coordinator of Citus. It fails if one of these workers has another address now.
+/// A function for the coordinator of Citus. It fails if one of these workers has
+/// another address now.
 fn confirm_function() -> Definition {
     let body = citus::CONFIRM_WORKERS;
     Definition::new(
@@ -314,8 +324,8 @@ pub(super) struct Function {
 }
 
 impl Function {
-    /// Creates the function unless it exists. With Citus, the [`CitusFunctions`] must exist.
-    /// Its calls succeed only on the server with this start time, or on the workers of the placement.
+    /// Creates the function unless it exists. With Citus, the [`CitusFunctions`] must exist. Its
+    /// calls succeed only on the server with this start time, or on the workers of the placement.
     pub(super) async fn create(
         client: &Client,
         source: &Source,
@@ -363,8 +373,9 @@ impl Function {
 
     /// Executes the calls in their order, in one transaction. Returns after its commit.
     ///
-    /// With Citus, each worker has a transaction, and the order holds within a shard. Joined calls must have one shard.
-    /// The coordinator `client` delegates the calls for workers that `workers` lacks.
+    /// With Citus, each worker has a transaction, and the order holds within a shard. Joined
+    /// calls must have one shard. The coordinator `client` delegates the calls for workers
+    /// that `workers` lacks.
     pub(super) async fn execute(
         &self,
         client: &Client,

@@ -1,10 +1,12 @@
 //! Decides what happens to a statement that exceeds the timeout.
 //!
-//! A new connection costs a slow server more than many statements, and repeats their work. So a worker first looks for its
-//! connection in `pg_stat_activity` of the present primary. It gives the connection up only if the primary does not work for it.
-//! A statement that takes too long is cancelled, and its connection stays.
+//! A new connection costs a slow server more than many statements, and repeats their work. So a
+//! worker first looks for its connection in `pg_stat_activity` of the present primary. It gives the
+//! connection up only if the primary does not work for it. A statement that takes too long is
+//! cancelled, and its connection stays.
 //!
-//! A commit that waits for a synchronous standby is not cancelled. That would show its writes to others without a second copy.
+//! A commit that waits for a synchronous standby is not cancelled. That would show its writes to
+//! others without a second copy.
 
 use tokio::time::{self, Instant};
 use tokio_postgres::Error;
@@ -15,21 +17,24 @@ use super::errors::{self, RetryAction};
 use super::server::Server;
 use super::session::{Value, run, signed};
 
-/// Work that must be repeated after a cancellation gets so many timeouts. The connection for checks lasts as long.
+/// Work that must be repeated after a cancellation gets so many timeouts. The connection for
+/// checks lasts as long.
 const TIMEOUTS_MAX: u32 = 6;
 const LOST: &str = "the primary of PostgreSQL does not serve the connection";
 
-/// Finds the connection `$1`, unless it has waited for its client for `$2` milliseconds. Cancels its statement if `$3` is 1.
-/// The first column tells whether it waits for a standby.
+/// Finds the connection `$1`, unless it has waited for its client for `$2` milliseconds. Cancels
+/// its statement if `$3` is 1. The first column tells whether it waits for a standby.
 const FIND: &str = "SELECT wait_event IS NOT DISTINCT FROM 'SyncRep',
     CASE WHEN $3 = 1 AND wait_event IS DISTINCT FROM 'SyncRep' THEN pg_cancel_backend(pid) END
     FROM pg_stat_activity WHERE application_name = $1
     AND (wait_event_type IS DISTINCT FROM 'Client' OR state_change > now() - $2 * interval '1 millisecond')";
 
-/// The connection for the checks of all workers, and the time until which they use it. The first late statement opens it.
+/// The connection for the checks of all workers, and the time until which they use it. The first
+/// late statement opens it.
 pub(super) type Monitor = tokio::sync::Mutex<Option<(Instant, Connection)>>;
 
-/// Awaits the work of the connection with this name. `is_needed_late`: its result is still useful after the timeout.
+/// Awaits the work of the connection with this name. `is_needed_late`: its result is still useful
+/// after the timeout.
 ///
 /// # Errors
 /// The connection is lost, and the caller must drop it.

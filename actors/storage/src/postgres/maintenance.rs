@@ -13,11 +13,13 @@ use super::{errors, partitions};
 /// The pause between two runs, and the time limit of one.
 const INTERVAL: Duration = Duration::from_secs(600);
 
-/// The pause before the first run. It is short, because each restart adds batch ids and can come before the second run.
+/// The pause before the first run. It is short, because each restart adds batch ids and can come
+/// before the second run.
 const FIRST_PAUSE: Duration = Duration::from_secs(30);
 
-/// Deletes the batch ids of processes that have not written for an hour. So it locks no row that a writer needs.
-/// The marks of writer 0 count the changes of access, and stay. So do the epochs of further parts, whose time is infinite.
+/// Deletes the batch ids of processes that have not written for an hour. So it locks no row that a
+/// writer needs. The marks of writer 0 count the changes of access, and stay. So do the epochs of
+/// further parts, whose time is infinite.
 const FORGET_MARKS: &str = "DELETE FROM marks WHERE writer <> 0 AND at < now() - interval '1 hour'
     AND writer IN (SELECT writer FROM marks GROUP BY writer HAVING max(at) < now() - interval '1 hour')";
 

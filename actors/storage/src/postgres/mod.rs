@@ -1,7 +1,8 @@
 //! The shared store in PostgreSQL 12 or later.
 //!
-//! A group of writes is one statement, and so is a group of queries. A few connections serve the slots in parallel; each slot
-//! always uses the same one. Only messages for archives share one connection, after they were collected for a short time.
+//! A group of writes is one statement, and so is a group of queries. A few connections serve the
+//! slots in parallel; each slot always uses the same one. Only messages for archives share one
+//! connection, after they were collected for a short time.
 
 mod citus;
 mod connection;
@@ -42,13 +43,15 @@ use worker::StoreWorker;
 
 /// The time in which a node collects messages for one transaction.
 const COMMIT_DELAY: Duration = Duration::from_millis(20);
-/// The same under load. With the commit, it stays below the delay from which users count as waiting.
+/// The same under load. With the commit, it stays below the delay from which
+/// users count as waiting.
 const COMMIT_DELAY_UNDER_LOAD: Duration = Duration::from_millis(60);
 
 /// Connects, creates or updates the schema, and starts the threads.
 ///
 /// # Errors
-/// The settings are invalid, or PostgreSQL refuses them or cannot be reached. The error names the fix.
+/// The settings are invalid, or PostgreSQL refuses them or cannot be reached. The
+/// error names the fix.
 pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
     let mut server = Server::new(config)?;
     let (connections, has_index) = (config.connections.max(1), config.indexes_archives);

@@ -1,8 +1,10 @@
-//! The partitions of the table `archives`: one for each year in UTC, with names such as `archives_2026`.
-//! A query of a quiet archive reads all partitions, so shorter periods would make each login more expensive.
-//! A table holds at most 32 TiB, so a year is divided by slot into tables such as `archives_2026_0`.
+//! The partitions of the table `archives`: one for each year in UTC, with names such as
+//! `archives_2026`. A query of a quiet archive reads all partitions, so shorter periods would make
+//! each login more expensive. A table holds at most 32 TiB, so a year is divided by slot into
+//! tables such as `archives_2026_0`.
 //!
-//! The ids of messages are microseconds since 1970. Two permanent partitions have the ids outside of [`IDS`].
+//! The ids of messages are microseconds since 1970. Two permanent partitions have the ids
+//! outside of [`IDS`].
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -20,8 +22,9 @@ pub(super) const IDS: Range<i64> = 14_610 * DAY..47_482 * DAY;
 const DAYS_AHEAD: i64 = 31;
 /// The tables of a divided year. A query reads one of them, but locks all.
 const TABLES_PER_YEAR: u32 = 16;
-/// Whether the year from `start` is divided. Citus has shards instead, and allows only one level of partitions.
-/// A past year cannot grow with new users, so a database with few accounts does not divide it.
+/// Whether the year from `start` is divided. Citus has shards instead, and allows only one
+/// level of partitions. A past year cannot grow with new users, so a database with few accounts
+/// does not divide it.
 const IS_DIVIDED: &str = "NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'citus')
     AND (start + interval '1 year' > now() OR pg_relation_size('documents') > 10000000)";
 
@@ -31,7 +34,8 @@ const PARTITIONS: &str =
 /// The format of names, for `to_char`.
 const NAME: &str = r#"'"archives"_YYYY'"#;
 
-/// Creates the missing partitions for these ids. Unlike `PARTITION OF`, `ATTACH` blocks no query, write or backup.
+/// Creates the missing partitions for these ids. Unlike `PARTITION OF`, `ATTACH` blocks no
+/// query, write or backup.
 pub(super) async fn create(session: &PostgresSession, ids: &[i64]) -> Result<(), Error> {
     let days: BTreeSet<_> = ids
         .iter()
@@ -39,7 +43,8 @@ pub(super) async fn create(session: &PostgresSession, ids: &[i64]) -> Result<(),
         .map(|id| (id / DAY).to_string())
         .collect();
     let days = Vec::from_iter(days).join(", ");
-    // The lock is a write, whose commit waits for the standbys. So only a missing partition takes it.
+    // The lock is a write, whose commit waits for the standbys. So only a missing
+    // partition takes it.
     let exists = format!("EXISTS (SELECT FROM {PARTITIONS} AND relname = to_char(start, {NAME}))");
     let text = format!(
         "DO $$ DECLARE start TIMESTAMP; BEGIN
@@ -74,7 +79,8 @@ pub(super) async fn create_ahead(session: &PostgresSession) -> Result<(), Error>
 pub(super) const DROP_LIMITS: &str =
     "SET LOCAL lock_timeout = 100; SET LOCAL statement_timeout = 500;";
 
-/// Drops the empty partitions of past years. This locks the archives for a moment, so `limits` should be [`DROP_LIMITS`].
+/// Drops the empty partitions of past years. This locks the archives for a moment, so `limits`
+/// should be [`DROP_LIMITS`].
 ///
 /// # Errors
 /// Also if a long transaction, such as a backup, uses the archives.
@@ -87,7 +93,8 @@ pub(super) async fn drop_empty(session: &PostgresSession, limits: &str) -> Resul
         let name: &str = row.get(0);
         let is_empty = format!("SELECT min(slot) IS NULL FROM {name}");
         if run(&session.client, &is_empty, &[]).await?[0].get(0) {
-            // The lock does not cover the shards of Citus. The constraint locks them, and fails if one has a row.
+            // The lock does not cover the shards of Citus. The constraint locks them, and
+            // fails if one has a row.
             let text = format!(
                 "{limits} LOCK TABLE ONLY archives, {name};
                 DO $$ BEGIN IF ({is_empty}) THEN

@@ -1,4 +1,5 @@
-//! Orders a group of requests so that few round trips suffice. Requests of one slot keep their order.
+//! Orders a group of requests so that few round trips suffice. Requests of one
+//! slot keep their order.
 
 use std::collections::HashSet;
 

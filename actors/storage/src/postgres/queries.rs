@@ -1,4 +1,5 @@
-//! The SQL of each query. Owners and fields are `BYTEA`, because they can contain any character, and are sorted by their bytes.
+//! The SQL of each query. Owners and fields are `BYTEA`, because they can contain any character,
+//! and are sorted by their bytes.
 
 use std::time::SystemTime;
 
@@ -11,11 +12,12 @@ use super::function::{Call, Source, statements};
 use super::partitions::DAY;
 use super::session::{PostgresSession, signed};
 
-/// The newest page of an archive is first looked for in this time, in microseconds. Each further partition costs time.
+/// The newest page of an archive is first looked for in this time, in microseconds. Each further
+/// partition costs time.
 const RECENT: i64 = 92 * DAY;
 
-/// The function for queries. Each row has the index of its query, and some of a name, a number and a value.
-/// A joined call continues a page that is not full.
+/// The function for queries. Each row has the index of its query, and some of a name, a number and
+/// a value. A joined call continues a page that is not full.
 pub(super) const SOURCE: Source = Source {
     name: "muster_read",
     returns: "TABLE (row_query INT, row_name BYTEA, row_number BIGINT, row_value BYTEA) STABLE",
@@ -50,8 +52,9 @@ macro_rules! conversation {
     };
 }
 
-/// A page of the entries with a tag. The index of tags orders only periods. So the statement finds the last period of the page,
-/// and sorts the entries up to its end. `ORDER BY period` keeps the planner from the primary key, which would read all entries.
+/// A page of the entries with a tag. The index of tags orders only periods. So the statement finds
+/// the last period of the page, and sorts the entries up to its end. `ORDER BY period` keeps the
+/// planner from the primary key, which would read all entries.
 macro_rules! tagged {
     ($order:literal, $up_to_last:literal) => {
         concat!(
@@ -139,7 +142,8 @@ pub(super) async fn marks(session: &PostgresSession, keys: &[MarkKey]) -> Result
     Ok(numbers)
 }
 
-/// With Citus, the rows count only if the coordinator still has the workers that have returned them.
+/// With Citus, the rows count only if the coordinator still has the workers that
+/// have returned them.
 async fn execute(session: &PostgresSession, calls: &[Call<'_>]) -> Result<Vec<Row>, Error> {
     if calls.is_empty() {
         return Ok(Vec::new());
@@ -197,7 +201,8 @@ fn add_calls<'a>(request: usize, query: &'a Query, calls: &mut Vec<Call<'a>>) {
     calls.push(only);
 }
 
-/// Divides the last call, which reads a page from its end, into one for [`RECENT`] entries and one for older ones.
+/// Divides the last call, which reads a page from its end, into one for [`RECENT`] entries and
+/// one for older ones.
 fn read_recent_first(calls: &mut Vec<Call<'_>>) {
     let Some(call) = calls.last_mut().filter(|call| call.is_archive()) else {
         return;

@@ -39,7 +39,8 @@ pub(super) async fn load(session: &PostgresSession) -> Result<Option<Vec<u8>>, E
     Ok(Some(view.clone()))
 }
 
-/// Replaces the view if it has the expected epoch. 0 expects no view. Returns whether it was replaced.
+/// Replaces the view if it has the expected epoch. 0 expects no view. Returns
+/// whether it was replaced.
 pub(super) async fn swap(
     client: &Client,
     expected: Epoch,

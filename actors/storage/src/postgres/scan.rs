@@ -1,5 +1,5 @@
-//! Reads all records in one transaction with a snapshot. The server sends rows no faster than they are taken.
-//! With Citus, each worker has its own snapshot.
+//! Reads all records in one transaction with a snapshot. The server sends rows no faster than they
+//! are taken. With Citus, each worker has its own snapshot.
 
 use std::ops::ControlFlow;
 use std::pin::pin;
@@ -21,7 +21,8 @@ const SILENCE_TIME_MAX: Duration = Duration::from_secs(1_800);
 const BEGIN: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY;
     SET LOCAL statement_timeout = 0; SET LOCAL idle_in_transaction_session_timeout = 0";
 
-/// The order keeps the records of one owner together, so they compress well and are restored in few batches.
+/// The order keeps the records of one owner together, so they compress well and are
+/// restored in few batches.
 const TABLES: [&str; 4] = [
     "SELECT collection, owner, NULL::BYTEA, NULL::BIGINT, value FROM documents ORDER BY slot, owner, collection",
     "SELECT collection, owner, field, NULL::BIGINT, value FROM fields ORDER BY slot, owner, collection, field",
@@ -30,7 +31,8 @@ const TABLES: [&str; 4] = [
         WHERE number = archive AND number >= 0 ORDER BY slot, archive, id",
 ];
 
-/// The coordinator of Citus stores a whole result before it sends a row. So one statement reads only so many slots.
+/// The coordinator of Citus stores a whole result before it sends a row. So one statement reads
+/// only so many slots.
 const CITUS_SLOTS: usize = 256;
 
 /// The statements for all records.

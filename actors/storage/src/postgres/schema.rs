@@ -15,18 +15,21 @@ const VERSION: i64 = 4;
 /// Attempts to create the tables. Nodes that start at the same time can conflict.
 const ATTEMPTS: u32 = 10;
 
-/// After `SELECT` or `PERFORM`, this keeps other nodes from creating functions or partitions until the transaction ends.
+/// After `SELECT` or `PERFORM`, this keeps other nodes from creating functions or partitions until
+/// the transaction ends.
 pub(super) const LOCK: &str = "FROM register WHERE key = 'schema' FOR UPDATE";
 
-/// `marks` changes with each write. Free space in its pages lets PostgreSQL update a row without touching the index.
+/// `marks` changes with each write. Free space in its pages lets PostgreSQL update a row without
+/// touching the index.
 ///
-/// `archive_keys` gives each archive a number within its slot. So the primary key of `archives` has 16 bytes. Only up to this
-/// size does PostgreSQL split an index page after the newest message of an archive. Longer keys leave the pages half empty.
-/// An archive grows only at its end, so its older pages need no free space.
-/// No number is negative: the condition of `archive_keys_by_number` only keeps lookups by owner from that index.
+/// `archive_keys` gives each archive a number within its slot. So the primary key of `archives` has
+/// 16 bytes. Only up to this size does PostgreSQL split an index page after the newest message of
+/// an archive. Longer keys leave the pages half empty. An archive grows only at its end, so its
+/// older pages need no free space. No number is negative: the condition of `archive_keys_by_number`
+/// only keeps lookups by owner from that index.
 ///
-/// `archives_by_tag` has periods of 268 seconds in the place of ids. PostgreSQL 13 and later store equal keys once, so a message
-/// usually shares its key with its receipt.
+/// `archives_by_tag` has periods of 268 seconds in the place of ids. PostgreSQL 13 and later store
+/// equal keys once, so a message usually shares its key with its receipt.
 const TABLES: &str = "
     CREATE TABLE register (key TEXT PRIMARY KEY, epoch BIGINT NOT NULL, value BYTEA NOT NULL, until TIMESTAMPTZ);
     CREATE TABLE documents (slot INT NOT NULL, owner BYTEA NOT NULL, collection TEXT NOT NULL, value BYTEA NOT NULL,

@@ -1,6 +1,7 @@
 //! The full-text index of archives in a `tsvector` column. `crate::search` explains the design.
 //!
-//! The index takes only entries that are two minutes old. So the insert of a new message cannot concern it, and runs no trigger function.
+//! The index takes only entries that are two minutes old. So the insert of a new message cannot
+//! concern it, and runs no trigger function.
 
 use std::ops::RangeInclusive;
 
@@ -12,9 +13,11 @@ use super::super::search::{self, Entries, Operators};
 use super::super::slots;
 use super::session::{PostgresSession, signed};
 
-/// A stale row has `NULL` as its tokens. Each lookup reads the pending list of the GIN index, so that list is short.
+/// A stale row has `NULL` as its tokens. Each lookup reads the pending list of the GIN index, so
+/// that list is short.
 ///
-/// `search_matches` leaves the planner only the GIN index. It has no statistics of single tokens, and would often read all rows.
+/// `search_matches` leaves the planner only the GIN index. It has no statistics of single tokens,
+/// and would often read all rows.
 const SCHEMA: &str = "
     CREATE TABLE IF NOT EXISTS search_entries (slot INT NOT NULL, owner BYTEA NOT NULL, collection TEXT NOT NULL,
         id BIGINT NOT NULL, tokens TSVECTOR, PRIMARY KEY (owner, collection, id, slot));
@@ -69,7 +72,8 @@ const OPERATORS: Operators = Operators { and: "&", or: "|" };
 
 type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
-/// Creates the index, unless the archives have its triggers. Rows that no trigger has kept true are removed.
+/// Creates the index, unless the archives have its triggers. Rows that no trigger has
+/// kept true are removed.
 pub(super) async fn create(client: &Client) -> Result<(), Error> {
     let sql = "SELECT 1 FROM pg_trigger WHERE tgrelid = to_regclass($1) AND tgname = 'search_entries_removed'";
     if !client
@@ -84,7 +88,8 @@ pub(super) async fn create(client: &Client) -> Result<(), Error> {
 
 /// Extends the index, and returns the entries of a page that can match, in rising order of id.
 ///
-/// The statements depend on each other. So the connection must have no open transaction, and no other statement with unread rows.
+/// The statements depend on each other. So the connection must have no open transaction, and no
+/// other statement with unread rows.
 pub(super) async fn find(
     session: &PostgresSession,
     archive: &Key,
@@ -152,7 +157,8 @@ impl Index<'_> {
             .await
     }
 
-    /// Runs a statement whose further parameters are the bounds of a page, its limit, and an expression.
+    /// Runs a statement whose further parameters are the bounds of a page, its limit,
+    /// and an expression.
     async fn read(&self, sql: &str, page: &Page, expression: &str) -> Result<Vec<Row>, Error> {
         let (after, before) = (
             page.after.map_or(-1, signed),
@@ -171,7 +177,8 @@ impl Index<'_> {
         .await
     }
 
-    /// The SQL that joins each row of `given` with its entry. For a list of ids, the planner would often read the whole archive.
+    /// The SQL that joins each row of `given` with its entry. For a list of ids, the planner would
+    /// often read the whole archive.
     fn entry(&self, lock: &str) -> String {
         format!(
             "LATERAL (SELECT value FROM {} AND id = given.id LIMIT 1 {lock}) AS entry",
@@ -237,7 +244,8 @@ impl Index<'_> {
         let (ids, digests): (Vec<_>, Vec<_>) = rows
             .map(|row| (row.get::<_, i64>(0), row.get::<_, &[u8]>(2)))
             .unzip();
-        // Another connection can have changed an entry meanwhile. A later change waits for the lock, so its trigger sees the new row.
+        // Another connection can have changed an entry meanwhile. A later change waits for the
+        // lock, so its trigger sees the new row.
         let sql = format!(
             "INSERT INTO search_entries (slot, owner, collection, id, tokens)
             SELECT $1, $2, $3, id, CASE WHEN digest = sha256(value) THEN tokens::TSVECTOR END

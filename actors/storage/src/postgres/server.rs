@@ -82,11 +82,13 @@ impl Server {
         self.timeout
     }
 
-    /// Connects to the primary. A host that hangs accepts the connection and never answers, so each host gets only a head start.
-    /// Their order is random, so a former primary that still takes writes cannot hide its successor.
+    /// Connects to the primary. A host that hangs accepts the connection and never answers, so each
+    /// host gets only a head start. Their order is random, so a former primary that still takes
+    /// writes cannot hide its successor.
     ///
     /// # Errors
-    /// Each host has failed. A refused login is the preferred error, and then any other answer of a server.
+    /// Each host has failed. A refused login is the preferred error, and then any other
+    /// answer of a server.
     pub(super) async fn connect(&self) -> Result<Connection, tokio_postgres::Error> {
         let mut hosts = Vec::from_iter(&self.hosts);
         hosts.shuffle(&mut rand::rng());
@@ -120,7 +122,8 @@ impl Server {
             .expect("there is a host"))
     }
 
-    /// Connects to a worker of Citus, with the user, the password and the TLS settings of the coordinator.
+    /// Connects to a worker of Citus, with the user, the password and the TLS settings
+    /// of the coordinator.
     pub(super) async fn connect_to_worker(
         &self,
         host: &str,
@@ -149,7 +152,8 @@ impl Server {
     }
 }
 
-/// The settings for each host of a URL. Settings with one host, or with lists of different lengths, stay as they are.
+/// The settings for each host of a URL. Settings with one host, or with lists of different
+/// lengths, stay as they are.
 fn each_host(all: &tokio_postgres::Config) -> Vec<tokio_postgres::Config> {
     let (hosts, addresses, ports) = (all.get_hosts(), all.get_hostaddrs(), all.get_ports());
     if hosts.len() < 2

@@ -14,7 +14,8 @@ use super::function::{CitusFunctions, Function};
 use super::server::Server;
 use super::{queries, writes};
 
-/// The start time of the server in microseconds. It identifies the server behind a pooler, where a failover ends no connection.
+/// The start time of the server in microseconds. It identifies the server behind a pooler, where a
+/// failover ends no connection.
 pub(super) const STARTED: &str =
     "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::BIGINT";
 
@@ -78,10 +79,12 @@ impl PostgresSession {
         Ok(())
     }
 
-    /// Asks the coordinator of Citus whether it has replaced one of the connected workers. Such a worker can still run, and answer with old data.
+    /// Asks the coordinator of Citus whether it has replaced one of the connected workers. Such a
+    /// worker can still run, and answer with old data.
     ///
-    /// Other nodes can write to its successor only after the coordinator has committed the replacement. So a query sees all earlier
-    /// writes, if this check begins after its request and succeeds. The check and the query can run at the same time.
+    /// Other nodes can write to its successor only after the coordinator has committed the
+    /// replacement. So a query sees all earlier writes, if this check begins after its request and
+    /// succeeds. The check and the query can run at the same time.
     pub(super) async fn confirm_workers(&self) -> Result<(), Error> {
         match &self.citus {
             Some(citus) if !self.workers.is_empty() => citus.confirm_workers(&self.client).await,
@@ -148,12 +151,14 @@ impl ToSql for Value<'_> {
     to_sql_checked!();
 }
 
-/// Ids, epochs and limits stay below 2^53. A higher number can only be a bound, so saturating is safe.
+/// Ids, epochs and limits stay below 2^53. A higher number can only be a bound, so
+/// saturating is safe.
 pub(super) fn signed(number: impl TryInto<i64>) -> i64 {
     number.try_into().unwrap_or(i64::MAX)
 }
 
-/// Plans and executes a statement in one round trip. `Client::query` takes two, which a pooler can send to different servers.
+/// Plans and executes a statement in one round trip. `Client::query` takes two, which a pooler can
+/// send to different servers.
 pub(super) async fn run(
     client: &Client,
     text: &str,

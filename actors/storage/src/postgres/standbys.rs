@@ -12,8 +12,9 @@ const QUERY: &str = "SELECT \
     (SELECT max(coalesce(extract(epoch FROM flush_lag), 0))::float8 FROM pg_stat_replication WHERE state = 'streaming'), \
     EXISTS (SELECT 1 FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT active)";
 
-/// Whether a commit waits for a standby, and the names of the standbys for which it does not wait. A role without `pg_monitor`
-/// sees no states, so the settings decide then. A replication slot stands for a standby that is not connected.
+/// Whether a commit waits for a standby, and the names of the standbys for which it does not wait.
+/// A role without `pg_monitor` sees no states, so the settings decide then. A replication slot
+/// stands for a standby that is not connected.
 const ASYNCHRONOUS: &str = "SELECT waits, ARRAY( \
         SELECT application_name FROM pg_stat_replication WHERE (NOT waits OR sync_state = 'async') \
             AND application_name NOT IN ('pg_basebackup', 'pg_receivewal') \
@@ -22,7 +23,8 @@ const ASYNCHRONOUS: &str = "SELECT waits, ARRAY( \
     FROM (SELECT current_setting('synchronous_standby_names') <> '' \
         AND current_setting('synchronous_commit') NOT IN ('off', 'local') AS waits) AS settings";
 
-/// The same columns for each worker of Citus that answers. `$1` is [`ASYNCHRONOUS`] with a row as JSON.
+/// The same columns for each worker of Citus that answers. `$1` is [`ASYNCHRONOUS`]
+/// with a row as JSON.
 const OF_WORKERS: &str = "SELECT (result::JSON -> 'waits')::TEXT::BOOL, \
         ARRAY(SELECT format('%s (Citus worker %s:%s)', name, nodename, nodeport) FROM json_array_elements_text(result::JSON -> 'array') AS name) \
     FROM run_command_on_workers($1) WHERE success";

@@ -1,6 +1,8 @@
-//! A worker with one connection. It serves groups of requests in order, and reconnects when the connection is lost.
+//! A worker with one connection. It serves groups of requests in order, and reconnects when the
+//! connection is lost.
 //!
-//! Several workers write to one slot, so they share their recent writes. When one has found another server, all follow it.
+//! Several workers write to one slot, so they share their recent writes. When one has found another
+//! server, all follow it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -159,8 +161,8 @@ impl StoreWorker {
         }
     }
 
-    /// Checks once in [`PROBE_TIME`] that each worker of Citus is still the same server.
-    /// Otherwise the recent writes of a worker without requests would expire unnoticed after its failover.
+    /// Checks once in [`PROBE_TIME`] that each worker of Citus is still the same server. Otherwise
+    /// the recent writes of a worker without requests would expire unnoticed after its failover.
     async fn has_same_workers(&self, session: &PostgresSession) -> bool {
         let Some(placement) = &session.placement else {
             return true;
@@ -211,14 +213,16 @@ impl StoreWorker {
         Ok(())
     }
 
-    /// Adds the written batches to the recent writes. Fails if a replay to another server has begun without them.
+    /// Adds the written batches to the recent writes. Fails if a replay to another server has
+    /// begun without them.
     fn record(
         &self,
         session: &PostgresSession,
         group: &[Request],
         outcomes: &[Outcome],
     ) -> Result<(), String> {
-        // The lock keeps a replay on another thread from beginning between the check and the last batch.
+        // The lock keeps a replay on another thread from beginning between the check
+        // and the last batch.
         let identity = self.server.identity.read();
         if session.identity != *identity {
             return Err(REPLACED.to_owned());
@@ -320,7 +324,8 @@ fn is_invalid(error: &Error) -> bool {
     errors::retry_action(error) == RetryAction::None
 }
 
-/// Writes the batches at these indices in one statement. If one batch is invalid, each gets its own statement.
+/// Writes the batches at these indices in one statement. If one batch is invalid, each gets
+/// its own statement.
 async fn write(
     session: &PostgresSession,
     group: &[Request],

@@ -1,8 +1,10 @@
-//! The SQL of each write. One statement checks the fencing tokens and the ids of many batches, and writes those that pass.
+//! The SQL of each write. One statement checks the fencing tokens and the ids of many batches, and
+//! writes those that pass.
 //!
-//! All nodes lock rows in the same order, which prevents deadlocks: fencing tokens, batch ids, the counters of changes
-//! of access, and then records. The exception is the document of a condition, which is locked after the fencing tokens.
-//! If another node replaces it at that moment, the server can abort one transaction, which is then repeated.
+//! All nodes lock rows in the same order, which prevents deadlocks: fencing tokens, batch ids, the
+//! counters of changes of access, and then records. The exception is the document of a condition,
+//! which is locked after the fencing tokens. If another node replaces it at that moment, the server
+//! can abort one transaction, which is then repeated.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +20,9 @@ use super::function::{Call, Source, statements};
 use super::session::{PostgresSession, signed};
 use super::{partitions, queries};
 
-/// The function for writes. The first slot of a batch identifies it. `skipped` has the batches that are stale or were
-/// written before. The result has the stale ones without a number, and the numbers of the changes of access.
+/// The function for writes. The first slot of a batch identifies it. `skipped` has the batches that
+/// are stale or were written before. The result has the stale ones without a number, and the
+/// numbers of the changes of access.
 pub(super) const SOURCE: Source = Source {
     name: "muster_write",
     returns: "TABLE (row_slot INT, row_number BIGINT)",
@@ -43,7 +46,8 @@ statements! {
             PERFORM FROM marks WHERE slot = _slot[n] AND writer = _writer[n] AND number >= _id[n];
             IF NOT FOUND THEN RETURN QUERY SELECT _slot[n], NULL::BIGINT; END IF;
         END LOOP; END IF";
-    // The same for a further part of a batch, whose source is in `_tag`. The epoch is a mark of writer 2^62 + source, and never expires.
+    // The same for a further part of a batch, whose source is in `_tag`. The epoch is a mark of
+    // writer 2^62 + source, and never expires.
     PartFence = "DECLARE source BIGINT := (1::BIGINT << 62) + _tag[i]; BEGIN
         INSERT INTO marks AS stored (slot, writer, number, at) VALUES (_slot[i], source, _epoch[i], 'infinity')
         ON CONFLICT (slot, writer) DO UPDATE SET number = excluded.number WHERE stored.number < excluded.number;
@@ -60,7 +64,8 @@ statements! {
             PERFORM FROM marks WHERE slot = _request[i] AND writer = _writer[i] AND number >= _id[i];
             IF NOT FOUND THEN RETURN QUERY SELECT _request[i], NULL::BIGINT; END IF;
         END IF";
-    // The row lock blocks a retry until the first attempt has ended. The first slot of a batch decides whether it is new.
+    // The row lock blocks a retry until the first attempt has ended. The first slot of a batch
+    // decides whether it is new.
     Mark = "WITH changed AS (INSERT INTO marks AS stored (slot, writer, number, at)
             SELECT _slot[k], _writer[k], _id[k], now() FROM $run
             ON CONFLICT (slot, writer) DO UPDATE SET number = excluded.number, at = excluded.at
@@ -69,8 +74,8 @@ statements! {
         IF cardinality(marked) <= _joined[i] THEN
             skipped := skipped || ARRAY(SELECT _request[k] FROM $run AND _request[k] = _slot[k] AND _slot[k] <> ALL (marked));
         END IF";
-    // The row lock lasts until the commit, so the numbers have the order of the changes. Writer 0 is `ACCESS_WRITER`.
-    // The second row keeps the number for a retry.
+    // The row lock lasts until the commit, so the numbers have the order of the changes. Writer 0
+    // is `ACCESS_WRITER`. The second row keeps the number for a retry.
     Number = "RETURN QUERY INSERT INTO marks AS stored (slot, writer, number, at) SELECT _slot[k], 0, 1, now() FROM $run
         ON CONFLICT (slot, writer) DO UPDATE SET number = stored.number + 1, at = excluded.at RETURNING slot, number;
         INSERT INTO marks (slot, writer, number, at)
@@ -79,7 +84,8 @@ statements! {
     Append = "INSERT INTO entries (slot, owner, collection, id, value, tag)
         SELECT _slot[k], _owner[k], _collection[k], _id[k], _value[k], _tag[k] FROM $run
         ON CONFLICT (slot, owner, collection, id) DO UPDATE SET value = excluded.value, tag = excluded.tag";
-    // The lock keeps a removal from deleting the key before the commit. New numbers are random, so writers do not wait for each other.
+    // The lock keeps a removal from deleting the key before the commit. New numbers are random, so
+    // writers do not wait for each other.
     Archive = "DECLARE numbers INT[]; known INT; BEGIN
         FOR n IN i .. i + _joined[i] LOOP
             numbers[n] := CASE WHEN _owner[n] = _owner[n - 1] AND _collection[n] = _collection[n - 1] THEN numbers[n - 1] END;
@@ -113,11 +119,12 @@ statements! {
         IF FOUND THEN DELETE FROM $archive; DELETE FROM archive_keys WHERE $key; END IF";
 }
 
-/// Writes batches that have no slot in common. Returns the outcome of each, with the numbers of its changes of access.
+/// Writes batches that have no slot in common. Returns the outcome of each, with the numbers of its
+/// changes of access.
 ///
 /// # Errors
-/// The transaction failed, and none of them was written. After a lost connection the outcome is unknown.
-/// With Citus, other workers can have written their batches.
+/// The transaction failed, and none of them was written. After a lost connection the outcome is
+/// unknown. With Citus, other workers can have written their batches.
 pub(super) async fn write(
     session: &PostgresSession,
     batches: &[(&Batch, Option<BatchId>)],
@@ -258,7 +265,8 @@ fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
         }
     }
     calls.sort_unstable_by_key(|call| (call.statement, call.slot));
-    // Both sorts are stable, so the writes to one row keep their order. No write passes a removal of several rows.
+    // Both sorts are stable, so the writes to one row keep their order. No write passes a
+    // removal of several rows.
     records.sort_by_key(key);
     let is_of_one_row =
         |call: &Call<'_>| ![Sql::Trim as usize, Sql::Remove as usize].contains(&call.statement);

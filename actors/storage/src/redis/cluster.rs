@@ -1,4 +1,5 @@
-//! Connects to a Redis Cluster, through the configured servers and those that the last connection has found.
+//! Connects to a Redis Cluster, through the configured servers and those that the last
+//! connection has found.
 
 use std::time::Duration;
 
@@ -28,7 +29,8 @@ impl ClusterConnector {
         })
     }
 
-    /// Connects to all servers, and remembers their addresses. So the next connection does not depend on a configured server.
+    /// Connects to all servers, and remembers their addresses. So the next connection does not
+    /// depend on a configured server.
     pub(super) async fn connect(&self, password: Option<&str>) -> RedisResult<ClusterConnection> {
         let known = self.known.lock().clone();
         let known = known
@@ -55,7 +57,8 @@ impl ClusterConnector {
         Ok(connection)
     }
 
-    /// The settings for a server in the reply to `CLUSTER SLOTS`. An unknown host is empty or `?` there.
+    /// The settings for a server in the reply to `CLUSTER SLOTS`. An unknown host is
+    /// empty or `?` there.
     fn server(&self, entry: &Value) -> Option<ConnectionInfo> {
         let [Value::BulkString(name), Value::Int(number), ..] = entry.as_sequence()? else {
             return None;
@@ -75,8 +78,9 @@ impl ClusterConnector {
     }
 }
 
-/// The library must not repeat a command: a worker has to see each failover, so that it replays its recent writes first.
-/// A new connection waits twice for a silent server, and must still be open within `timeout`.
+/// The library must not repeat a command: a worker has to see each failover, so that it replays
+/// its recent writes first. A new connection waits twice for a silent server, and must still be
+/// open within `timeout`.
 fn client(servers: Vec<ConnectionInfo>, timeout: Duration) -> RedisResult<ClusterClient> {
     ClusterClientBuilder::new(servers)
         .connection_timeout(timeout / 4)

@@ -1,5 +1,5 @@
-//! Maps Muster's slots to the workers of a Redis Cluster. Each server owns a range of hash slots, so each worker serves such a
-//! range.
+//! Maps Muster's slots to the workers of a Redis Cluster. Each server owns a range of hash slots,
+//! so each worker serves such a range.
 
 use muster_cluster::Slot;
 

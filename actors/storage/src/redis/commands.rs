@@ -1,8 +1,10 @@
-//! The commands for each query and write. A document is a string, a map is a hash, and a log is a sorted set.
+//! The commands for each query and write. A document is a string, a map is a hash, and a
+//! log is a sorted set.
 //!
-//! Every key contains its slot as hash tag, for example `m:{1234}:roster:juliet@capulet.lit`. So all keys of a slot lie
-//! on one server of a Redis Cluster. The member of a log is the entry's id in eight bytes and its value; its score is
-//! the id. A hash has no order, so a map with [`Flag::Paged`] also has its names in a sorted set.
+//! Every key contains its slot as hash tag, for example `m:{1234}:roster:juliet@capulet.lit`. So
+//! all keys of a slot lie on one server of a Redis Cluster. The member of a log is the entry's id
+//! in eight bytes and its value; its score is the id. A hash has no order, so a map with
+//! [`Flag::Paged`] also has its names in a sorted set.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
@@ -150,7 +152,8 @@ fn of_query(query: &Query, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
                 .arg(limit);
             vec![size]
         }
-        // The key may be a map or a log. The command for the other type answers WRONGTYPE, which counts as zero.
+        // The key may be a map or a log. The command for the other type answers WRONGTYPE,
+        // which counts as zero.
         Query::Count(key) => vec![on("HLEN", key), on("ZCARD", key)],
     }
 }
@@ -173,8 +176,8 @@ fn name_range(range: &FieldRange, is_backwards: bool) -> [String; 4] {
     }
 }
 
-/// The command that reads a page, its bounds, and the number of entries. Ids stay below 2^53, which a score represents exactly. A
-/// higher bound has no effect.
+/// The command that reads a page, its bounds, and the number of entries. Ids stay below 2^53, which
+/// a score represents exactly. A higher bound has no effect.
 fn range(page: &Page) -> (&'static str, String, String, i64) {
     let low = page
         .after

@@ -33,7 +33,8 @@ pub(super) fn retry_action(value: &Value) -> RetryAction {
             | ServerErrorKind::TryAgain
             | ServerErrorKind::Ask,
         ) => RetryAction::Wait,
-        // A replica answers a command with `ReadOnly`. Inside a script, READONLY is only part of the error text.
+        // A replica answers a command with `ReadOnly`. Inside a script, READONLY is only part
+        // of the error text.
         _ if error.to_string().contains("READONLY") => RetryAction::Reconnect,
         _ => RetryAction::None,
     }

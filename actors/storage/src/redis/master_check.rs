@@ -1,5 +1,6 @@
-//! Polls the sentinels for the current master. A master that hung or was partitioned may not know that it was replaced. It keeps
-//! accepting writes, and loses them when it becomes a replica. So the node switches as soon as the sentinels name another master.
+//! Polls the sentinels for the current master. A master that hung or was partitioned may not know
+//! that it was replaced. It keeps accepting writes, and loses them when it becomes a replica. So
+//! the node switches as soon as the sentinels name another master.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -33,7 +34,8 @@ impl MasterGeneration {
         }
     }
 
-    /// The generation of the master. A connection from an older generation leads to a replaced master.
+    /// The generation of the master. A connection from an older generation leads to
+    /// a replaced master.
     pub(super) fn current(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }

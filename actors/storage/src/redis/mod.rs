@@ -1,7 +1,7 @@
 //! The shared store: Redis, alone, behind sentinels, or as a Redis Cluster.
 //!
-//! Each group of requests is one pipeline. A Redis Cluster has several workers, so that an unreachable part of it does not
-//! delay the others.
+//! Each group of requests is one pipeline. A Redis Cluster has several workers, so that an
+//! unreachable part of it does not delay the others.
 
 mod cluster;
 mod cluster_slot;
@@ -26,13 +26,15 @@ pub(super) use scan::scan;
 use server::{Link, Server};
 use worker::StoreWorker;
 
-/// The number of workers for a Redis Cluster. Each has its own connections, and is blocked while it waits for a failed server.
+/// The number of workers for a Redis Cluster. Each has its own connections, and is blocked while it
+/// waits for a failed server.
 const CLUSTER_WORKERS: usize = 16;
 
 /// Connects, and starts the thread.
 ///
 /// # Errors
-/// The settings are invalid, or Redis refuses the login or cannot be reached. The error names the fix.
+/// The settings are invalid, or Redis refuses the login or cannot be reached. The
+/// error names the fix.
 pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
     let server = Server::new(config)?;
     remote::worker::open(config, "store-redis", cluster_slot::worker, move || {

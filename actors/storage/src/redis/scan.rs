@@ -1,4 +1,5 @@
-//! Reads all records with `SCAN`, on each master. Redis has no snapshot for clients, so each key is read as it is then.
+//! Reads all records with `SCAN`, on each master. Redis has no snapshot for clients, so each key is
+//! read as it is then.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -108,7 +109,8 @@ pub(crate) async fn scan(
     Ok(ControlFlow::Continue(()))
 }
 
-/// The collection and the owner in a key. `None`: the key has the view, the lease, an epoch, a batch id or sorted names.
+/// The collection and the owner in a key. `None`: the key has the view, the lease, an epoch, a
+/// batch id or sorted names.
 fn names<'a>(key: &'a str, start: &str) -> Option<(&'a str, &'a str)> {
     let (_, rest) = key.strip_prefix(start)?.split_once("}:")?;
     rest.split_once(':')

@@ -1,20 +1,23 @@
-//! The scripts that Redis executes atomically: a fenced batch, the load and the compare-and-set of the register, its lease key, the size of a
-//! part of a log, and a page of the names of a map.
+//! The scripts that Redis executes atomically: a fenced batch, the load and the compare-and-set of
+//! the register, its lease key, the size of a part of a log, and a page of the names of a map.
 
 use std::sync::LazyLock;
 
 use redis::{Cmd, Script, cmd};
 
-/// Writes a batch. `ARGV[1]` is the epoch or empty. With an epoch, `KEYS[1]` holds the highest epoch seen. `ARGV[2]` is the batch
-/// number or empty. `ARGV[3]` counts the keys that record this number, which come next. Each further key belongs to one command.
-/// `ARGV` has the command's name, argument count and arguments. Returns 0 if the epoch is stale. The script itself implements five
-/// commands. `SWAP expected value` is a compare-and-set. `RAISE number` ends the batch unless it raises the number in its key.
-/// `REQUIRE value` returns 0 unless its key has the value. `FENCE source epoch` returns 0 if its hash has a higher epoch
-/// for that source, and otherwise stores the epoch. Both precede all other commands.
-/// `NOTE` stores the result of the preceding command for an hour. The script returns these results, also for a repeated batch.
+/// Writes a batch. `ARGV[1]` is the epoch or empty. With an epoch, `KEYS[1]` holds the highest
+/// epoch seen. `ARGV[2]` is the batch number or empty. `ARGV[3]` counts the keys that record this
+/// number, which come next. Each further key belongs to one command. `ARGV` has the command's name,
+/// argument count and arguments. Returns 0 if the epoch is stale. The script itself implements five
+/// commands. `SWAP expected value` is a compare-and-set. `RAISE number` ends the batch unless it
+/// raises the number in its key. `REQUIRE value` returns 0 unless its key has the value.
+/// `FENCE source epoch` returns 0 if its hash has a higher epoch for that source, and otherwise
+/// stores the epoch. Both precede all other commands. `NOTE` stores the result of the preceding
+/// command for an hour. The script returns these results, also for a repeated batch.
 ///
-/// The batch number is recorded last. A failing command ends the script, so the batch does not count as written.
-/// A repeated batch also writes, because `WAIT` covers only the writes of its own connection.
+/// The batch number is recorded last. A failing command ends the script, so the batch does not
+/// count as written. A repeated batch also writes, because `WAIT` covers only the writes of
+/// its own connection.
 const BATCH: &str = "
 local epoch, number, marks = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
 local first = epoch and 2 or 1
@@ -54,16 +57,17 @@ if not repeated then
 end
 return #numbers > 0 and numbers or 1";
 
-/// Sets the register `KEYS[1]` to epoch `ARGV[2]` and view `ARGV[3]` if its epoch is `ARGV[1]`. Also succeeds if the register has
-/// these values already, because a request is retried after a lost reply.
+/// Sets the register `KEYS[1]` to epoch `ARGV[2]` and view `ARGV[3]` if its epoch is
+/// `ARGV[1]`. Also succeeds if the register has these values already, because a request is
+/// retried after a lost reply.
 const SWAP: &str = "
 local found = redis.call('HGET', KEYS[1], 'epoch') or '0'
 if found ~= ARGV[1] and (found ~= ARGV[2] or redis.call('HGET', KEYS[1], 'view') ~= ARGV[3]) then return 0 end
 redis.call('HSET', KEYS[1], 'epoch', ARGV[2], 'view', ARGV[3])
 return 1";
 
-/// The lease key. `KEYS[2]` belongs to the holder `ARGV[2]` for `ARGV[3]` milliseconds, if no other node holds it and
-/// the register `KEYS[1]` is at epoch `ARGV[1]`.
+/// The lease key. `KEYS[2]` belongs to the holder `ARGV[2]` for `ARGV[3]` milliseconds, if no other
+/// node holds it and the register `KEYS[1]` is at epoch `ARGV[1]`.
 const CLAIM: &str = "
 if (redis.call('HGET', KEYS[1], 'epoch') or '0') ~= ARGV[1] then return 0 end
 local holder = redis.call('GET', KEYS[2])
@@ -71,9 +75,10 @@ if holder and holder ~= ARGV[2] then return 0 end
 redis.call('SET', KEYS[2], ARGV[2], 'PX', ARGV[3])
 return 1";
 
-/// The size of a page of the log `KEYS[1]`: the number of entries, the bytes of their values, the lowest and the highest id.
-/// `ARGV` has the command that reads the page and its arguments. The first eight bytes of a member are its id. Ids are returned as
-/// text, because they have more digits than Lua's numbers show.
+/// The size of a page of the log `KEYS[1]`: the number of entries, the bytes of their values, the
+/// lowest and the highest id. `ARGV` has the command that reads the page and its arguments. The
+/// first eight bytes of a member are its id. Ids are returned as text, because they have more
+/// digits than Lua's numbers show.
 const SIZE: &str = "
 local found = redis.call(ARGV[1], KEYS[1], ARGV[2], ARGV[3], 'WITHSCORES', 'LIMIT', 0, ARGV[4])
 if #found == 0 then return {0, 0, '0', '0'} end
@@ -83,8 +88,9 @@ local first, last = found[2], found[#found]
 if tonumber(first) > tonumber(last) then first, last = last, first end
 return {#found / 2, bytes, string.format('%.0f', first), string.format('%.0f', last)}";
 
-/// A page of the names of the hash `KEYS[1]`, from the sorted set `KEYS[2]`. `ARGV` has the command that reads the page and its
-/// arguments. Returns all names if the sizes differ, which a batch that fails between two commands can cause.
+/// A page of the names of the hash `KEYS[1]`, from the sorted set `KEYS[2]`. `ARGV` has the command
+/// that reads the page and its arguments. Returns all names if the sizes differ, which a batch that
+/// fails between two commands can cause.
 const NAMES: &str = "
 if redis.call('ZCARD', KEYS[2]) ~= redis.call('HLEN', KEYS[1]) then return redis.call('HKEYS', KEYS[1]) end
 return redis.call(ARGV[1], KEYS[2], ARGV[2], ARGV[3], 'LIMIT', 0, ARGV[4])";

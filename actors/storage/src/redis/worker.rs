@@ -1,4 +1,5 @@
-//! A worker with one connection. It sends each group of requests as a pipeline, and reconnects when the connection is lost.
+//! A worker with one connection. It sends each group of requests as a pipeline, and reconnects when
+//! the connection is lost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use super::errors::{self, RetryAction};
 use super::script::ScriptReference;
 use super::server::{Link, Server};
 
-/// The interval at which a worker asks the masters of a cluster for the slots whose recent writes have expired.
+/// The interval at which a worker asks the masters of a cluster for the slots whose recent
+/// writes have expired.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of one connection.
@@ -199,8 +201,9 @@ impl StoreWorker {
         self.exchange(commands, replicas).await
     }
 
-    /// Asks the masters of a cluster for the slots whose recent writes have expired. A worker can serve several masters, so the
-    /// answer to another request does not show that these writes are safe.
+    /// Asks the masters of a cluster for the slots whose recent writes have expired. A
+    /// worker can serve several masters, so the answer to another request does not show that
+    /// these writes are safe.
     async fn confirm_expired(&mut self) -> Result<(), String> {
         let now = Instant::now();
         if self.server.is_cluster() && now.duration_since(self.confirmed_at) >= CONFIRM_INTERVAL {
@@ -240,7 +243,8 @@ impl StoreWorker {
         Err(errors::store_error(error).to_string())
     }
 
-    /// Sends the commands of each request, and returns their results. An error or the timeout ends the connection.
+    /// Sends the commands of each request, and returns their results. An error or the timeout
+    /// ends the connection.
     async fn exchange(
         &mut self,
         commands: Vec<(Slot, Vec<Cmd>)>,
@@ -308,8 +312,9 @@ impl StoreWorker {
         }
     }
 
-    /// Drops a broken connection, and schedules a replay. The client library's own recovery of a cluster is not used. It stays with
-    /// a silent master, and can loop forever after all servers were down.
+    /// Drops a broken connection, and schedules a replay. The client library's own recovery of a
+    /// cluster is not used. It stays with a silent master, and can loop forever after all
+    /// servers were down.
     fn disconnect(&mut self) {
         self.needs_replay = true;
         self.link = None;
@@ -334,7 +339,8 @@ fn refusal(values: &[Vec<Value>]) -> Option<&Value> {
         .find(|value| errors::retry_action(value) != RetryAction::None)
 }
 
-/// Sends commands as one pipeline, and waits until the given number of replicas have confirmed the writes.
+/// Sends commands as one pipeline, and waits until the given number of replicas have
+/// confirmed the writes.
 async fn send(
     connection: &mut impl ConnectionLike,
     commands: impl IntoIterator<Item = Cmd>,

@@ -1,12 +1,15 @@
-//! The recent changes of access of all nodes: their writes to the tables with [`Flag::Access`], and removals with [`Flag::Revocable`].
-//! The erasure of an account or a room belongs to them as a whole. Otherwise the next holder of its name would get its data.
+//! The recent changes of access of all nodes: their writes to the tables with [`Flag::Access`], and
+//! removals with [`Flag::Revocable`]. The erasure of an account or a room belongs to them as a
+//! whole. Otherwise the next holder of its name would get its data.
 //!
-//! Several nodes write the same account or setting, so a node cannot repeat only its own writes after a failover. Instead the server
-//! numbers these changes in each slot, and the writer gives a copy to each other node. The first node that reaches a server
-//! without them repeats them all, in the order of their numbers. So no node reads access that was withdrawn.
+//! Several nodes write the same account or setting, so a node cannot repeat only its own writes
+//! after a failover. Instead the server numbers these changes in each slot, and the writer gives a
+//! copy to each other node. The first node that reaches a server without them repeats them all, in
+//! the order of their numbers. So no node reads access that was withdrawn.
 //!
-//! The counter of a slot is the mark of [`ACCESS_WRITER`], which never expires. A repeated change has an effect only above that mark.
-//! The server also keeps the number of each change as a [mark of its batch](receipt_writer), where a retry finds it.
+//! The counter of a slot is the mark of [`ACCESS_WRITER`], which never expires. A repeated change
+//! has an effect only above that mark. The server also keeps the number of each change as a
+//! [mark of its batch](receipt_writer), where a retry finds it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -51,7 +54,8 @@ impl AccessChange {
 pub struct AccessLog(pub(super) WorkerPool);
 
 impl AccessLog {
-    /// Calls `written` with each change of this process, before its writer gets the answer. Only the first call has an effect.
+    /// Calls `written` with each change of this process, before its writer gets the answer. Only
+    /// the first call has an effect.
     pub fn on_write(&self, written: impl Fn(Vec<AccessChange>) + Send + Sync + 'static) {
         let written: Listener = Arc::new(written);
         self.parts()
@@ -95,7 +99,8 @@ fn is_access(write: &Write) -> bool {
         || (is_removal && has_flag(table, Flag::Revocable))
 }
 
-/// The writes of a batch that change access, and the removals of records that accompany the removal of their owner's access.
+/// The writes of a batch that change access, and the removals of records that accompany the removal
+/// of their owner's access.
 fn access_writes(batch: &Batch) -> impl Iterator<Item = &Write> {
     let is_removal = |write: &Write| matches!(write, Write::Remove(_));
     let withdrawals = batch
@@ -143,7 +148,8 @@ fn covers(later: &Write, write: &Write) -> bool {
 
 /// The changes in the slots of one worker, up to [`AGE_MAX`] and a number of bytes.
 ///
-/// Beyond that number, the largest [`Share`] loses its oldest changes. So many changes of rooms displace only changes of rooms.
+/// Beyond that number, the largest [`Share`] loses its oldest changes. So many changes of rooms
+/// displace only changes of rooms.
 pub(super) struct AccessChanges {
     bytes_max: usize,
     kept: Mutex<Kept>,
@@ -154,7 +160,8 @@ pub(super) struct AccessChanges {
 struct Kept {
     changes: BTreeMap<ChangeId, Entry>,
     shares: BTreeMap<BTreeSet<&'static str>, Share>,
-    /// The highest number of each slot, and its time. It stays after its change, and then reveals a loss.
+    /// The highest number of each slot, and its time. It stays after its change, and
+    /// then reveals a loss.
     last: BTreeMap<Slot, (u64, Instant)>,
 }
 
@@ -285,9 +292,11 @@ impl AccessChanges {
             .is_some_and(|entry| entry.is_contested)
     }
 
-    /// A batch of this process with the same slots and marks. Its writes that the log repeats or overwrites have no effect.
+    /// A batch of this process with the same slots and marks. Its writes that the log repeats or
+    /// overwrites have no effect.
     ///
-    /// `ids` are its numbers. In a slot without one, each change that has arrived since `created_at` can be the later one.
+    /// `ids` are its numbers. In a slot without one, each change that has arrived since
+    /// `created_at` can be the later one.
     pub(super) fn uncovered(&self, batch: &Batch, ids: &[ChangeId], created_at: Instant) -> Batch {
         let kept = self.kept.lock();
         let is_covered = |write: &Write| {
@@ -317,8 +326,9 @@ impl AccessChanges {
 
     /// Compares the changes with the marks of a server. Each lost change is reported once.
     ///
-    /// A server loses its newest changes, and nodes repeat the oldest first. So the search begins at the newest slots, and ends
-    /// with a group that lacks nothing. The `own` slots are always read, because no other node may have their changes.
+    /// A server loses its newest changes, and nodes repeat the oldest first. So the search begins
+    /// at the newest slots, and ends with a group that lacks nothing. The `own` slots are always
+    /// read, because no other node may have their changes.
     pub(super) async fn missing(
         &self,
         server: &mut impl Replay,
@@ -483,7 +493,8 @@ mod tests {
             [2, 1, 0],
         ] {
             let (nodes, mut server) = (cluster(&Config::default()), Server::default());
-            // The answers can reach the nodes in another order than the server has written the changes.
+            // The answers can reach the nodes in another order than the server has
+            // written the changes.
             for (node, number) in [(1, 2), (0, 1), (0, 3), (1, 4)] {
                 write(&nodes, node, number, number.into());
             }

@@ -1,8 +1,9 @@
 //! The shared part of the Redis and PostgreSQL stores: it passes requests to workers.
 //!
-//! The workers run on dedicated threads, so no arbiter blocks. A worker serves its requests in order. Requests that arrive
-//! during a round trip form the next group. All requests of a slot use the same worker, except collected messages.
-//! The view register has a worker of its own, so it never waits behind messages.
+//! The workers run on dedicated threads, so no arbiter blocks. A worker serves its requests in
+//! order. Requests that arrive during a round trip form the next group. All requests of a slot use
+//! the same worker, except collected messages. The view register has a worker of its own, so it
+//! never waits behind messages.
 
 pub(crate) mod access_log;
 mod multi_slot;
@@ -31,7 +32,8 @@ pub(super) use register::SLOT as REGISTER_SLOT;
 
 /// The longest time for which a node can hold the lease key of the view register.
 pub(super) const LEASE_KEY_TIME_MAX: Duration = Duration::from_secs(10);
-/// The worker for collected messages takes them until so many of its requests are unanswered. Then all workers take them.
+/// The worker for collected messages takes them until so many of its requests are unanswered. Then
+/// all workers take them.
 const SHARED_REQUESTS_MAX: usize = 256;
 
 /// A store on a server.
@@ -110,7 +112,8 @@ pub(super) enum RequestBody {
         time: Duration,
         answer: AnswerSender<bool>,
     },
-    /// Ends the worker after all earlier requests, or after the timeout. The worker then drops the sender.
+    /// Ends the worker after all earlier requests, or after the timeout. The worker
+    /// then drops the sender.
     Close(oneshot::Sender<()>),
 }
 
@@ -175,7 +178,8 @@ impl RemoteStore {
             return Err(StoreError::Unavailable("it was closed".to_owned()));
         }
         if has_timeout && !self.workers.of(slot).is_reachable() {
-            // The worker reconnects by itself. Until then requests fail at once, unless they can wait without a limit.
+            // The worker reconnects by itself. Until then requests fail at once, unless they can
+            // wait without a limit.
             return Err(StoreError::Unavailable(
                 "the server has not been reached for a while".to_owned(),
             ));
@@ -294,7 +298,8 @@ impl WorkerPool {
         &self.all[(self.of_slot)(slot, self.all.len())]
     }
 
-    /// The worker for collected messages of this slot. They share the last one, unless they could pass an earlier request there.
+    /// The worker for collected messages of this slot. They share the last one, unless they could
+    /// pass an earlier request there.
     fn for_messages(&self, slot: Slot) -> &WorkerHandle {
         let own = self.of(slot);
         let shared = self.all.last().unwrap_or(own);

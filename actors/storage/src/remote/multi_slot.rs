@@ -1,11 +1,14 @@
-//! A batch that contains several slots, for a store whose slots lie on several servers. The batch is atomic within each slot.
+//! A batch that contains several slots, for a store whose slots lie on several servers. The batch
+//! is atomic within each slot.
 //!
-//! A writer can pause after the first part, until its slot has another owner. So each further part carries the fencing token too.
-//! The slot of that part keeps the highest epoch of each *source*, which is the slot of the token. It refuses a lower one.
-//! One epoch for all sources would also refuse the current owners of other slots, while they learn of a new view.
+//! A writer can pause after the first part, until its slot has another owner. So each further part
+//! carries the fencing token too. The slot of that part keeps the highest epoch of each *source*,
+//! which is the slot of the token. It refuses a lower one. One epoch for all sources would also
+//! refuse the current owners of other slots, while they learn of a new view.
 //!
-//! A refused part has the effect of a crash between the parts: the batch is not confirmed, and the next owner repeats an accepted write.
-//! The epochs never expire. A slot has one for each source that has written to it, so at most 16,383.
+//! A refused part has the effect of a crash between the parts: the batch is not confirmed, and the
+//! next owner repeats an accepted write. The epochs never expire. A slot has one for each source
+//! that has written to it, so at most 16,383.
 
 use std::sync::Arc;
 
@@ -21,7 +24,8 @@ use super::{RequestBody, WorkerPool};
 
 type Part = (Slot, Batch);
 
-/// Writes the slot of the fence and those with a condition one after the other. If none is stale, writes all other slots at once.
+/// Writes the slot of the fence and those with a condition one after the other. If none is stale,
+/// writes all other slots at once.
 pub(super) fn write(
     runtime: &Handle,
     workers: &WorkerPool,

@@ -1,8 +1,9 @@
 //! The requests that wait for one worker, and their timeouts.
 //!
-//! A request with a timeout fails if it has not been sent within `storage.timeout_ms`. After that it has the same time again.
-//! The writes of accepted messages wait without a limit, so a slow store causes no retry.
-//! The store has an outage if the worker completes nothing in that time. An outage ends no attempt: the worker decides that.
+//! A request with a timeout fails if it has not been sent within `storage.timeout_ms`. After that
+//! it has the same time again. The writes of accepted messages wait without a limit, so a slow
+//! store causes no retry. The store has an outage if the worker completes nothing in that time. An
+//! outage ends no attempt: the worker decides that.
 
 use std::collections::{HashSet, VecDeque};
 use std::pin::pin;
@@ -34,13 +35,15 @@ pub(super) struct Queue {
     /// The name of the product, for log lines.
     server: &'static str,
     timeout: Duration,
-    /// The requests that are not sent yet, in the order of the calls. The budget of the store limits them.
+    /// The requests that are not sent yet, in the order of the calls. The budget of the
+    /// store limits them.
     waiting: VecDeque<Request>,
     /// The time of the last success, or the end of the following idle time.
     progress_at: Instant,
     /// The last error since then.
     error: Option<String>,
-    /// The time until which a closed store serves earlier requests. The caller of `close` waits until the sender is dropped.
+    /// The time until which a closed store serves earlier requests. The caller of `close` waits
+    /// until the sender is dropped.
     closing: Option<(Instant, Option<oneshot::Sender<()>>)>,
 }
 
@@ -110,7 +113,8 @@ impl Queue {
         self.closing = Some((Instant::now() + self.timeout, done));
     }
 
-    /// Awaits the work of the worker, and checks the timeouts meanwhile. `sent` has the requests of that work.
+    /// Awaits the work of the worker, and checks the timeouts meanwhile. `sent` has the
+    /// requests of that work.
     pub(super) async fn during<T>(
         &mut self,
         sent: &[Request],
@@ -132,7 +136,8 @@ impl Queue {
         }
     }
 
-    /// Reports an outage if it is due. Fails the requests that have timed out, and removes those without a caller.
+    /// Reports an outage if it is due. Fails the requests that have timed out, and removes
+    /// those without a caller.
     fn expire(&mut self, sent: &[Request]) {
         self.receive();
         let (now, timeout) = (Instant::now(), self.timeout);
@@ -166,7 +171,8 @@ impl Queue {
 
     /// Takes the next requests, until they have `bytes_max`.
     ///
-    /// If not all fit, requests with a timeout get the first half of the group. They pass only requests of other slots.
+    /// If not all fit, requests with a timeout get the first half of the group. They pass only
+    /// requests of other slots.
     pub(super) fn take_group(&mut self, bytes_max: usize) -> Vec<Request> {
         self.expire(&[]);
         let (mut group, mut bytes) = (Vec::new(), 0);
@@ -208,7 +214,8 @@ impl Queue {
         self.state.unanswered.fetch_sub(requests, Ordering::SeqCst);
     }
 
-    /// An attempt has failed. Its group is first in the queue again, or fails if nothing has succeeded within the timeout.
+    /// An attempt has failed. Its group is first in the queue again, or fails if nothing has
+    /// succeeded within the timeout.
     pub(super) fn record_failure(&mut self, group: Vec<Request>, error: String) {
         let now = Instant::now();
         self.error = Some(error.clone());

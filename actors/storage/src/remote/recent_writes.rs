@@ -1,9 +1,11 @@
-//! Acknowledged writes of the last seconds. A server that replicates after its answer can lose them in a failover.
+//! Acknowledged writes of the last seconds. A server that replicates after its answer can lose
+//! them in a failover.
 //!
-//! The server has a *mark* for each writer and slot: the number of the last written batch. On each new connection, a worker
-//! compares the marks with the acknowledged batches, and repeats the missing ones. It serves no request before, because a new
-//! batch would raise the mark. A missing batch that cannot be repeated counts in [`crate::Storage::losses`].
-//! Changes of access come first, and have [their own order](super::access_log).
+//! The server has a *mark* for each writer and slot: the number of the last written batch. On each
+//! new connection, a worker compares the marks with the acknowledged batches, and repeats the
+//! missing ones. It serves no request before, because a new batch would raise the mark. A missing
+//! batch that cannot be repeated counts in [`crate::Storage::losses`]. Changes of access come
+//! first, and have [their own order](super::access_log).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -26,7 +28,8 @@ muster_metrics::declare! {
 pub(super) const AGE_MAX: Duration = Duration::from_secs(30 * 60);
 /// A server keeps a mark for an hour. The absence of a mark above this age shows no loss.
 const MARK_AGE_MAX: Duration = Duration::from_secs(55 * 60);
-/// The number of removed batches whose ids are kept. A server loses its newest writes first, so these ids reveal a longer loss.
+/// The number of removed batches whose ids are kept. A server loses its newest writes first, so
+/// these ids reveal a longer loss.
 const REMOVED_MAX: usize = 128;
 /// The maximum number of marks or batches in one call to the server.
 pub(super) const GROUP_MAX: usize = 512;
@@ -36,7 +39,8 @@ const GROUP_BYTES: usize = 1024 * 1024;
 /// The slot and the writer of a mark.
 pub(crate) type MarkKey = (Slot, u64);
 
-/// A new connection to a server. An error is a text for the log, and ends the connection. The worker limits the time of its calls.
+/// A new connection to a server. An error is a text for the log, and ends the connection. The
+/// worker limits the time of its calls.
 pub(crate) trait Replay: Send {
     /// The numbers of these marks, in the same order. A missing mark has 0.
     fn marks(&mut self, keys: &[MarkKey]) -> impl Future<Output = Result<Vec<u64>, String>> + Send;
@@ -48,7 +52,8 @@ pub(crate) trait Replay: Send {
     ) -> impl Future<Output = Result<Vec<Result<(), StoreError>>, String>> + Send;
 }
 
-/// The recently acknowledged writes, in order. Workers that write to the same slots must share them.
+/// The recently acknowledged writes, in order. Workers that write to the same
+/// slots must share them.
 pub(crate) struct RecentWrites {
     time_max: Duration,
     bytes_max: usize,
@@ -87,7 +92,8 @@ impl RecentWrites {
         })
     }
 
-    /// Adds an acknowledged batch. `slot` is its first slot, and `changes` are the numbers that the server has given it.
+    /// Adds an acknowledged batch. `slot` is its first slot, and `changes` are the numbers that the
+    /// server has given it.
     pub(crate) fn push(
         &self,
         slot: Slot,
@@ -153,7 +159,8 @@ impl RecentWrites {
         self.kept.lock().losses
     }
 
-    /// Repeats the batches that the server lacks. Several workers may do so at once, because each keeps the order.
+    /// Repeats the batches that the server lacks. Several workers may do so at once, because
+    /// each keeps the order.
     ///
     /// # Errors
     /// The server has failed. The next call continues the work.
@@ -364,7 +371,8 @@ mod tests {
             recent_writes_bytes_max: 3_000,
             ..Config::default()
         };
-        // The stored mark, the minutes of the outage, the answer to writes, the repeated batches, and the losses.
+        // The stored mark, the minutes of the outage, the answer to writes, the repeated
+        // batches, and the losses.
         let cases = [
             (5, 1, Ok(()), vec![], 0),
             (2, 1, Ok(()), vec![3, 4, 5], 0),

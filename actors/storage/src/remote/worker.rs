@@ -32,12 +32,14 @@ pub(crate) trait Worker: Send + 'static {
     /// The name of the product, for log lines.
     const SERVER: &str;
 
-    /// Runs on the thread of the worker, before its first request. An error keeps the store from opening.
+    /// Runs on the thread of the worker, before its first request. An error keeps the
+    /// store from opening.
     fn start(&mut self) -> impl Future<Output = Result<(), StartError>> + Send {
         std::future::ready(Ok(()))
     }
 
-    /// Connects if needed, and repeats the recent writes that the server lacks. The next two methods need its success.
+    /// Connects if needed, and repeats the recent writes that the server lacks. The next two
+    /// methods need its success.
     fn connect(&mut self) -> impl Future<Output = Result<(), String>> + Send;
 
     /// Checks whether the server is reachable.
@@ -89,7 +91,8 @@ pub(crate) async fn open<
         threads.push(Arc::new(RuntimeThread::start(thread_name).await?));
     }
     let mut all = Vec::new();
-    // The last worker takes the collected messages, so it shares the first thread with the timer of the commit delay.
+    // The last worker takes the collected messages, so it shares the first thread with the timer
+    // of the commit delay.
     for (mut worker, thread) in of_slots
         .into_iter()
         .rev()
@@ -130,7 +133,8 @@ pub(crate) async fn open<
     })
 }
 
-/// The sending side of a worker, and its task. The task ends when the worker is closed or its senders are dropped.
+/// The sending side of a worker, and its task. The task ends when the worker is closed or its
+/// senders are dropped.
 pub(super) fn prepare<W: Worker>(
     worker: W,
     config: &Config,

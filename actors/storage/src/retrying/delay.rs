@@ -1,7 +1,7 @@
 //! The messages that wait for the commit delay.
 //!
-//! A transaction of PostgreSQL costs much more than a row. So all messages of a short time are sent together.
-//! Under load that time is longer, because it then saves more transactions.
+//! A transaction of PostgreSQL costs much more than a row. So all messages of a short time are sent
+//! together. Under load that time is longer, because it then saves more transactions.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -9,8 +9,9 @@ use std::time::Duration;
 use muster_cluster::Slot;
 use tokio::time::Instant;
 
-/// The node is under load if this number of slots have had messages within [`LOAD_WINDOW`].
-/// The number of messages would be a worse measure: one sender who waits for each acknowledgement gains nothing from a longer delay.
+/// The node is under load if this number of slots have had messages within [`LOAD_WINDOW`]. The
+/// number of messages would be a worse measure: one sender who waits for each acknowledgement gains
+/// nothing from a longer delay.
 const LOAD_SLOTS: usize = 8;
 const LOAD_WINDOW: Duration = Duration::from_secs(1);
 
@@ -22,7 +23,8 @@ pub(super) struct Delay {
     /// The last request before the end of the previous delay.
     last_due: u64,
     is_running: bool,
-    /// The last [`LOAD_SLOTS`] slots with messages, and the time of the last message of each. The oldest is first.
+    /// The last [`LOAD_SLOTS`] slots with messages, and the time of the last message of each.
+    /// The oldest is first.
     recent: VecDeque<(Slot, Instant)>,
 }
 

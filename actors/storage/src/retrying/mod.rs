@@ -1,8 +1,9 @@
-//! Retries writes while the store is unavailable, within the limit of their [`super::Retry`]. A write succeeds only when the store has
-//! confirmed it.
+//! Retries writes while the store is unavailable, within the limit of their [`super::Retry`]. A
+//! write succeeds only when the store has confirmed it.
 //!
-//! Each slot has one batch in progress at a time, so a failed batch is repeated before later ones. Batches that wait
-//! behind it are sent together. Messages for archives also wait for the store's [`Backend::commit_delay`].
+//! Each slot has one batch in progress at a time, so a failed batch is repeated before later ones.
+//! Batches that wait behind it are sent together. Messages for archives also wait for the store's
+//! [`Backend::commit_delay`].
 
 mod delay;
 mod queue;
@@ -45,7 +46,8 @@ struct Shared {
     store: Arc<dyn Backend>,
     queue: Mutex<Queue>,
     busy_slots: Arc<[AtomicBool]>,
-    /// The state of the queue, as an index into [`STATES`]. It is read for each stanza, so it needs no lock.
+    /// The state of the queue, as an index into [`STATES`]. It is read for each stanza,
+    /// so it needs no lock.
     state: AtomicU8,
     /// Requests may be waiting, so the shorter interval applies.
     has_waiting: AtomicBool,
@@ -53,7 +55,8 @@ struct Shared {
 }
 
 impl RetryingStorage {
-    /// Repeats writes to this store. A write with a timeout waits at most `time_max`. The queue is full at `bytes_max`.
+    /// Repeats writes to this store. A write with a timeout waits at most `time_max`. The queue is
+    /// full at `bytes_max`.
     ///
     /// # Errors
     /// The thread could not be started.
@@ -69,7 +72,8 @@ impl RetryingStorage {
         Ok(Self(shared))
     }
 
-    /// As [`RetryingStorage::new`], for a virtual clock. The caller calls [`RetryingStorage::tick`].
+    /// As [`RetryingStorage::new`], for a virtual clock. The caller calls
+    /// [`RetryingStorage::tick`].
     pub fn without_thread(store: Arc<dyn Backend>, bytes_max: usize, time_max: Duration) -> Self {
         let queue = Queue::new(bytes_max, time_max, store.commit_delay().is_some());
         Self(Arc::new(Shared {
@@ -115,7 +119,8 @@ impl Storage for RetryingStorage {
     }
 
     fn write(&self, mut batch: Batch) -> Pending<()> {
-        // The queue keeps both batches in order, because they share slots. If the tokens are missing, the second one fails.
+        // The queue keeps both batches in order, because they share slots. If the tokens are
+        // missing, the second one fails.
         let tokens = (batch.is_conditional() && self.0.store.is_sharded())
             .then(|| require_tokens(&locks_of(&batch), &mut batch));
 
@@ -219,7 +224,8 @@ impl Shared {
         pending
     }
 
-    /// Registers for the answers of sent requests. The lock must not be held, because answers may arrive at once.
+    /// Registers for the answers of sent requests. The lock must not be held, because answers
+    /// may arrive at once.
     fn await_results(self: &Arc<Self>, sent: Vec<SentRequest>) {
         for sent in sent {
             match sent {
@@ -287,7 +293,8 @@ impl Shared {
         }
     }
 
-    /// Retries the writes that are due, and fails the requests that have timed out. Returns whether any request waits.
+    /// Retries the writes that are due, and fails the requests that have timed out. Returns whether
+    /// any request waits.
     fn tick(self: &Arc<Self>) -> bool {
         let (sent, results, waits) = {
             let mut queue = self.queue();

@@ -23,7 +23,8 @@ const QUERY_TIME_MAX: Duration = Duration::from_secs(5);
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 /// The pauses before a write is repeated.
 const RETRY: Backoff = Backoff::millis(20, 500);
-/// Limits for batches of one slot that are sent together: their number, and the time between their timeouts.
+/// Limits for batches of one slot that are sent together: their number, and the time
+/// between their timeouts.
 const COMBINE_MAX: (usize, Duration) = (64, Duration::from_millis(500));
 
 /// The waiting requests.
@@ -171,8 +172,8 @@ impl Queue {
         }
     }
 
-    /// Whether a query can be sent at once, because no write of its slot waits. In a stalled queue only writes to its key
-    /// count, because a store with a full disk still answers queries.
+    /// Whether a query can be sent at once, because no write of its slot waits. In a stalled queue
+    /// only writes to its key count, because a store with a full disk still answers queries.
     pub(super) fn can_bypass(&self, query: &Query) -> bool {
         self.slots
             .get(&slots::of_query(query))
@@ -312,7 +313,8 @@ impl Queue {
         sent
     }
 
-    /// Whether the first write of this slot can wait for the commit delay. It cannot if any request of the slot is not a message.
+    /// Whether the first write of this slot can wait for the commit delay. It cannot if any request
+    /// of the slot is not a message.
     fn can_wait(&self, id: u64, slot: Slot) -> bool {
         let is_message = |entry: &Entry| match &entry.body {
             RequestBody::Write {

@@ -1,8 +1,9 @@
-//! Chooses the thread for a request. Two threads serve requests, but those of one slot keep their order.
+//! Chooses the thread for a request. Two threads serve requests, but those of one
+//! slot keep their order.
 //!
-//! A query goes to the reader. If a write of its slot waits at the writer, the query follows it there. A write
-//! goes to the writer. If a query of its slot waits at the reader, the write queues behind it, and the reader passes
-//! it on.
+//! A query goes to the reader. If a write of its slot waits at the writer, the query follows it
+//! there. A write goes to the writer. If a query of its slot waits at the reader, the write queues
+//! behind it, and the reader passes it on.
 
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
@@ -61,7 +62,8 @@ impl ThreadLoads {
         self.writer[slot.index()].load(SeqCst) > 0
     }
 
-    /// Counts a request that the reader forwards to the writer. It also counts at the reader until the reader has finished it.
+    /// Counts a request that the reader forwards to the writer. It also counts at the reader until
+    /// the reader has finished it.
     pub(super) fn forwarded(&self, slots: &[Slot]) {
         for slot in slots {
             self.writer[slot.index()].fetch_add(1, SeqCst);

@@ -1,6 +1,7 @@
 //! The embedded store: one SQLite file in WAL mode, shared by the processes of one machine.
 //!
-//! Each process has two threads: a writer with group commit, and a reader, so that a query does not wait for a disk.
+//! Each process has two threads: a writer with group commit, and a reader, so that a query does
+//! not wait for a disk.
 
 mod dispatch;
 mod errors;
@@ -38,11 +39,14 @@ use queries::Queries;
 pub(super) use scan::scan;
 use worker::Worker;
 
-/// The shortest time from the start of a commit to the start of the next, if only archived messages wait.
+/// The shortest time from the start of a commit to the start of the next, if only
+/// archived messages wait.
 ///
-/// A commit with `fsync` costs as much CPU time as about ten entries. So a busy node must not commit as often as its disk allows.
+/// A commit with `fsync` costs as much CPU time as about ten entries. So a busy node must not
+/// commit as often as its disk allows.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(10);
-/// A batch with this many archived messages does not wait, because a slot has only one batch in progress.
+/// A batch with this many archived messages does not wait, because a slot has only one
+/// batch in progress.
 const BACKLOG_WRITES: usize = 16;
 
 /// The embedded store.
@@ -116,7 +120,8 @@ impl Request {
         }
     }
 
-    /// Whether the request only adds a few accepted messages to archives. Their delivery does not wait for the commit.
+    /// Whether the request only adds a few accepted messages to archives. Their delivery does not
+    /// wait for the commit.
     fn can_wait(&self) -> bool {
         let Self::Write { batch, .. } = self else {
             return false;

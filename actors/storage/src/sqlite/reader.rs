@@ -113,7 +113,8 @@ fn serve(connection: &Connection, group: &mut Vec<ReadRequest>, shared: &Shared)
     if group.is_empty() {
         return;
     }
-    // One snapshot for all queries takes the lock once. Otherwise each query is a transaction of its own.
+    // One snapshot for all queries takes the lock once. Otherwise each query is a
+    // transaction of its own.
     let is_single = matches!(group[..], [(Queries::One(..), ..)]);
     let snapshot = !is_single && connection.execute_batch("BEGIN").is_ok();
     for (queries, slot, permit) in group.drain(..) {

@@ -1,4 +1,5 @@
-//! Reads all records in one transaction. Writers continue meanwhile, and the write-ahead log grows until it ends.
+//! Reads all records in one transaction. Writers continue meanwhile, and the write-ahead log
+//! grows until it ends.
 
 use std::ops::ControlFlow;
 

@@ -113,7 +113,8 @@ fn prepare(connection: &mut Connection, config: &Config) -> rusqlite::Result<()>
             Synchronous::Full => "FULL",
         },
     )?;
-    // Pages that many transactions change, such as the newest of each archive, are copied into the file less often.
+    // Pages that many transactions change, such as the newest of each archive, are copied into
+    // the file less often.
     connection.pragma_update(None, "wal_autocheckpoint", 8_000)?;
     // 16 MB. A transaction that changes more pages than fit writes some of them twice.
     connection.pragma_update(None, "cache_size", -16_000)?;
@@ -128,7 +129,8 @@ thread_local! {
 
 /// Waits for another process to release its lock. Returns whether to try again.
 ///
-/// SQLite's own back-off sleeps up to 100 ms. That is far longer than a group commit, and starves under contention.
+/// SQLite's own back-off sleeps up to 100 ms. That is far longer than a group commit, and
+/// starves under contention.
 fn wait_for_lock(attempt: i32) -> bool {
     let now = Instant::now();
     let since = WAITING_SINCE.get().filter(|_| attempt > 0).unwrap_or(now);
@@ -142,12 +144,14 @@ fn wait_for_lock(attempt: i32) -> bool {
     true
 }
 
-/// The pause grows after 50 attempts. Otherwise dozens of waiting processes take the CPU time that the lock's holder needs.
+/// The pause grows after 50 attempts. Otherwise dozens of waiting processes take the CPU time that
+/// the lock's holder needs.
 fn lock_pause_micros_max(attempt: i32) -> u64 {
     (40 * u64::from(attempt.unsigned_abs())).clamp(2_000, 10_000)
 }
 
-/// The version of the schema, which is 0 in a new file. A file of another program or of another version is refused.
+/// The version of the schema, which is 0 in a new file. A file of another program or of another
+/// version is refused.
 pub(super) fn version(connection: &Connection, config: &Config) -> Result<u32, StartError> {
     let path = &config.path;
     let to_error = |error: rusqlite::Error| errors::at_start(path, &error);

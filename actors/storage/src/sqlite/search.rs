@@ -182,7 +182,8 @@ fn look_up(
     )
 }
 
-/// The entries of some rows of `search_entries`. The parameters begin with the key and the bounds of the page.
+/// The entries of some rows of `search_entries`. The parameters begin with the key and the
+/// bounds of the page.
 fn select(
     connection: &Connection,
     rows: &str,

@@ -71,7 +71,8 @@ fn fields(
     Ok(found)
 }
 
-/// SQLite seeks to only one bound on each side. With two lower bounds it would read all names between them.
+/// SQLite seeks to only one bound on each side. With two lower bounds it would read all
+/// names between them.
 const NAMES: &str = "SELECT field FROM fields
     WHERE owner = ?1 AND collection = ?2 AND field >= ?3 AND field < ?4 AND field <> ?5 ORDER BY field LIMIT ?6";
 const NAMES_BACKWARDS: &str = "SELECT field FROM fields
@@ -191,7 +192,8 @@ fn entries(
     Ok(entries)
 }
 
-/// Ids and epochs stay below 2^53. A higher number can only be a range bound, so saturating is safe.
+/// Ids and epochs stay below 2^53. A higher number can only be a range bound, so
+/// saturating is safe.
 pub(super) fn signed(id: u64) -> i64 {
     i64::try_from(id).unwrap_or(i64::MAX)
 }
@@ -365,8 +367,9 @@ pub(super) fn swap(
     Ok(true)
 }
 
-/// Takes the lease key if no other node holds it and the registered view has that epoch. All processes that share the
-/// file run on one machine, so its clock measures the time. After a restart of the machine no node holds the key.
+/// Takes the lease key if no other node holds it and the registered view has that epoch. All
+/// processes that share the file run on one machine, so its clock measures the time. After a
+/// restart of the machine no node holds the key.
 pub(super) fn claim(
     connection: &Connection,
     holder: Incarnation,

@@ -1,4 +1,5 @@
-//! Tests of the embedded store: the contract, several processes on one file, crashes, and unusable files.
+//! Tests of the embedded store: the contract, several processes on one file, crashes,
+//! and unusable files.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -307,7 +308,8 @@ fn archived_messages_wait_for_the_next_commit_and_other_requests_start_it() {
         store.write(put("a@x", "1")).await.unwrap();
         for batch in urgent {
             let mut waiting = store.write(messages(BACKLOG_WRITES - 1));
-            // The reader answers these queries of another slot, so a writer that did not wait would have time to commit.
+            // The reader answers these queries of another slot, so a writer that did not wait would
+            // have time to commit.
             for _ in 0..100 {
                 store.query(Query::Document(document("b@x"))).await.unwrap();
             }
@@ -427,8 +429,8 @@ fn the_process_that_is_killed() {
             .map_or(0, |(id, _)| *id);
         for n in last + 1.. {
             let append = |owner: &str| Write::Append(log(owner), n, vec![7; 500]);
-            // Both writes must be in one transaction. If the process died between two, one document would lack what the
-            // other has.
+            // Both writes must be in one transaction. If the process died between two, one document
+            // would lack what the other has.
             let looked_at = Batch::unfenced(vec![append("victim@x"), append("other-19@x")]);
             let others = (1..19).map(|k| Batch::unfenced(vec![append(&format!("other-{k}@x"))]));
             let writes = std::iter::once(looked_at)

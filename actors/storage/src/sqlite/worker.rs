@@ -31,7 +31,8 @@ impl Worker {
     /// Queues a request. If the thread has ended, the request fails as unavailable.
     pub(super) fn send(&self, request: Request) {
         let can_wait = request.can_wait();
-        // Between two commits the writer is parked outside the channel, so that archived messages do not wake it.
+        // Between two commits the writer is parked outside the channel, so that archived
+        // messages do not wake it.
         if self.requests.send(request).is_ok() && !can_wait {
             self.thread.unpark();
         }

@@ -1,4 +1,5 @@
-//! The writer's thread: executes waiting requests in one transaction, and answers them after the commit.
+//! The writer's thread: executes waiting requests in one transaction, and answers
+//! them after the commit.
 //!
 //! Requests to the view register pass all waiting ones, and have their own transaction.
 
@@ -17,7 +18,8 @@ use super::{Request, Shared, errors, search, statements};
 const GROUP_MAX: usize = 2_048;
 /// The target time of a transaction. The view register and other processes wait for its end.
 const GROUP_TIME: Duration = Duration::from_millis(500);
-/// The shortest and the longest commit delay. A sleep cannot be much shorter, and a fast disk needs no delay.
+/// The shortest and the longest commit delay. A sleep cannot be much shorter, and a fast
+/// disk needs no delay.
 const COMMIT_DELAY: (Duration, Duration) = (Duration::from_micros(100), Duration::from_micros(500));
 
 /// The result of a request, which is reported when the transaction is durable.
@@ -61,8 +63,8 @@ pub(super) fn run(
         });
         let begun = begin(connection, writes);
         if writes && begun.is_ok() && !serves_register {
-            // More requests arrived while the thread waited for the lock. Adding them is cheaper than another
-            // transaction.
+            // More requests arrived while the thread waited for the lock. Adding them is cheaper
+            // than another transaction.
             backlog.fill(&mut group, limit.bytes());
         }
         let close = take_close(&mut group);
@@ -106,7 +108,8 @@ impl Backlog<'_> {
     /// Waits for a request, and returns false if none can come.
     /// After a write that finds the thread idle, it waits for a quarter of the last commit's time.
     ///
-    /// One message causes writes to two archives within microseconds. With this commit delay they share one `fsync`.
+    /// One message causes writes to two archives within microseconds. With this commit delay they
+    /// share one `fsync`.
     fn wait(&mut self, commit_time: Duration) -> bool {
         self.receive();
         if self.requests.is_empty() && self.register.is_empty() {
@@ -148,7 +151,8 @@ impl Backlog<'_> {
     }
 }
 
-/// Removes a `Close` request from the group. Later requests are dropped, so they fail as unavailable.
+/// Removes a `Close` request from the group. Later requests are dropped, so they
+/// fail as unavailable.
 fn take_close(group: &mut Vec<Request>) -> Option<oneshot::Sender<()>> {
     let at = group
         .iter()
@@ -252,7 +256,8 @@ fn execute(connection: &Connection, request: &Request) -> rusqlite::Result<Reque
                 Some(batch_id) if held => {
                     statements::record_batch_id(connection, *batch_id, slots)?
                 }
-                // The retry of a batch still succeeds if the batch was written before the owner changed.
+                // The retry of a batch still succeeds if the batch was written before
+                // the owner changed.
                 Some(batch_id) => {
                     return statements::has_batch_id(connection, *batch_id, slots)
                         .map(RequestResult::Written);

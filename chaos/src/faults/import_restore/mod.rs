@@ -1,7 +1,9 @@
-//! A tenant is imported into the running cluster. Then some of its accounts are removed, and return from a backup.
+//! A tenant is imported into the running cluster. Then some of its accounts are removed, and
+//! return from a backup.
 //!
-//! A node is killed (SIGKILL) during each of the two commands. It is the owner of an account that is suspended meanwhile.
-//! This module only records what users see. `invariants/provider.rs` judges the record.
+//! A node is killed (SIGKILL) during each of the two commands. It is the owner of an account that
+//! is suspended meanwhile. This module only records what users see. `invariants/provider.rs`
+//! judges the record.
 
 mod tenant;
 
@@ -19,7 +21,8 @@ use crate::history::{Access, AccessState, AccountData, Job, Kill, ProviderHistor
 use crate::traffic::TokenClient;
 use tenant::{ACCOUNT_NUMBERS, Tenant, request};
 
-/// The accounts that are removed and restored with their passwords. The first two are contacts of each other.
+/// The accounts that are removed and restored with their passwords. The first two are
+/// contacts of each other.
 const RESTORED: [usize; 3] = [0, 1, 4];
 /// One more restored account. Its password and its token are revoked after the backup.
 const REVOKED: usize = 8;
@@ -128,7 +131,8 @@ impl Scenario<'_, '_> {
         self.read_all(Job::Restore)
     }
 
-    /// Suspends a new account, and kills its owner while a command writes these accounts. Then undoes both.
+    /// Suspends a new account, and kills its owner while a command writes these
+    /// accounts. Then undoes both.
     fn kill_during(
         &mut self,
         job: Job,
@@ -156,8 +160,8 @@ impl Scenario<'_, '_> {
         Ok(())
     }
 
-    /// Runs a command on the machine of the victim. The victim dies when the command has created the last of these accounts.
-    /// Their users then try to log in until the command ends.
+    /// Runs a command on the machine of the victim. The victim dies when the command has created
+    /// the last of these accounts. Their users then try to log in until the command ends.
     fn run_with_kill(
         &mut self,
         job: Job,
@@ -170,7 +174,8 @@ impl Scenario<'_, '_> {
         let mut command = self.injection.testbed.nodes[victim].spawn(words, log.as_ref())?;
         let deadline = self.injection.now() + WAIT_TIME_MAX;
 
-        // Earlier logins would fail as those of unknown users, and would reach the limit for failed logins.
+        // Earlier logins would fail as those of unknown users, and would reach the limit
+        // for failed logins.
         let last = self
             .tenant
             .address(*accounts.last().context("the command has no accounts")?);
@@ -298,7 +303,8 @@ impl Scenario<'_, '_> {
         )
     }
 
-    /// Reads all accounts, at all nodes in turn. After a restore it waits for the subscriptions, which return later.
+    /// Reads all accounts, at all nodes in turn. After a restore it waits for the subscriptions,
+    /// which return later.
     fn read_all(&mut self, job: Job) -> anyhow::Result<()> {
         let deadline = self.injection.now() + WAIT_TIME_MAX;
         for (number, node) in
@@ -322,7 +328,8 @@ impl Scenario<'_, '_> {
         Ok(())
     }
 
-    /// Waits until the removal of these accounts has reached the other side of each contact. Otherwise a restore would not need to return it.
+    /// Waits until the removal of these accounts has reached the other side of each contact.
+    /// Otherwise a restore would not need to return it.
     fn wait_until_no_contact_has(&mut self, removed: &[String]) -> anyhow::Result<()> {
         let deadline = self.injection.now() + WAIT_TIME_MAX;
         for number in ACCOUNT_NUMBERS {

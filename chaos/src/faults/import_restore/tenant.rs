@@ -98,7 +98,8 @@ impl Tenant {
         )
     }
 
-    /// Logs in at a node, and reads the data of an account. The session sends no presence, so the waiting messages stay.
+    /// Logs in at a node, and reads the data of an account. The session sends no presence, so the
+    /// waiting messages stay.
     ///
     /// # Errors
     /// The node refuses the login or a request.

@@ -1,4 +1,5 @@
-//! No fault. All clients are silent, and the harness counts how often some large messages cross each link.
+//! No fault. All clients are silent, and the harness counts how often some large
+//! messages cross each link.
 
 use std::time::Duration;
 
@@ -82,7 +83,8 @@ fn exchange(
         .try_for_each(|receiver| clients[*receiver].expect(is_last).map(drop))
 }
 
-/// Records the traffic that `send` causes in each direction. Its messages must cross the directions in `crossed`.
+/// Records the traffic that `send` causes in each direction. Its messages must cross the
+/// directions in `crossed`.
 fn count(
     injection: &mut Injection<'_>,
     what: &str,

@@ -4,7 +4,8 @@ use muster_testbed::measure::Processes;
 
 use super::{Fault, Injection, large_message};
 
-/// Each spare account of the last site sends this number of messages of this size, which is below its default rate limit.
+/// Each spare account of the last site sends this number of messages of this size, which is below
+/// its default rate limit.
 const ROUNDS: usize = 60;
 const MESSAGE_BYTES: usize = 50_000;
 

@@ -1,4 +1,5 @@
-//! A site is lost with its store, and is recovered from a standby that lacks the last writes. Later the old site returns.
+//! A site is lost with its store, and is recovered from a standby that lacks the last writes. Later
+//! the old site returns.
 
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use super::{Fault, Injection};
 use crate::history::Rollback;
 use crate::invariants::RECOVERY;
 
-/// The lost site. The loads keep their tokens and phones at other sites, because a rollback may lose their last changes.
+/// The lost site. The loads keep their tokens and phones at other sites, because a rollback may
+/// lose their last changes.
 const LOST: usize = 1;
 /// The lag of the standby, in seconds.
 const LAG_SECONDS: f64 = 5.0;
@@ -58,7 +60,8 @@ fn recover(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs the old site in the place of the recovered one, so that its peers also dial it. No client reaches it.
+/// Runs the old site in the place of the recovered one, so that its peers also dial it. No
+/// client reaches it.
 fn bring_back_old_site(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let generations = generations(injection)?;
     let nodes = injection.kill_all()?;

@@ -49,7 +49,8 @@ pub(super) const BY_NAME: &[Fault] = &[OUTBOX_FULL, loss::LOSS];
 /// Durations in seconds, on both sides of the 15 s after which a link is down.
 const SHORT: std::ops::Range<f64> = 5.0..11.0;
 const LONG: std::ops::Range<f64> = 19.0..26.0;
-/// The time limit for the delivery of a backlog, and then for right presence, occupant lists and registries.
+/// The time limit for the delivery of a backlog, and then for right presence, occupant
+/// lists and registries.
 const CONVERGE_TIME_MAX: Duration = Duration::from_secs(60);
 const POLL_SECONDS: f64 = 0.5;
 /// A long wait prints its reason at this interval.
@@ -190,7 +191,8 @@ impl Injection<'_> {
         }
     }
 
-    /// Ends a fault whose own clients or commands have failed. That is a broken promise, and the run continues.
+    /// Ends a fault whose own clients or commands have failed. That is a broken promise, and
+    /// the run continues.
     ///
     /// # Errors
     /// A process does not start.
@@ -202,7 +204,8 @@ impl Injection<'_> {
         self.others.iter_mut().try_for_each(|other| other.heal())
     }
 
-    /// Waits until all sites have recovered and delivered their backlogs, and then until all clients know the truth.
+    /// Waits until all sites have recovered and delivered their backlogs, and then until all
+    /// clients know the truth.
     ///
     /// # Errors
     /// The run was interrupted.
@@ -212,7 +215,8 @@ impl Injection<'_> {
         }
         let (time_max, latency_max) = (CONVERGE_TIME_MAX + self.latency_max * 6, self.latency_max);
         let mut unhealthy: Vec<_> = (0..self.site_count()).collect();
-        // A site that has recovered is not asked again, so that the timeouts of a busy machine do not add up.
+        // A site that has recovered is not asked again, so that the timeouts of a busy
+        // machine do not add up.
         let why_not_delivered = |injection: &mut Self| {
             while let Some(site) = unhealthy.last().copied() {
                 injection.select_site(site);

@@ -14,7 +14,8 @@ use crate::invariants::ONE_HOME;
 
 /// The time limit for a move.
 const MOVE_TIME_MAX: Duration = Duration::from_secs(120);
-/// The time from the start of the command to the death of a node, in seconds. A move takes about ten round trips.
+/// The time from the start of the command to the death of a node, in seconds. A move takes
+/// about ten round trips.
 const KILL_AFTER: std::ops::Range<f64> = 0.1..1.5;
 
 pub(super) const MOVE: Fault = Fault {

@@ -80,7 +80,8 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Adds the large messages or their errors that arrive before the deadline, each with its number and without its body.
+/// Adds the large messages or their errors that arrive before the deadline, each with its number
+/// and without its body.
 fn collect(
     client: &mut BlockingClient,
     deadline: Instant,

@@ -99,7 +99,8 @@ fn check_account(
     Ok(())
 }
 
-/// Clients of two sites enter a new room at the same time. Only one of them may become its creator (XEP-0045 §10.1.1).
+/// Clients of two sites enter a new room at the same time. Only one of them may become its creator
+/// (XEP-0045 §10.1.1).
 fn create_rooms(injection: &Injection<'_>, room: &str, sites: [usize; 2]) -> anyhow::Result<()> {
     let mut clients = injection.log_in(sites[0], 1)?;
     clients.extend(injection.log_in(sites[1], 1)?);

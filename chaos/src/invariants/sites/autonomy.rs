@@ -22,7 +22,8 @@ fn check(history: &History, conditions: &RunConditions) -> Vec<String> {
             (0..sites.count).flat_map(|site| delays(history, sites, site, hold, conditions)),
         );
     }
-    // `no-session-lost` reports the sessions that have ended. A stream error for an overflow often leaves a session that can be resumed.
+    // `no-session-lost` reports the sessions that have ended. A stream error for an overflow often
+    // leaves a session that can be resumed.
     let is_overflow =
         |why: &str| why.contains("<policy-violation") || why.contains("<resource-constraint");
     for absence in history

@@ -1,6 +1,8 @@
-//! Sites and clients learn the truth after each fault. The loads `contacts` and `rooms` compare their clients' knowledge with it.
+//! Sites and clients learn the truth after each fault. The loads `contacts` and `rooms` compare
+//! their clients' knowledge with it.
 //!
-//! `order-per-room` checks the other half of this promise: the occupants of all sites see one order.
+//! `order-per-room` checks the other half of this promise: the occupants of all
+//! sites see one order.
 
 use super::Invariant;
 use crate::invariants::recorded_violations;

@@ -12,7 +12,8 @@ pub(super) const ONCE: Invariant = Invariant {
     check,
 };
 
-/// The counters also include heartbeats, confirmations and framing. Half of a crossing separates those from a copy.
+/// The counters also include heartbeats, confirmations and framing. Half of a crossing separates
+/// those from a copy.
 const TOLERANCE: f64 = 0.5;
 
 fn check(history: &History, _: &RunConditions) -> Vec<String> {

@@ -1,4 +1,5 @@
-//! Cuts and moves change no stored state. The loads record lost subscriptions, affiliations and tokens.
+//! Cuts and moves change no stored state. The loads record lost subscriptions,
+//! affiliations and tokens.
 
 use super::{Invariant, RunConditions};
 use crate::history::History;
@@ -16,7 +17,8 @@ pub(super) const KEPT: Invariant = Invariant {
 
 fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let mut found = recorded_violations(history, STATE_KEPT);
-    // A message that a dead site had delivered but not stored is delivered again, and gets a new id.
+    // A message that a dead site had delivered but not stored is delivered again,
+    // and gets a new id.
     let changed = history.final_state.changed_ids.iter().filter(|number| {
         let message = &history.messages[**number];
         !history.may_be_in_dead_session(message) && !history.may_be_repeated_by_room(message)

@@ -32,7 +32,8 @@ pub const ALL: &[Invariant] = &[
     isolation::CONTAINED,
 ];
 
-/// The limit for the p99 latency of traffic that a fault must not affect, unless the run has a higher one.
+/// The limit for the p99 latency of traffic that a fault must not affect, unless the
+/// run has a higher one.
 const LATENCY_MAX: Duration = Duration::from_secs(1);
 /// A shorter period has too few events to judge.
 const HOLD_MIN: Duration = Duration::from_secs(4);
@@ -58,7 +59,8 @@ fn messages_in<'a>(history: &'a History, hold: &Hold) -> &'a [Message] {
 
 /// Checks that events, given by their beginning and their end, do not wait for the end of a fault.
 ///
-/// 99 of 100 must meet the latency limit. The limit can be longer than the fault, so one of them must also end during the fault.
+/// 99 of 100 must meet the latency limit. The limit can be longer than the fault, so one of them
+/// must also end during the fault.
 fn delay(
     what: &str,
     events: impl Iterator<Item = (Duration, Option<Duration>)>,

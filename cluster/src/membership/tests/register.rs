@@ -10,7 +10,8 @@ fn of_two_nodes_without_a_link_the_one_without_the_store_leaves() {
         world.run(Duration::from_millis(at));
         world.cut(1, 2, Cut::Silent);
         world.run(Duration::from_secs(5));
-        // If both happen at once, the other may not know in time that it would be the better one to stay.
+        // If both happen at once, the other may not know in time that it would be the
+        // better one to stay.
         assert_eq!(world.ousted.len(), 1);
         assert!(at == 0 || world.ousted.contains(&lonely));
         assert_eq!(world.acting().len(), 2);

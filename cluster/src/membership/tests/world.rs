@@ -1,5 +1,5 @@
-//! A simulated environment for memberships: links that work, break or fall silent, processes that die or are suspended,
-//! a store, and time. The conditions are checked after every step.
+//! A simulated environment for memberships: links that work, break or fall silent, processes that
+//! die or are suspended, a store, and time. The conditions are checked after every step.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -157,7 +157,8 @@ impl World {
         })
     }
 
-    /// One step of time: links change, pings arrive, every node ticks, and all messages are delivered.
+    /// One step of time: links change, pings arrive, every node ticks, and all
+    /// messages are delivered.
     pub(super) fn step(&mut self) {
         self.now += STEP;
         let ids: Vec<u64> = self.nodes.keys().copied().collect();

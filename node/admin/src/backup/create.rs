@@ -1,6 +1,7 @@
 //! Writes a backup: the secret, the records of the store, and then the uploaded files.
 //!
-//! Files come last, so each link in a saved message leads to a saved file, unless the file was deleted meanwhile.
+//! Files come last, so each link in a saved message leads to a saved file, unless the file was
+//! deleted meanwhile.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
@@ -42,7 +43,8 @@ pub async fn create(
     let header = Header {
         created: datetime::stamp(muster_actors::now()),
         program: env!("CARGO_PKG_VERSION").to_owned(),
-        // The version before reads all stored data of this one, so it can restore the backup after a rollback.
+        // The version before reads all stored data of this one, so it can restore the
+        // backup after a rollback.
         records: wire::VERSION - 1,
         store: consistency(&config.storage),
         domains: config
@@ -210,7 +212,8 @@ impl<W: Write> Backup<W> {
         )))
     }
 
-    /// Adds the records, and the files that they name. The key of a bucket need not have the right to list it.
+    /// Adds the records, and the files that they name. The key of a bucket need not have
+    /// the right to list it.
     async fn with_bucket(
         &mut self,
         config: &Config,

@@ -35,7 +35,8 @@ pub(super) enum Download {
     },
     /// The file was deleted, or its slot was never used.
     Missing,
-    /// The key may not read the file. Amazon S3 also answers so for a missing file, unless the key may list the bucket.
+    /// The key may not read the file. Amazon S3 also answers so for a missing file, unless the key
+    /// may list the bucket.
     Denied,
 }
 
@@ -47,7 +48,8 @@ impl FileStore {
         };
         Ok(Some(match setup::bucket(config).map_err(refused)? {
             Some(bucket) => {
-                // The index has no sizes, and an old or imported file can exceed the present limit for one file.
+                // The index has no sizes, and an old or imported file can exceed the present
+                // limit for one file.
                 let bytes_max = upload.file_bytes_max.max(upload.account_bytes_max);
                 Self::Bucket(
                     Box::new(bucket.clone()),

@@ -1,7 +1,9 @@
-//! The format of a backup: [`MAGIC`], a line with the version, one frame of Zstandard, and SHA-256 of all that.
+//! The format of a backup: [`MAGIC`], a line with the version, one frame of Zstandard, and
+//! SHA-256 of all that.
 //!
-//! The frame has items. An item is a byte for its kind, and four parts, each with its length in four bytes, big-endian. The
-//! first item is the header, and the last is the end. The content of an uploaded file follows its item.
+//! The frame has items. An item is a byte for its kind, and four parts, each with its length in
+//! four bytes, big-endian. The first item is the header, and the last is the end. The content of an
+//! uploaded file follows its item.
 
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 
@@ -107,7 +109,8 @@ impl<R: Read> BufRead for Hashed<BufReader<R>> {
     }
 }
 
-/// Writes a backup. Without [`Writer::finish`] the output has no checksum, so it cannot pass for a complete one.
+/// Writes a backup. Without [`Writer::finish`] the output has no checksum, so it cannot pass
+/// for a complete one.
 pub(super) struct Writer<W: Write>(BufWriter<Encoder<'static, Hashed<W>>>);
 
 impl<W: Write> Writer<W> {
@@ -208,7 +211,8 @@ fn is_printable(text: &str) -> bool {
     text.len() <= TEXT_BYTES_MAX && !text.contains(char::is_control)
 }
 
-/// Whether every store can have a collection of this name. Redis separates the parts of a key with colons.
+/// Whether every store can have a collection of this name. Redis separates the parts of
+/// a key with colons.
 fn is_collection(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     (1..=64).contains(&name.len()) && name.bytes().all(is_allowed) && name != "mark"
@@ -324,7 +328,8 @@ fn item(kind: u8, [collection, owner, position, value]: &[Vec<u8>; 4]) -> Option
     let text = || str::from_utf8(value).ok().filter(|text| is_printable(text));
     let position = match kind {
         SECRET => return (value.len() >= SECRET_BYTES_MIN).then_some(Item::Secret(value)),
-        // A location has a number, an id and a name without a slash, so it cannot lead out of the directory.
+        // A location has a number, an id and a name without a slash, so it cannot lead
+        // out of the directory.
         FILE => {
             return Some(Item::File {
                 location: FileLocation::from_path(text()?)?,

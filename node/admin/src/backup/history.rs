@@ -1,4 +1,5 @@
-//! The last runs of `muster backup`. The store has this list, so every node can show whether backups are made.
+//! The last runs of `muster backup`. The store has this list, so every node can show
+//! whether backups are made.
 
 use std::time::Duration;
 
@@ -26,9 +27,11 @@ const RECORD_TIME_MAX: Duration = Duration::from_secs(10);
 /// The last runs of `muster backup`.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct History {
-    /// The start of the history, in milliseconds since 1970. The first backup is due a while after it.
+    /// The start of the history, in milliseconds since 1970. The first backup is
+    /// due a while after it.
     pub(super) since: u64,
-    /// The runs, newest first. They include the last complete one, however many have failed after it.
+    /// The runs, newest first. They include the last complete one, however many
+    /// have failed after it.
     pub runs: Vec<BackupRun>,
 }
 
@@ -75,7 +78,8 @@ pub struct BackupRun {
     messages: u64,
     /// The number of saved uploads.
     pub(super) uploads: u64,
-    /// The number of unexpired uploads whose file could not be read. Unused upload slots count too. It is 0 with `--no-files`.
+    /// The number of unexpired uploads whose file could not be read. Unused upload slots count too.
+    /// It is 0 with `--no-files`.
     #[serde(default)]
     pub(super) uploads_missing: u64,
     /// The reason of a failure. Null if the backup is complete.

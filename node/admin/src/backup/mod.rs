@@ -1,5 +1,5 @@
-//! Backups: one file with the records of the store, the secret of the server and the uploaded files. `docs/backup.md`
-//! describes them.
+//! Backups: one file with the records of the store, the secret of the server and the uploaded
+//! files. `docs/backup.md` describes them.
 //!
 //! A restore uses ordinary writes. A marker in the store keeps nodes out until the last one.
 
@@ -82,7 +82,8 @@ pub struct Summary {
     pub files: u64,
     /// The size of these files.
     pub file_bytes: u64,
-    /// The number of unexpired uploads that the store lists, but whose file could not be read. Only [`create()`] sets it.
+    /// The number of unexpired uploads that the store lists, but whose file could not be read. Only
+    /// [`create()`] sets it.
     pub files_missing: u64,
     /// The secret from which the server derives all others.
     pub secret: Option<muster_cluster::Secret>,
@@ -109,7 +110,8 @@ impl Summary {
     }
 }
 
-/// Whether a record means something only to the nodes that have written it. A table of a newer version does not.
+/// Whether a record means something only to the nodes that have written it. A table of a
+/// newer version does not.
 fn is_of_processes(record: &Record<'_>) -> bool {
     match (record.collection, record.position) {
         (name, Position::Field(field)) if name == acme::CERTIFICATES.name => {

@@ -1,4 +1,5 @@
-//! Writes a verified backup to an empty store. A marker in the store keeps nodes out until the last write.
+//! Writes a verified backup to an empty store. A marker in the store keeps nodes out
+//! until the last write.
 
 use std::collections::VecDeque;
 use std::io::Read;
@@ -56,7 +57,8 @@ async fn stored_marker(storage: &dyn Storage) -> Result<Option<Vec<u8>>, StoreEr
     LOCK.raw().get(restore_marker::OWNER).read(storage).await
 }
 
-/// Fails if another restore has changed the marker since it was `seen`. The marker keeps its meaning.
+/// Fails if another restore has changed the marker since it was `seen`. The marker
+/// keeps its meaning.
 async fn claim(storage: &dyn Storage, seen: Option<Vec<u8>>) -> Result<(), BackupError> {
     // Readers ignore the random bytes after the two hashes.
     let mut value = seen.clone().unwrap_or_default();
@@ -203,9 +205,11 @@ impl Plan {
     }
 }
 
-/// Older backups have the tokens of invitations. Returns such a field with the digest in place of the token.
+/// Older backups have the tokens of invitations. Returns such a field with the digest in
+/// place of the token.
 fn with_digest(name: Collection, field: &str, value: &[u8]) -> Option<(String, Vec<u8>)> {
-    // The digest does not depend on the owner. A longer text than the random digits names a user, or is invalid.
+    // The digest does not depend on the owner. A longer text than the random digits names a
+    // user, or is invalid.
     let digest = |id: &str| {
         Token::parse(id, "invalid")
             .filter(|token| token.owner.node().is_none())
@@ -235,7 +239,8 @@ fn with_digest(name: Collection, field: &str, value: &[u8]) -> Option<(String, V
     }
 }
 
-/// Older backups have a table for each kind of [`PendingOrder`]. Returns the write that records such a field as an order.
+/// Older backups have a table for each kind of [`PendingOrder`]. Returns the write that records
+/// such a field as an order.
 fn as_order(name: Collection, field: &str, value: &[u8]) -> Option<Write> {
     let mut parts = field.splitn(2, ['/', '\n']);
     let (account, detail) = (parts.next()?, parts.next());

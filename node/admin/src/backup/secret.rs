@@ -1,4 +1,5 @@
-//! The secret of `[auth]`. Login tokens, the ids of devices and occupants, and encrypted keys in the store depend on it.
+//! The secret of `[auth]`. Login tokens, the ids of devices and occupants, and encrypted keys in
+//! the store depend on it.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -35,7 +36,8 @@ pub(super) fn current(config: &Config) -> Result<Option<Vec<u8>>, BackupError> {
 /// The new content of the file that has the secret.
 pub(super) struct Replacement {
     path: PathBuf,
-    /// An existing file is changed in place. It keeps its owner, and its directory need not be writable.
+    /// An existing file is changed in place. It keeps its owner, and its directory
+    /// need not be writable.
     file: Option<File>,
     content: Vec<u8>,
     /// The fingerprint of the secret in that file.

@@ -1,7 +1,9 @@
-//! Reports failed and overdue backups to Health and in metrics. Health also reports a backup that lacks uploaded files.
+//! Reports failed and overdue backups to Health and in metrics. Health also reports a backup that
+//! lacks uploaded files.
 //!
-//! `muster backup` runs outside the nodes, so no supervisor sees it. Each node reads the [`History`] from the store instead.
-//! A run that is killed, or that never starts, leaves no entry there. It is noticed when the backup becomes overdue.
+//! `muster backup` runs outside the nodes, so no supervisor sees it. Each node reads the
+//! [`History`] from the store instead. A run that is killed, or that never starts, leaves no entry
+//! there. It is noticed when the backup becomes overdue.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +21,8 @@ use muster_runtime::settings::StoredSettings;
 /// The interval at which a node updates its metrics.
 const INTERVAL: Duration = Duration::from_secs(10);
 const DAY: Duration = Duration::from_secs(86_400);
-/// The percentage of missing uploads from which Health warns. The store also lists the slots of cancelled uploads, so a few are normal.
+/// The percentage of missing uploads from which Health warns. The store also lists the slots of
+/// cancelled uploads, so a few are normal.
 const MISSING_PERCENT_MIN: u64 = 10;
 
 muster_metrics::declare! {
@@ -28,7 +31,8 @@ muster_metrics::declare! {
     Gauge muster_backup_last_success_seconds(): "Time of the last complete backup, since 1970. 0 if none is recorded.";
 }
 
-/// The last run, if it has failed. `days_max` is `admin.backup_days_max`, and 0 turns this report off.
+/// The last run, if it has failed. `days_max` is `admin.backup_days_max`, and 0
+/// turns this report off.
 fn failed_run(history: &History, days_max: u16) -> Option<&BackupRun> {
     history
         .runs
@@ -36,7 +40,8 @@ fn failed_run(history: &History, days_max: u16) -> Option<&BackupRun> {
         .filter(|run| run.error.is_some() && days_max > 0)
 }
 
-/// Whether the last complete backup is older than `admin.backup_days_max`. Without one, the age of the history counts.
+/// Whether the last complete backup is older than `admin.backup_days_max`. Without one, the age of
+/// the history counts.
 pub fn is_overdue(history: &History, days_max: u16) -> bool {
     let last = history.last_complete().map_or(history.since, |run| run.at);
     let age = Duration::from_millis(muster_actors::now().0.saturating_sub(last));
@@ -75,7 +80,8 @@ pub fn watch(system: System, settings: Arc<StoredSettings>) {
         });
 }
 
-/// The warnings for the health page. They come from the store, so they end as soon as a backup is complete.
+/// The warnings for the health page. They come from the store, so they end as soon as a
+/// backup is complete.
 pub async fn warnings(system: &System, settings: &StoredSettings) -> Vec<Finding> {
     let read = async {
         let history = BACKUP_RUNS.get(CLUSTER).read(&system.accounts()).await?;

@@ -21,8 +21,9 @@ use muster_runtime::{data_dir, setup};
 
 /// The keys that a restore removes from a store that is otherwise empty.
 ///
-/// `muster init` creates an administrator with an unknown password, and a link that sets another. While that link is unused,
-/// nobody has used the account. Certificates and settings are sealed with the secret that the restore replaces.
+/// `muster init` creates an administrator with an unknown password, and a link that sets another.
+/// While that link is unused, nobody has used the account. Certificates and settings are sealed
+/// with the secret that the restore replaces.
 ///
 /// # Errors
 /// The store has any other data, or cannot be read.

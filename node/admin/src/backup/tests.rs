@@ -1,4 +1,5 @@
-//! Backups and restores between stores of SQLite. The contract of the stores covers the scan of the others.
+//! Backups and restores between stores of SQLite. The contract of the stores covers the
+//! scan of the others.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write as _};
@@ -185,7 +186,8 @@ async fn every_collection_is_restored_except_those_of_processes() {
     new.start().await.unwrap();
 }
 
-/// Whether a record has the shape and the types of its table. Two tables leave the type to their readers.
+/// Whether a record has the shape and the types of its table. Two tables leave the
+/// type to their readers.
 fn decodes(record: Record<'_>) -> bool {
     let (shape, field) = match record.position {
         Position::Document => (catalogue::Shape::Document, ""),
@@ -246,7 +248,8 @@ async fn each_record_in_the_backups_of_releases_is_decoded() {
     }
 }
 
-/// Build b734912e wrote the file, and no later build may replace it. Its secrets belong to no server.
+/// Build b734912e wrote the file, and no later build may replace it. Its secrets
+/// belong to no server.
 #[tokio::test]
 async fn the_oldest_supported_backup_is_restored() {
     use muster_proto::accounts::stored::CREDENTIALS;

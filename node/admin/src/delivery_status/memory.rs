@@ -1,4 +1,5 @@
-//! The parts of a conversation that only running entities know: unacknowledged stanzas, and the recent messages of a room.
+//! The parts of a conversation that only running entities know: unacknowledged stanzas, and the
+//! recent messages of a room.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +33,8 @@ pub struct InMemory {
     pub(super) is_cut: bool,
 }
 
-/// A stanza of an entity. It shares its bytes with the original, and is parsed outside the entity's thread.
+/// A stanza of an entity. It shares its bytes with the original, and is parsed outside
+/// the entity's thread.
 struct TimedStanza {
     /// Microseconds since 1970.
     at: u64,
@@ -63,7 +65,8 @@ impl InMemory {
     }
 }
 
-/// Asks those entities of `owner` that run on this node, and the entity that sends its stanzas to the domain of `contact`.
+/// Asks those entities of `owner` that run on this node, and the entity that sends its stanzas to
+/// the domain of `contact`.
 ///
 /// # Errors
 /// An entity is too busy to answer.
@@ -128,7 +131,8 @@ fn recent_messages(room: &Room) -> Vec<TimedStanza> {
         .collect()
 }
 
-/// The messages of the contact that no client has acknowledged, each once. Offline messages are read from the store instead.
+/// The messages of the contact that no client has acknowledged, each once. Offline messages are
+/// read from the store instead.
 fn session_queues(
     session: &Session,
     [owner, contact]: &[BareJid; 2],

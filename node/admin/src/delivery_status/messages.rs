@@ -11,19 +11,22 @@ use utoipa::ToSchema;
 use super::Party;
 use super::observation::{Fact, MessageId, Observation, Refusal};
 
-/// A copy or an answer can seem to be older than its message by this time, because clocks differ. In microseconds.
+/// A copy or an answer can seem to be older than its message by this time, because clocks
+/// differ. In microseconds.
 const SKEW_MICROS_MAX: u64 = 60_000_000;
 
 /// What is known about one message.
 #[derive(Serialize, ToSchema)]
 pub struct MessageStatus {
-    /// When the first archive or queue took the message, in the format of RFC 3339. If only its error is left, the time of that error.
+    /// When the first archive or queue took the message, in the format of RFC 3339. If only its
+    /// error is left, the time of that error.
     time: String,
     /// The sender, without a resource or a nickname.
     from: String,
     /// The receiver, likewise.
     to: String,
-    /// The id that the sender gave the message. Null if it has none, or if it is not 1 to 64 letters, digits and `-_+=`.
+    /// The id that the sender gave the message. Null if it has none, or if it is not 1 to 64
+    /// letters, digits and `-_+=`.
     id: Option<String>,
     state: DeliveryState,
     /// The addresses whose archives have the message.
@@ -37,7 +40,9 @@ pub struct MessageStatus {
     explanation: Option<String>,
 }
 
-/// The first of these that applies. `read`: a marker (XEP-0333) or a read position (XEP-0490) covers the message. `confirmed`: a receipt names it. `refused`: an error names it. `waiting`: a queue has it. `stored`: the receiver's archive has it. `sent`: only the sender's archive has it.
+/// The first of these that applies. `read`: a marker (XEP-0333) or a read position (XEP-0490)
+/// covers the message. `confirmed`: a receipt names it. `refused`: an error names it. `waiting`: a
+/// queue has it. `stored`: the receiver's archive has it. `sent`: only the sender's archive has it.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[allow(missing_docs)] // the OpenAPI document shows only the comment of the type
@@ -50,7 +55,9 @@ pub enum DeliveryState {
     Sent,
 }
 
-/// The queue that has a message. `offline`: the receiver's offline queue. `session`: no device has acknowledged the message. `site`: the outbox for another site. `server`: the queue for another server or a component.
+/// The queue that has a message. `offline`: the receiver's offline queue. `session`: no device has
+/// acknowledged the message. `site`: the outbox for another site. `server`: the queue for another
+/// server or a component.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[allow(missing_docs)] // the OpenAPI document shows only the comment of the type
@@ -73,7 +80,8 @@ impl WaitingQueue {
 pub(super) struct Message {
     /// The time of the first observation.
     pub(super) at: u64,
-    /// The position of that observation among all. It keeps the order of messages with the same time.
+    /// The position of that observation among all. It keeps the order of messages
+    /// with the same time.
     sequence: usize,
     /// The index of the sending party.
     sender: usize,
@@ -91,7 +99,8 @@ pub(super) struct Message {
 
 /// All messages that the sides know, oldest first.
 ///
-/// Senders can repeat or omit ids. So an observation belongs to the nearest message in time that has its sender and its id.
+/// Senders can repeat or omit ids. So an observation belongs to the nearest message in time that
+/// has its sender and its id.
 pub(super) fn join(parties: &[Party; 2]) -> Vec<Message> {
     let mut observations = Vec::new();
     for (index, party) in parties.iter().enumerate() {
@@ -156,7 +165,8 @@ pub(super) fn join(parties: &[Party; 2]) -> Vec<Message> {
     messages
 }
 
-/// The order in which observations are joined. Archives come first, because their times are the same for each page.
+/// The order in which observations are joined. Archives come first, because their times are the
+/// same for each page.
 fn rank(observation: &Observation) -> u8 {
     match observation.fact {
         Fact::Archived if observation.is_outgoing => 0,
@@ -167,7 +177,8 @@ fn rank(observation: &Observation) -> u8 {
     }
 }
 
-/// Applies the markers and the read position of the receiver to the messages of one sender, which come oldest first.
+/// Applies the markers and the read position of the receiver to the messages of one sender, which
+/// come oldest first.
 ///
 /// A marker also covers earlier messages (XEP-0333), but not those that have evidently not arrived.
 fn mark_read<'a>(
@@ -194,7 +205,8 @@ fn mark_read<'a>(
 }
 
 impl Message {
-    /// Whether an observation with the sender and the id of this message can belong to it. An archive or a queue has a message once.
+    /// Whether an observation with the sender and the id of this message can belong to it. An
+    /// archive or a queue has a message once.
     fn accepts(&self, observation: &Observation) -> bool {
         let is_new = match observation.fact {
             Fact::Archived if observation.is_outgoing => !self.is_in_sender_archive,
@@ -219,7 +231,8 @@ impl Message {
         }
     }
 
-    /// The queue in which the message waits. The sender's side keeps a message for a moment after the receiver's side has it.
+    /// The queue in which the message waits. The sender's side keeps a message for a moment after
+    /// the receiver's side has it.
     fn queue(&self) -> Option<WaitingQueue> {
         let of_receiver = self.queues.iter().find(|queue| !queue.is_outgoing());
         of_receiver

@@ -1,7 +1,8 @@
 //! The delivery status of the messages between two addresses, without their content.
 //!
-//! Nothing is recorded for this purpose. The home of each address reads a [`Side`]: what the archive and the queues of that
-//! address know now. [`page`] joins the copies of each message, its receipts and its errors by the id of the message.
+//! Nothing is recorded for this purpose. The home of each address reads a [`Side`]: what the
+//! archive and the queues of that address know now. [`page`] joins the copies of each message, its
+//! receipts and its errors by the id of the message.
 
 mod memory;
 mod messages;
@@ -42,7 +43,8 @@ pub struct PageBounds {
     pub after: u64,
     /// No later messages.
     pub until: u64,
-    /// The number of messages, at least 1. Further messages with the same time as the last one stay on the page.
+    /// The number of messages, at least 1. Further messages with the same time as the last
+    /// one stay on the page.
     pub limit: usize,
 }
 
@@ -51,7 +53,8 @@ pub struct PageBounds {
 pub struct DeliveryStatusPage {
     /// The oldest message comes first. A page can be empty although another one follows.
     messages: Vec<MessageStatus>,
-    /// Sentences for people. They name the parts that were not examined, and present facts that can explain a missing message.
+    /// Sentences for people. They name the parts that were not examined, and present facts that can
+    /// explain a missing message.
     pub notes: Vec<String>,
     /// The value of `after` for the next page.
     next: Option<String>,

@@ -1,4 +1,5 @@
-//! The sentences that say what was not examined, and which present facts can explain a missing message.
+//! The sentences that say what was not examined, and which present facts can explain
+//! a missing message.
 
 use jid::BareJid;
 

@@ -1,4 +1,5 @@
-//! Reduces a stanza to the facts that a delivery status needs. No other part of the stanza leaves this module.
+//! Reduces a stanza to the facts that a delivery status needs. No other part of the stanza
+//! leaves this module.
 
 use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
@@ -12,7 +13,8 @@ use super::WaitingQueue;
 
 /// The length of the longest id that is shown, in bytes.
 const ID_BYTES_MAX: usize = 64;
-/// A part of the text with which a full offline queue refuses a message. The condition does not tell this cause.
+/// A part of the text with which a full offline queue refuses a message. The condition does
+/// not tell this cause.
 const OFFLINE_QUEUE_FULL: &str = "too many offline messages";
 
 /// One fact about a message, from one stanza in an archive or a queue.
@@ -49,7 +51,8 @@ pub(super) struct Refusal {
     pub(super) is_offline_queue_full: bool,
 }
 
-/// The id that a sender gave a message. An id that could be a sentence or a URL is replaced by its hash, which is never shown.
+/// The id that a sender gave a message. An id that could be a sentence or a URL is replaced by its
+/// hash, which is never shown.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct MessageId(String);
 
@@ -95,7 +98,8 @@ impl Conversation<'_> {
         }
     }
 
-    /// The facts in an entry of a room's archive, if the contact is its real author (XEP-0313 §6.1.2).
+    /// The facts in an entry of a room's archive, if the contact is its real author
+    /// (XEP-0313 §6.1.2).
     pub(super) fn of_room_entry(self, stanza: &Stanza, at: u64) -> Vec<Observation> {
         let author = || {
             let extension = stanza.child("x", ns::MUC_USER)?;
@@ -107,7 +111,8 @@ impl Conversation<'_> {
         }
     }
 
-    /// Whether a stanza in a queue of the owner belongs to the conversation. It does not parse the stanza.
+    /// Whether a stanza in a queue of the owner belongs to the conversation. It does
+    /// not parse the stanza.
     pub(super) fn is_queued(self, stanza: &Stanza, queue: WaitingQueue) -> bool {
         let (from, to) = (stanza.from.as_ref(), stanza.to.as_ref());
         matches!(stanza.kind, Kind::Message(_))
@@ -137,7 +142,8 @@ fn is_of(address: Option<&Jid>, user: &BareJid) -> bool {
     address.is_some_and(|address| address.as_bare_str() == user.as_str())
 }
 
-/// The facts in a stanza. `place` is the fact that applies if the stanza is a message of its own, and not only an answer to one.
+/// The facts in a stanza. `place` is the fact that applies if the stanza is a message of its own,
+/// and not only an answer to one.
 fn observe(stanza: &Stanza, at: u64, is_outgoing: bool, place: Fact) -> Vec<Observation> {
     let own_fact = match classify(stanza).content {
         Content::Error => Some(Fact::Refused(refusal(stanza))),
@@ -157,7 +163,8 @@ fn observe(stanza: &Stanza, at: u64, is_outgoing: bool, place: Fact) -> Vec<Obse
         .collect()
 }
 
-/// The receipt or the marker in a message. Those in rooms are for other occupants, and do not count.
+/// The receipt or the marker in a message. Those in rooms are for other
+/// occupants, and do not count.
 fn confirmation(stanza: &Stanza, at: u64, is_outgoing: bool) -> Option<Observation> {
     const ELEMENTS: [(&str, &str, Fact); 4] = [
         ("displayed", ns::MARKERS, Fact::Displayed),
@@ -184,7 +191,8 @@ fn confirmation(stanza: &Stanza, at: u64, is_outgoing: bool) -> Option<Observati
     })
 }
 
-/// Reads an error (RFC 6120 §8.3.2). A condition that the RFC does not define becomes `undefined-condition`.
+/// Reads an error (RFC 6120 §8.3.2). A condition that the RFC does not define becomes
+/// `undefined-condition`.
 fn refusal(stanza: &Stanza) -> Refusal {
     let error = stanza.child("error", ns::CLIENT);
     let defined = || {

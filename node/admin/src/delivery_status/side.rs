@@ -1,4 +1,5 @@
-//! Reads what the archive and the queues of one account or room know about a conversation. It runs at the home of that address.
+//! Reads what the archive and the queues of one account or room know about a conversation. It runs
+//! at the home of that address.
 
 use futures_util::future::try_join_all;
 use jid::{BareJid, Jid};
@@ -29,17 +30,20 @@ use crate::rpc::{self, query_all};
 const CHUNK: usize = 100;
 /// A scan ends when it has read this number of bytes.
 const SCAN_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// The scan from the start of a page. Its second half only supplies the receipts and the errors for the first half.
+/// The scan from the start of a page. Its second half only supplies the receipts and the errors
+/// for the first half.
 const FORWARD: ScanLimits = ScanLimits {
     entries_max: 10_000,
     observations_max: 1_000,
 };
-/// The scan before the start of a page. It finds the first copy of a message whose later copy would look like another message.
+/// The scan before the start of a page. It finds the first copy of a message whose later copy would
+/// look like another message.
 const BACKWARD: ScanLimits = ScanLimits {
     entries_max: 1_000,
     observations_max: 200,
 };
-/// A side of another site with more observations is invalid. The limits of all scans and entities add up to less.
+/// A side of another site with more observations is invalid. The limits of all scans and
+/// entities add up to less.
 const OBSERVATIONS_MAX: usize = 10_000;
 
 /// The reason why a side cannot be read.
@@ -82,7 +86,8 @@ pub(super) enum PresentFact {
 }
 
 impl Side {
-    /// Reads the side of `owner`, an account or a room of this site, for a page that begins after this microsecond since 1970.
+    /// Reads the side of `owner`, an account or a room of this site, for a page that begins after
+    /// this microsecond since 1970.
     ///
     /// # Errors
     /// The store has failed, or the entity of `owner` has not answered.
@@ -96,7 +101,8 @@ impl Side {
         let options = system.options();
         let is_room = options.conference(owner.domain().as_str()).is_some();
 
-        // These requests wait for a failover, so the entity runs when the nodes are asked for their memory.
+        // These requests wait for a failover, so the entity runs when the nodes are
+        // asked for their memory.
         let mut present = match is_room {
             true => facts_of_room(system, owner).await?,
             false => facts_of_account(system, conversation).await?,
@@ -116,7 +122,8 @@ impl Side {
             return Ok(side);
         }
 
-        // A message moves from the memory to the store when its session ends, so this order does not miss it.
+        // A message moves from the memory to the store when its session ends, so this
+        // order does not miss it.
         let offline_confirmed = side.add_memory(system, conversation).await;
         let storage = system.storage();
         match is_room {
@@ -138,7 +145,8 @@ impl Side {
         self.observations.len() <= OBSERVATIONS_MAX && self.page_end.is_none_or(|end| end > after)
     }
 
-    /// Adds what all nodes have in memory. Returns the id up to which a client has the offline messages.
+    /// Adds what all nodes have in memory. Returns the id up to which a client has
+    /// the offline messages.
     async fn add_memory(&mut self, system: &System, conversation: Conversation<'_>) -> u64 {
         let request =
             rpc::ConversationInMemory(conversation.owner.clone(), conversation.contact.clone());
@@ -247,7 +255,8 @@ impl Side {
         Ok(())
     }
 
-    /// Adds the entries that wait for the site of the contact. The stored confirmations of that site lag by about a second.
+    /// Adds the entries that wait for the site of the contact. The stored confirmations of that
+    /// site lag by about a second.
     async fn add_outbox(
         &mut self,
         system: &System,
@@ -330,11 +339,13 @@ struct ScanLimits {
 
 struct Scan {
     observations: Vec<Observation>,
-    /// The id in the middle of the entries that were read. `None`: the scan has reached the end of the log.
+    /// The id in the middle of the entries that were read. `None`: the scan has reached
+    /// the end of the log.
     middle: Option<u64>,
 }
 
-/// Reads a log from the start of `page`, in its direction, until the log ends or a limit is reached.
+/// Reads a log from the start of `page`, in its direction, until the log ends or
+/// a limit is reached.
 async fn scan(
     storage: &dyn Storage,
     mut page: Page,

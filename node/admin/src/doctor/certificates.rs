@@ -1,4 +1,5 @@
-//! Verifies the chains of this node's certificates. [`crate::health`] reports their names, expiry and renewal.
+//! Verifies the chains of this node's certificates. [`crate::health`] reports their names,
+//! expiry and renewal.
 
 use openssl::error::ErrorStack;
 use openssl::stack::Stack;

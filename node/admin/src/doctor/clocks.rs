@@ -1,4 +1,5 @@
-//! Compares the clock of this machine with those of the other nodes and of the store, and asks whether NTP sets it.
+//! Compares the clock of this machine with those of the other nodes and of the store, and asks
+//! whether NTP sets it.
 
 use std::io;
 use std::process::{Command, Stdio};

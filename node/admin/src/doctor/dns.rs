@@ -1,4 +1,5 @@
-//! Looks up the names of the server as clients and other servers do, and lists the endpoints that the records publish.
+//! Looks up the names of the server as clients and other servers do, and lists the endpoints that
+//! the records publish.
 
 use std::net::IpAddr;
 
@@ -136,7 +137,8 @@ fn challenge_port(config: &Config) -> u16 {
         .map_or(80, |listener| listener.address.port())
 }
 
-/// Follows the SRV records of a name (RFC 6120 §3.2, XEP-0368), and finds the addresses of the hosts.
+/// Follows the SRV records of a name (RFC 6120 §3.2, XEP-0368), and finds the
+/// addresses of the hosts.
 async fn look_up(run: &Run<'_>, endpoint: Endpoint) -> Vec<Endpoint> {
     let targets = match endpoint.protocol {
         Protocol::Client => services(run, endpoint, "client").await,

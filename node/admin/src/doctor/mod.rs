@@ -1,6 +1,8 @@
-//! The checks of `muster doctor` and of the health page: probes of DNS, ports, TURN, clocks, the store, uploads and directories.
+//! The checks of `muster doctor` and of the health page: probes of DNS, ports, TURN, clocks, the
+//! store, uploads and directories.
 //!
-//! The probes connect only to addresses that follow from the configuration. Passive warnings are in [`super::health`].
+//! The probes connect only to addresses that follow from the configuration. Passive warnings are in
+//! [`super::health`].
 
 mod certificates;
 mod clocks;
@@ -88,7 +90,8 @@ impl Doctor {
         }
     }
 
-    /// The last report if it is recent, or else a new one. With `is_fresh`, the run must have started after this call.
+    /// The last report if it is recent, or else a new one. With `is_fresh`, the run must have
+    /// started after this call.
     pub async fn report(&self, system: &System, is_fresh: bool) -> Report {
         let asked = Instant::now();
         let mut last = self.last.lock().await;
@@ -122,7 +125,8 @@ struct Run<'a> {
     /// `None`: the node does not run.
     system: Option<&'a System>,
     network: Network,
-    /// Whether the server is for development. Then it has no DNS records, and the probes go to its listeners.
+    /// Whether the server is for development. Then it has no DNS records, and the probes
+    /// go to its listeners.
     is_local: bool,
     findings: RefCell<Vec<Finding>>,
 }

@@ -153,7 +153,8 @@ pub(super) fn local_address(listener: &Listener) -> SocketAddr {
     SocketAddr::new(ip, listener.address.port())
 }
 
-/// Connects to a listener of this node. If this machine is one of the listener's proxies, it sends a PROXY header.
+/// Connects to a listener of this node. If this machine is one of the listener's proxies, it
+/// sends a PROXY header.
 pub(super) async fn connect_locally(listener: &Listener) -> io::Result<Stream> {
     // A listener on [::] also accepts IPv4, and a machine can lack the address ::1.
     let four = SocketAddr::from((Ipv4Addr::LOCALHOST, listener.address.port()));

@@ -1,4 +1,5 @@
-//! Connects to the endpoints of this server as clients, browsers, other servers and certificate authorities do.
+//! Connects to the endpoints of this server as clients, browsers, other servers and
+//! certificate authorities do.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
@@ -330,7 +331,8 @@ async fn open_stream(stream: &mut Stream, namespace: &str, to: &str) -> io::Resu
     }
 }
 
-/// Pings another domain by federation (XEP-0199). The rules of federation decide where the node may connect.
+/// Pings another domain by federation (XEP-0199). The rules of federation decide where
+/// the node may connect.
 pub async fn ping(system: &System, domain: BareJid) -> Finding {
     let options = &*system.options();
     let failed = |why: &str, fix| {

@@ -1,4 +1,5 @@
-//! Asks each STUN server for a binding (RFC 8489), and each TURN server for an allocation (RFC 8656) with the shared secret.
+//! Asks each STUN server for a binding (RFC 8489), and each TURN server for an allocation
+//! (RFC 8656) with the shared secret.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -153,7 +154,8 @@ async fn check_server(run: &Run<'_>, uri: &str, server: &CallServer, secret: Opt
     }
 }
 
-/// Probes the first address of a server, and returns that address with the outcome. IPv4 comes first.
+/// Probes the first address of a server, and returns that address with the
+/// outcome. IPv4 comes first.
 async fn probe(
     run: &Run<'_>,
     server: &CallServer,

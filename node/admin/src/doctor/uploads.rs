@@ -1,4 +1,5 @@
-//! Uploads a small file through this node, downloads it through every node and through the public URL, and deletes it.
+//! Uploads a small file through this node, downloads it through every node and through the public
+//! URL, and deletes it.
 
 use std::io;
 
@@ -216,7 +217,8 @@ fn accepts(upload: &Upload, put: &str) -> bool {
     verify().is_some()
 }
 
-/// A listener of this node for files. One that takes only requests of an HTTPS proxy cannot be probed.
+/// A listener of this node for files. One that takes only requests of an HTTPS
+/// proxy cannot be probed.
 fn listener(config: &Config) -> Option<&Listener> {
     let mut shared = config
         .listeners(Kind::Http)
@@ -243,7 +245,8 @@ async fn download(
     }
 }
 
-/// Sends a request to a listener of this node, or else to the host of the URL. Other checks verify this server's certificates.
+/// Sends a request to a listener of this node, or else to the host of the URL. Other checks verify
+/// this server's certificates.
 async fn send(
     network: &Network,
     listener: Option<&Listener>,

@@ -1,4 +1,5 @@
-//! Removes addresses from the administrators of stored domains, so that the next user of an address has no role.
+//! Removes addresses from the administrators of stored domains, so that the next user of an
+//! address has no role.
 
 use std::sync::Arc;
 
@@ -9,7 +10,8 @@ use serde_json::Value;
 use super::{DomainAdmin, DomainError};
 use muster_runtime::domains::StoredDomains;
 
-/// Serves the removals of accounts as long as the node runs. A removal that gets no confirmation is repeated.
+/// Serves the removals of accounts as long as the node runs. A removal that gets no
+/// confirmation is repeated.
 pub fn start(system: System, stored: Arc<StoredDomains>) {
     let (sender, mut requests) = tokio::sync::mpsc::channel(1);
     system.remove_administrators_with(sender);

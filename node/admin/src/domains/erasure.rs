@@ -1,7 +1,9 @@
-//! Erases the data of removed domains. The owner of a domain's name on the ring does it, and every step can be repeated.
+//! Erases the data of removed domains. The owner of a domain's name on the ring does it, and every
+//! step can be repeated.
 //!
-//! The record of the domain goes last. So another node continues after a crash, and the name is not free before.
-//! Each site erases its own part. The primary site removes the record after all others have finished.
+//! The record of the domain goes last. So another node continues after a crash, and the name is
+//! not free before. Each site erases its own part. The primary site removes the record after all
+//! others have finished.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -120,7 +122,8 @@ fn removals(owner: &str) -> Vec<Write> {
 }
 
 impl Erasure<'_> {
-    /// Fails during a legal hold, and if another node has the task or has finished it. The name can belong to a new domain by then.
+    /// Fails during a legal hold, and if another node has the task or has finished it. The name can
+    /// belong to a new domain by then.
     fn check(&self) -> Result<(), DomainError> {
         if self.admin.system.options().holds_part_of(self.domain) {
             return Err(unfinished(muster_proto::archive::HELD));
@@ -134,7 +137,8 @@ impl Erasure<'_> {
             .ok_or_else(|| unfinished("another node has the task"))
     }
 
-    /// Fails when the turn is over. Only a step that has erased something asks, so each turn makes progress.
+    /// Fails when the turn is over. Only a step that has erased something asks, so each
+    /// turn makes progress.
     fn check_turn(&self) -> Result<(), DomainError> {
         (self.began.elapsed() < TURN_TIME_MAX)
             .then_some(())
@@ -203,7 +207,8 @@ impl Erasure<'_> {
             writes.retain(|write| is_primary || !copy::is_copied(write.key().collection));
             self.write(writes).await?;
         }
-        // Each node assigns the last counts of the domain to this tenant, before the name can have another holder.
+        // Each node assigns the last counts of the domain to this tenant, before the name can
+        // have another holder.
         if !self.admin.notify().await {
             return Err(unfinished("a node has not confirmed the erasure"));
         }
@@ -401,7 +406,8 @@ impl Erasure<'_> {
         Ok(())
     }
 
-    /// Queues the imported files that have no account for deletion, as [`accounts::files`] does for an account.
+    /// Queues the imported files that have no account for deletion, as [`accounts::files`]
+    /// does for an account.
     async fn discard_imported_files(&self) -> Result<(), DomainError> {
         let (name, storage) = (&self.domain.name, self.admin.system.storage());
         let oldest = || {
@@ -426,7 +432,8 @@ impl Erasure<'_> {
         Ok(())
     }
 
-    /// Waits for the files that are due. Deletions that must be repeated later, or wait for a legal hold, move to the queue of the first domain.
+    /// Waits for the files that are due. Deletions that must be repeated later, or wait for a legal
+    /// hold, move to the queue of the first domain.
     async fn hand_over_files(&self) -> Result<(), DomainError> {
         let options = &*self.admin.system.options();
         let first = options

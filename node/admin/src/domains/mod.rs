@@ -1,4 +1,5 @@
-//! Operations of administrators on domains: add, change, suspend, resume and remove. Each ends when all nodes know its result.
+//! Operations of administrators on domains: add, change, suspend, resume and remove. Each ends when
+//! all nodes know its result.
 
 pub mod administrators;
 pub mod erasure;
@@ -157,8 +158,8 @@ impl DomainAdmin<'_> {
         .await
     }
 
-    /// Suspends or resumes a domain, or begins its removal. A removal can be repeated, and cannot be undone.
-    /// Only a suspension has a `reason`, which replaces an earlier one.
+    /// Suspends or resumes a domain, or begins its removal. A removal can be repeated, and cannot
+    /// be undone. Only a suspension has a `reason`, which replaces an earlier one.
     pub async fn set_state(
         &self,
         name: &str,
@@ -227,7 +228,8 @@ impl DomainAdmin<'_> {
         Ok(())
     }
 
-    /// Makes all nodes read the changes. Returns whether all have confirmed. The others read the changes by themselves.
+    /// Makes all nodes read the changes. Returns whether all have confirmed. The others read the
+    /// changes by themselves.
     async fn notify(&self) -> bool {
         query_all(&self.system, &rpc::ReadDomains)
             .await

@@ -10,10 +10,12 @@ use muster_runtime::domains::{CERTIFICATE, DomainRecord, StoredDomains, WITH_SEC
 
 /// The size of the settings of a domain as JSON, in bytes, without secrets and certificates.
 const SETTINGS_BYTES_MAX: usize = 16 * 1024;
-/// The addresses of rooms, nodes and files contain these names, so only a new domain can choose them.
+/// The addresses of rooms, nodes and files contain these names, so only a new
+/// domain can choose them.
 const FIXED: [&str; 4] = ["name", "conference", "pubsub", "upload"];
 
-/// The record after a JSON merge patch (RFC 7396). Secrets and the certificate are encrypted, and leave the settings.
+/// The record after a JSON merge patch (RFC 7396). Secrets and the certificate are encrypted, and
+/// leave the settings.
 pub(super) fn apply(
     stored: &StoredDomains,
     name: &str,
@@ -103,7 +105,8 @@ pub(super) fn check(
     Ok(record)
 }
 
-/// The settings and the sealed secrets of a record, with the keys that a domain has among the cluster's settings.
+/// The settings and the sealed secrets of a record, with the keys that a domain has among the
+/// cluster's settings.
 fn flat_keys(name: &str, record: &DomainRecord) -> Values {
     let secrets = record.secrets.iter().flat_map(|(purpose, sealed)| {
         WITH_SECRETS.map(|section| {
@@ -128,7 +131,8 @@ fn take_secrets(
 ) -> Result<(), DomainError> {
     for (source, table) in sources {
         let Some(table) = table.as_object_mut() else {
-            // An array would also be read as the settings of a source, with paths of files among them.
+            // An array would also be read as the settings of a source, with paths
+            // of files among them.
             match table.is_null() {
                 true => continue,
                 false => return Err(Invalid(format!("{section}.{source} must be an object"))),

@@ -1,7 +1,8 @@
 //! Imports and restores that an administrator requests through the API, and that a node runs.
 //!
-//! The store has one request: the latest, with its result. The owner of a singleton task runs its command as a child process
-//! (`runner`). So the work has the same code, lock and progress as on the command line, and the next owner continues it.
+//! The store has one request: the latest, with its result. The owner of a singleton task runs its
+//! command as a child process (`runner`). So the work has the same code, lock and progress as on
+//! the command line, and the next owner continues it.
 
 mod runner;
 pub mod sources;
@@ -106,7 +107,8 @@ pub struct ImportRequest {
     node: Option<String>,
     /// The number of runs. It rises when a node continues the work of another one.
     runs: u32,
-    /// The text that the command has printed, once it has ended. The middle of a text above 32 KiB is left out.
+    /// The text that the command has printed, once it has ended. The middle of a text above
+    /// 32 KiB is left out.
     report: String,
     /// The reason of a failure. Null in all other states.
     error: Option<String>,
@@ -131,7 +133,8 @@ impl ImportRequest {
     }
 }
 
-/// The query whether a run may still work. It may not after a stop, a later request, or the takeover by another node.
+/// The query whether a run may still work. It may not after a stop, a later request, or the
+/// takeover by another node.
 pub fn is_current(run: u64) -> Select<bool> {
     REQUEST
         .get(CLUSTER)
@@ -150,7 +153,8 @@ pub async fn latest(system: &System) -> std::result::Result<Option<ImportRequest
         .and_then(|stored| stored.request))
 }
 
-/// Stores the request for an import or a restore. The caller has found its source with [`sources::path_of`].
+/// Stores the request for an import or a restore. The caller has found its source with
+/// [`sources::path_of`].
 ///
 /// # Errors
 /// Another request is unfinished, or the store has failed.
@@ -247,7 +251,8 @@ pub async fn stop(system: &System) -> Result<()> {
     Ok(())
 }
 
-/// A warning if the latest request has failed. The refusal of a dry run is its answer, and gives none.
+/// A warning if the latest request has failed. The refusal of a dry run is its
+/// answer, and gives none.
 pub(crate) fn warning(request: ImportRequest) -> Option<Finding> {
     if request.work.dry_run {
         return None;

@@ -1,6 +1,8 @@
-//! The task that runs the command of a request. The command is a child process, so no source can exhaust or crash the node.
+//! The task that runs the command of a request. The command is a child process, so no source can
+//! exhaust or crash the node.
 //!
-//! A node first stores the number of its run. The command of an earlier run then takes no lock, or gives its lock up.
+//! A node first stores the number of its run. The command of an earlier run then takes no lock, or
+//! gives its lock up.
 
 use std::fs::File;
 use std::io;
@@ -22,7 +24,8 @@ use super::{
     sources,
 };
 
-/// The environment variable that gives the command the number of its run. Names that begin with `MUSTER_` are settings.
+/// The environment variable that gives the command the number of its run. Names that begin with
+/// `MUSTER_` are settings.
 pub const RUN_VARIABLE: &str = "_MUSTER_IMPORT_RUN";
 
 /// The interval at which the owner reads the request.
@@ -37,7 +40,8 @@ const RUNS_MAX: u32 = 5;
 const REPORT_BYTES_MAX: u64 = 32 * 1024;
 /// The length of a stored error, in characters.
 const ERROR_CHARS_MAX: usize = 1_000;
-/// SIGHUP, SIGINT and SIGTERM. A service manager or a terminal sends them to the node and to its children.
+/// SIGHUP, SIGINT and SIGTERM. A service manager or a terminal sends them to the node
+/// and to its children.
 const STOP_SIGNALS: [i32; 3] = [1, 2, 15];
 
 /// The result of a run.
@@ -136,7 +140,8 @@ fn claim(old: Option<&StoredRequest>, run: u64, config: &Config) -> Option<Store
     })
 }
 
-/// Runs the command. `None`: the run was stopped or taken over, or the node is ending. The error is a text for the operator.
+/// Runs the command. `None`: the run was stopped or taken over, or the node is ending. The error is
+/// a text for the operator.
 async fn execute(
     system: &System,
     config: &Config,
@@ -296,7 +301,8 @@ impl Drop for RunningCommand {
         let Some(mut child) = self.child.take() else {
             return;
         };
-        // A killed process can stay in a call to a shared file system, so another thread waits for it.
+        // A killed process can stay in a call to a shared file system, so another
+        // thread waits for it.
         if child.kill().is_ok() {
             drop(actix_rt::task::spawn_blocking(move || child.wait()));
         }

@@ -1,6 +1,8 @@
-//! The import directory, `admin.import_directory`. A request can name only an entry of this directory.
+//! The import directory, `admin.import_directory`. A request can name only an entry
+//! of this directory.
 //!
-//! The readers of `muster_import` keep that limit inside a source: they follow no symbolic link, and no include that leads upwards.
+//! The readers of `muster_import` keep that limit inside a source: they follow no symbolic link,
+//! and no include that leads upwards.
 
 use std::fs::{DirEntry, File};
 use std::io::{self, Read};
@@ -58,7 +60,8 @@ pub async fn list(config: &Config) -> Result<Vec<ImportSource>> {
 /// The absolute path of the source of an import or a restore.
 ///
 /// # Errors
-/// The name is no readable file or directory directly in the import directory. Or a restore names no backup, or no address.
+/// The name is no readable file or directory directly in the import directory. Or a restore names
+/// no backup, or no address.
 pub async fn path_of(config: &Config, work: &ImportWork) -> Result<PathBuf> {
     let (name, is_restore) = (work.source.clone(), work.kind == ImportKind::Restore);
     // Without `--only`, the command would restore the whole store.
@@ -105,7 +108,8 @@ pub async fn path_of(config: &Config, work: &ImportWork) -> Result<PathBuf> {
     .await
 }
 
-/// Runs a function with the canonical path of the directory. It has its own thread, because a shared file system can block.
+/// Runs a function with the canonical path of the directory. It has its own thread, because a
+/// shared file system can block.
 async fn in_directory<T: Send + 'static>(
     config: &Config,
     work: impl FnOnce(&Path) -> Result<T> + Send + 'static,

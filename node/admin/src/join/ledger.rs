@@ -1,7 +1,9 @@
-//! The join tokens that have not expired. They are one document in the store, which changes by compare-and-set.
+//! The join tokens that have not expired. They are one document in the store, which changes
+//! by compare-and-set.
 //!
-//! The document has only an HMAC of each token under the cluster key. So access to the store neither reveals nor creates a token,
-//! and a rotation of the key revokes all tokens. A stand-alone node has no cluster key, and uses the server secret.
+//! The document has only an HMAC of each token under the cluster key. So access to the store
+//! neither reveals nor creates a token, and a rotation of the key revokes all tokens. A stand-alone
+//! node has no cluster key, and uses the server secret.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -29,7 +31,8 @@ const TOKENS_MAX: usize = 256;
 const OWNER: &str = "cluster";
 
 table! {
-    /// The tokens by their ids. A damaged document has no valid tokens, and the next token replaces it.
+    /// The tokens by their ids. A damaged document has no valid tokens, and the next
+    /// token replaces it.
     pub(crate) JOIN_TOKENS: Document<Entries> = "join-tokens", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false, flags: [Access]
 }
@@ -90,7 +93,8 @@ pub(crate) struct TokenRecord {
 }
 
 impl TokenRecord {
-    /// The record of a token for a node, or for the site with this name. A stand-alone node has no `credentials`.
+    /// The record of a token for a node, or for the site with this name. A stand-alone node
+    /// has no `credentials`.
     pub(crate) fn of(
         system: &System,
         credentials: Option<&Credentials>,
@@ -163,7 +167,8 @@ impl TokenRecord {
         update(&*self.storage, add).await
     }
 
-    /// Checks that the token can be used, and returns its site. The sender is not authenticated, so errors name no internal host.
+    /// Checks that the token can be used, and returns its site. The sender is not authenticated, so
+    /// errors name no internal host.
     pub(crate) async fn check(&self) -> Result<Option<Site>, String> {
         let read = JOIN_TOKENS.get(OWNER).read(&*self.storage).await;
         let read =
@@ -179,7 +184,8 @@ impl TokenRecord {
         Ok(entry.site)
     }
 
-    /// Uses up the token for the node or the site with this name. Of concurrent calls on any nodes, one succeeds.
+    /// Uses up the token for the node or the site with this name. Of concurrent calls on any
+    /// nodes, one succeeds.
     pub(crate) async fn spend(&self, name: &str, link: Option<SocketAddr>) -> Result<(), String> {
         let usage = Usage {
             node: name.to_owned(),
@@ -237,7 +243,8 @@ pub(crate) async fn revoke(storage: &dyn Storage, site: &str) -> Result<(), Stri
     update(storage, remove).await
 }
 
-/// Applies an idempotent change to the tokens that have not expired. After an error of `change`, nothing is written.
+/// Applies an idempotent change to the tokens that have not expired. After an error of `change`,
+/// nothing is written.
 async fn update(
     storage: &dyn Storage,
     change: impl Fn(&mut Entries) -> Result<(), String>,

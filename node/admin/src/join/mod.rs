@@ -1,7 +1,9 @@
-//! Gives a new machine the credentials and the settings of the cluster, in exchange for a single-use token.
+//! Gives a new machine the credentials and the settings of the cluster, in exchange for
+//! a single-use token.
 //!
-//! The machine connects to the link listener of any node and sends a preamble. The node answers with one byte, and TLS begins.
-//! Then both exchange JSON: [`Proof`], [`Offer`], [`Claim`], [`Grant`]. Only the claim uses up the token.
+//! The machine connects to the link listener of any node and sends a preamble. The node answers
+//! with one byte, and TLS begins. Then both exchange JSON: [`Proof`], [`Offer`], [`Claim`],
+//! [`Grant`]. Only the claim uses up the token.
 
 pub(crate) mod ledger;
 pub mod server;
@@ -45,7 +47,8 @@ pub struct Offer {
     pub settings: WrittenSettings,
     /// The gossip addresses of the members.
     pub seeds: Vec<SocketAddr>,
-    /// A temporary file in the directory of uploads. The machine sees it if it shares that directory.
+    /// A temporary file in the directory of uploads. The machine sees it if it
+    /// shares that directory.
     pub upload_marker: Option<PathBuf>,
 }
 
@@ -54,7 +57,8 @@ pub struct Offer {
 pub struct Claim {
     /// The name of the new node.
     pub node: String,
-    /// The address of its link listener. `None`: the node has its settings already, and may be a member that is down.
+    /// The address of its link listener. `None`: the node has its settings already, and may be a
+    /// member that is down.
     pub link: Option<SocketAddr>,
     /// PEM. The private key stays on the machine.
     pub public_key: String,

@@ -43,7 +43,8 @@ const RATE: Rate = Rate {
     tokens: 20,
     period: Duration::from_secs(60),
 };
-/// The rate limit for attempts from all addresses. It bounds the handshakes, the log lines and the number of token buckets.
+/// The rate limit for attempts from all addresses. It bounds the handshakes, the log lines and the
+/// number of token buckets.
 const TOTAL_RATE: Rate = Rate {
     tokens: 600,
     period: Duration::from_secs(60),
@@ -107,7 +108,8 @@ pub async fn create_token(
     })
 }
 
-/// Gives the administrators' state the credentials of the node, and returns the connections for [`serve`].
+/// Gives the administrators' state the credentials of the node, and returns the
+/// connections for [`serve`].
 pub fn attach(
     config: &Config,
     cluster: &mut muster_cluster::Config,
@@ -142,7 +144,8 @@ pub fn serve(system: System, state: Arc<AdminState>, mut requests: Requests) {
                 && total.take(1, &TOTAL_RATE, now);
             let Some(permit) = permits.clone().try_acquire_owned().ok().filter(|_| is_allowed) else {
                 use std::io::{Read, Write};
-                // The socket does not block. Unread input would turn the close into a reset, which discards the answer.
+                // The socket does not block. Unread input would turn the close into a reset, which
+                // discards the answer.
                 let _ = tcp.read(&mut [0; 64]).and_then(|_| tcp.write(&[RATE_LIMITED]));
                 muster_cluster::muster_link_refused_total("busy").increment(1);
                 continue;
@@ -188,7 +191,8 @@ impl Attempt {
         Ok((stream, proof))
     }
 
-    /// TLS 1.3 with the certificate of this node. The chain has the certificate authority, whose fingerprint is in the token.
+    /// TLS 1.3 with the certificate of this node. The chain has the certificate authority, whose
+    /// fingerprint is in the token.
     fn tls_session(&self) -> Fallible<Ssl> {
         let (authority, cluster) = (
             self.credentials.authority()?,
@@ -229,7 +233,8 @@ impl Attempt {
         answer(stream, grant.await).await
     }
 
-    /// The configuration as the file has it now. An operator may have corrected it for the new machine.
+    /// The configuration as the file has it now. An operator may have corrected it
+    /// for the new machine.
     fn current_config(&self) -> Fallible<Config> {
         let config = &self.credentials.config;
         Config::load(&std::path::absolute(&config.file)?).map_err(|_| {
@@ -241,7 +246,8 @@ impl Attempt {
         })
     }
 
-    /// Stores the keys of the cluster that only this node's file has, because the new node's file will have none.
+    /// Stores the keys of the cluster that only this node's file has, because the new node's
+    /// file will have none.
     async fn share_settings(&self, node: &str) -> Fallible<()> {
         let (config, storage) = (self.current_config()?, self.system.storage());
         muster_runtime::secrets::load_server_secret(&config)?;

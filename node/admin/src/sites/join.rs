@@ -1,4 +1,5 @@
-//! Both sides of `muster site join`. The new site sends its token and a public key, and gets a certificate and the table.
+//! Both sides of `muster site join`. The new site sends its token and a public key, and gets a
+//! certificate and the table.
 
 use std::sync::Arc;
 
@@ -166,7 +167,8 @@ async fn check_application(
     }
 }
 
-/// Makes this cluster a site, or renews the certificate of this site. Returns the local accounts that it has removed.
+/// Makes this cluster a site, or renews the certificate of this site. Returns the local accounts
+/// that it has removed.
 pub async fn join(
     system: &System,
     config: &muster_config::Sites,
@@ -247,7 +249,8 @@ pub async fn join(
     Ok(administrators)
 }
 
-/// The accounts of a fresh cluster: `muster init` creates an administrator. Any other address may exist at another site, too.
+/// The accounts of a fresh cluster: `muster init` creates an administrator. Any other address may
+/// exist at another site, too.
 async fn unused_administrators(system: &System) -> Result<Vec<String>, String> {
     let names = local_names(system, "", ADMINISTRATORS_MAX + 1).await?;
     let options = &*system.options();

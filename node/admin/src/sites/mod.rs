@@ -1,4 +1,5 @@
-//! The membership of sites: the first site, tokens for further ones, removal and recovery. Errors are texts for the operator.
+//! The membership of sites: the first site, tokens for further ones, removal and recovery. Errors
+//! are texts for the operator.
 
 pub mod join;
 pub mod rotation;
@@ -47,14 +48,17 @@ const NO_SITE: &str = "this cluster is no site yet. To make it the primary site,
 pub struct SiteDescription {
     /// Lower-case letters, digits and hyphens.
     pub(crate) name: String,
-    /// Where other sites reach its nodes, each as `host:port`. An existing site keeps its addresses if the list is empty.
+    /// Where other sites reach its nodes, each as `host:port`. An existing site keeps its addresses
+    /// if the list is empty.
     #[serde(default)]
     pub(crate) addresses: Vec<String>,
-    /// The start of the names that the site can create during a cut. Default: the name and a hyphen.
+    /// The start of the names that the site can create during a cut. Default: the
+    /// name and a hyphen.
     pub(crate) prefix: Option<String>,
     /// Only for a token: its lifetime, 1 to 1440. Default: 60.
     pub(crate) minutes: Option<u64>,
-    /// Only for the primary site: replace the certificate authority. All other sites must then join again.
+    /// Only for the primary site: replace the certificate authority. All other sites
+    /// must then join again.
     #[serde(default)]
     pub(crate) new_authority: bool,
 }
@@ -141,7 +145,8 @@ fn next_serial(site: &Site) -> u64 {
         .max(site.certificate.saturating_add(1))
 }
 
-/// Makes this cluster the primary site, or changes the addresses or the certificate authority of the primary site.
+/// Makes this cluster the primary site, or changes the addresses or the certificate authority
+/// of the primary site.
 pub async fn init(system: &System, description: &SiteDescription) -> Result<(), String> {
     check_nodes(system)?;
     let before = stored_table(system)
@@ -188,7 +193,8 @@ pub async fn init(system: &System, description: &SiteDescription) -> Result<(), 
         .map_err(describe)
 }
 
-/// Creates the token for a site, and returns it with its expiry. An existing site gets its new addresses at once.
+/// Creates the token for a site, and returns it with its expiry. An existing site gets its new
+/// addresses at once.
 pub async fn add(
     system: &System,
     state: &AdminState,
@@ -408,9 +414,9 @@ pub async fn remove(
     })
 }
 
-/// Makes a copy of a site's store the current one: raises the generation, and removes the old members from the view.
-/// Returns the new entry and these members. No node may serve from this store.
-/// A store that another site has refused as outdated needs `is_forced`.
+/// Makes a copy of a site's store the current one: raises the generation, and removes the old
+/// members from the view. Returns the new entry and these members. No node may serve from this
+/// store. A store that another site has refused as outdated needs `is_forced`.
 pub async fn recover(
     cluster: &muster_cluster::Config,
     storage: &dyn Storage,

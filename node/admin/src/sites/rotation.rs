@@ -1,6 +1,8 @@
-//! Rotates the certificate authority of the sites and all their keys, in the steps of [`crate::rotation`].
+//! Rotates the certificate authority of the sites and all their keys, in the steps of
+//! [`crate::rotation`].
 //!
-//! Each site generates its own key. Only public keys and certificates cross the links between sites.
+//! Each site generates its own key. Only public keys and certificates cross the
+//! links between sites.
 
 use muster_actors::System;
 use muster_actors::storage::Batch;
@@ -26,7 +28,8 @@ pub struct SiteRotation {
     /// The serial number of the new certificates, which is also the fencing token.
     serial: u64,
     step: Step,
-    /// The certificate of the site for [`Step::Switch`], and otherwise that of the new certificate authority.
+    /// The certificate of the site for [`Step::Switch`], and otherwise that of the new
+    /// certificate authority.
     pem: String,
 }
 
@@ -100,7 +103,8 @@ pub async fn rotate(system: &System) -> Result<(), String> {
         .map_err(stopped)
 }
 
-/// Executes a step at this site, and gives its nodes the result. [`Step::Install`] returns the new public key.
+/// Executes a step at this site, and gives its nodes the result. [`Step::Install`] returns
+/// the new public key.
 pub async fn execute(
     system: &System,
     request: SiteRotation,

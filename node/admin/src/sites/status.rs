@@ -35,7 +35,8 @@ pub struct SiteStatus {
     pub is_me: bool,
     /// The worst state among the nodes of this site. `null` for this site itself.
     pub link: Option<LinkState>,
-    /// The last failure of the link. For this site itself: the reason why a node cannot accept other sites.
+    /// The last failure of the link. For this site itself: the reason why a node cannot
+    /// accept other sites.
     pub reason: Option<String>,
     /// The longest round-trip time among the nodes.
     pub round_trip_ms: Option<f64>,
@@ -52,7 +53,8 @@ pub(super) fn is_up(link: &LinkReport) -> bool {
     link.state == LinkState::Up
 }
 
-/// The worst report of each link among the nodes of this site. Its reason names the node, unless all nodes have that state.
+/// The worst report of each link among the nodes of this site. Its reason names the node, unless
+/// all nodes have that state.
 pub(crate) async fn links(system: &System) -> BTreeMap<SiteId, LinkReport> {
     let nodes = system.site().links.site_link_reports().await;
     let mut by_site = BTreeMap::<_, Vec<_>>::new();

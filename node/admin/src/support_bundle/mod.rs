@@ -1,6 +1,8 @@
-//! The support bundle: one archive with the state of all nodes of a cluster, for people who must not see its secrets or messages.
+//! The support bundle: one archive with the state of all nodes of a cluster, for people who must
+//! not see its secrets or messages.
 //!
-//! Each node redacts its own files before it sends them. The collecting node names the parts that it has not received.
+//! Each node redacts its own files before it sends them. The collecting node names the parts that
+//! it has not received.
 
 mod part;
 mod settings;
@@ -90,10 +92,12 @@ pub enum BundleError {
     Archive(#[from] io::Error),
 }
 
-/// Collects the files of this node and of all other members. It waits for a silent node until its request times out.
+/// Collects the files of this node and of all other members. It waits for a silent node until its
+/// request times out.
 ///
 /// # Errors
-/// This node is collecting another bundle, or the archive cannot be created. An absent node or store is no error.
+/// This node is collecting another bundle, or the archive cannot be created. An absent node or
+/// store is no error.
 pub async fn collect(sources: &NodeSources<'_>) -> Result<SupportBundle, BundleError> {
     let guard = sources
         .admin
@@ -121,8 +125,8 @@ pub async fn collect(sources: &NodeSources<'_>) -> Result<SupportBundle, BundleE
     Ok(packing.await.map_err(io::Error::other)??)
 }
 
-/// The bundle of a machine whose node does not answer. It has the version of this program and the settings of the file.
-/// `reason` enters the bundle, so it must quote no input.
+/// The bundle of a machine whose node does not answer. It has the version of this program and the
+/// settings of the file. `reason` enters the bundle, so it must quote no input.
 ///
 /// # Errors
 /// The archive cannot be created.
@@ -163,7 +167,8 @@ impl Contents {
         }
     }
 
-    /// Asks the other members at once, and derives the warnings of Health from the redacted answers.
+    /// Asks the other members at once, and derives the warnings of Health from
+    /// the redacted answers.
     async fn add_other_nodes(&mut self, system: &System) {
         let members = system.members().into_iter().map(|seen| seen.member);
         let others = members.filter(|member| member.node.as_str() != self.collector);

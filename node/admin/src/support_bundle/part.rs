@@ -1,4 +1,5 @@
-//! The files that one node contributes to a support bundle. They come from its memory, so they need no store and no lease.
+//! The files that one node contributes to a support bundle. They come from its memory, so they need
+//! no store and no lease.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The settings in a support bundle. Numbers and truth values stay. Text stays only for the keys of a list, so a new key is hidden.
+//! The settings in a support bundle. Numbers and truth values stay. Text stays only for the keys of
+//! a list, so a new key is hidden.
 
 use std::fmt::Write;
 
@@ -8,8 +9,8 @@ use crate::cluster_settings;
 use muster_config::{Config, HIDDEN, cluster_keys};
 use muster_runtime::settings::SettingsDocument;
 
-/// The keys whose text is shown, by section. They choose a mode, or name a machine, a domain or a directory.
-/// No key here may hold a URL, a user name, the address of a person or free text.
+/// The keys whose text is shown, by section. They choose a mode, or name a machine, a domain or a
+/// directory. No key here may hold a URL, a user name, the address of a person or free text.
 const SHOWN_KEYS: &[(&str, &[&str])] = &[
     ("archive", &["default"]),
     ("cluster", &["advertise", "name", "seeds"]),
@@ -61,7 +62,8 @@ const SHOWN_KEYS: &[(&str, &[&str])] = &[
     ("webhook", &["events"]),
 ];
 
-/// The beginnings of URLs that are shown. Each other part can be a secret, even the host name of a webhook.
+/// The beginnings of URLs that are shown. Each other part can be a secret, even the host
+/// name of a webhook.
 const SCHEMES: &[&str] = &[
     "files:",
     "http://",

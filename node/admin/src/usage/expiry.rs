@@ -1,4 +1,5 @@
-//! Bounds the records of past months. Every step can be repeated, so a new owner of the task begins again.
+//! Bounds the records of past months. Every step can be repeated, so a new owner of the
+//! task begins again.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use super::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(3_600);
-/// The age in months at which a month is closed. Nodes still write to the previous month, for example after an outage of the store.
+/// The age in months at which a month is closed. Nodes still write to the previous month, for
+/// example after an outage of the store.
 const CLOSING_AGE: u32 = 2;
 /// The number of past months that are kept.
 const MONTHS_MAX: u32 = 24;

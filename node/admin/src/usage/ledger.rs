@@ -1,6 +1,7 @@
 //! Stores the messages and the active accounts that this node has counted.
 //!
-//! A node writes its sum for the whole month, and not an increment. Active accounts are a set. So a repeated write doubles nothing.
+//! A node writes its sum for the whole month, and not an increment. Active accounts are a set. So a
+//! repeated write doubles nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -42,7 +43,8 @@ pub(crate) struct Ledger {
 /// The share of this node in one record. It changes only after the store has confirmed a write.
 #[derive(Default)]
 struct Tally {
-    /// The value of this node's field. `None`: this process has not read the value that earlier processes have left.
+    /// The value of this node's field. `None`: this process has not read the value that earlier
+    /// processes have left.
     stored_messages: Option<u64>,
     new_messages: u64,
     new_accounts: BTreeSet<BareJid>,
@@ -141,7 +143,8 @@ impl UsageRecorder {
         Ok(())
     }
 
-    /// Stores the accounts that are online at this node. A session can last a whole month without a login or a logout.
+    /// Stores the accounts that are online at this node. A session can last a whole month without a
+    /// login or a logout.
     async fn store_online_accounts(&self, month: Month) -> Result<(), StoreError> {
         let host = self.system.accounts();
         let options = self.system.options();
@@ -209,7 +212,8 @@ impl Tally {
     }
 }
 
-/// The field of an account. It outlives the account, so it does not show the address, and differs in each month.
+/// The field of an account. It outlives the account, so it does not show the address, and
+/// differs in each month.
 fn account_hash(month: Month, account: &BareJid) -> String {
     let digest = openssl::sha::sha256(format!("{month} {account}").as_bytes());
     HEXLOWER.encode(&digest[..HASH_BYTES])
@@ -221,7 +225,8 @@ async fn is_guest(address: &BareJid, host: &AccountService) -> bool {
     has_name_of_guest && !matches!(host.exists(address).await, Ok(Some(_)))
 }
 
-/// Adds the accounts that the record lacks. So only the first session of an account in a month causes a write.
+/// Adds the accounts that the record lacks. So only the first session of an account in a
+/// month causes a write.
 async fn store_accounts(
     record: &Record,
     addresses: &[BareJid],

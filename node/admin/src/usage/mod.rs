@@ -1,7 +1,9 @@
-//! The usage of each domain in each month, for invoices: active accounts, messages, and the bytes of archives and files.
+//! The usage of each domain in each month, for invoices: active accounts, messages, and the bytes
+//! of archives and files.
 //!
-//! The module `ledger` stores what the nodes count, `sampling` measures the bytes, `report` reads both, and `expiry` removes old months.
-//! The records belong to the cluster and not to the domain, so they outlive the removal of a domain.
+//! The module `ledger` stores what the nodes count, `sampling` measures the bytes, `report` reads
+//! both, and `expiry` removes old months. The records belong to the cluster and not to the domain,
+//! so they outlive the removal of a domain.
 
 mod expiry;
 mod ledger;
@@ -26,13 +28,15 @@ pub(crate) use sampling::measure;
 pub use sampling::{MeasuredPage, StoragePage};
 
 table! {
-    /// The months that have records. The value says whether the month is closed: its active accounts are only a number then.
+    /// The months that have records. The value says whether the month is closed: its active
+    /// accounts are only a number then.
     pub(crate) USAGE_MONTHS: Map<str, bool> = "usage-months", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
     /// The tenants that have records in a month, by [`Tenant::id`].
     pub(crate) USAGE_TENANTS: Map<str, ()> = "usage-tenants", Codec::EMPTY,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Paged];
-    /// The messages of a [`Record`], by the id of the node that has counted them. Only that node writes its field.
+    /// The messages of a [`Record`], by the id of the node that has counted them. Only that
+    /// node writes its field.
     USAGE_MESSAGES: Map<str, u64> = "usage-messages", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
     /// A hash of each active account of a [`Record`], until its month is closed.
@@ -43,11 +47,13 @@ table! {
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
 }
 
-/// A domain between its addition and its removal. A later domain with the same name is another tenant.
+/// A domain between its addition and its removal. A later domain with the same name
+/// is another tenant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Tenant {
     domain: String,
-    /// The time of the addition, in milliseconds since 1970. It is 0 for a domain of the configuration file.
+    /// The time of the addition, in milliseconds since 1970. It is 0 for a domain of the
+    /// configuration file.
     added: u64,
 }
 
@@ -97,7 +103,8 @@ impl Record {
         format!("usage/{}/{}", self.month, self.tenant.id())
     }
 
-    /// Adds the record to the lists. This precedes its first figure, so that reports and the expiry find each figure.
+    /// Adds the record to the lists. This precedes its first figure, so that reports and the
+    /// expiry find each figure.
     async fn list(&self, store: &impl Store) -> Result<(), StoreError> {
         let (owner, id) = (owner_of_month(self.month), self.tenant.id());
         if USAGE_TENANTS.contains(&owner, &id).read(store).await? {

@@ -29,15 +29,19 @@ pub struct UsageRow {
     site: Option<String>,
     /// The name of the domain. It can have been removed.
     domain: String,
-    /// When the domain was added, in milliseconds since 1970. It tells two holders of one name apart. Null for a domain of the configuration file.
+    /// When the domain was added, in milliseconds since 1970. It tells two holders of one name
+    /// apart. Null for a domain of the configuration file.
     added: Option<u64>,
     /// The accounts that had a session at any time of the month, without guests.
     active_accounts: u64,
-    /// The messages with content that its clients have sent, and those sent in its name through the API.
+    /// The messages with content that its clients have sent, and those sent in its
+    /// name through the API.
     messages: u64,
-    /// The largest sample of the archives of its accounts and rooms, in bytes. Null if the month has no sample.
+    /// The largest sample of the archives of its accounts and rooms, in bytes. Null if the
+    /// month has no sample.
     archive_bytes: Option<u64>,
-    /// The largest sample of its uploads that have not expired, in bytes. Null if the month has no sample.
+    /// The largest sample of its uploads that have not expired, in bytes. Null if the
+    /// month has no sample.
     file_bytes: Option<u64>,
     /// The time of the last sample, in milliseconds since 1970.
     sampled_at: Option<u64>,

@@ -1,7 +1,8 @@
 //! Measures the bytes of each domain's archives and files, in a pass over its accounts and rooms.
 //!
-//! The owner of a domain's name keeps the position and the sums in the store, so another node continues after its death.
-//! Any node measures a page of addresses. The store adds up the sizes, so no node reads a message.
+//! The owner of a domain's name keeps the position and the sums in the store, so another node
+//! continues after its death. Any node measures a page of addresses. The store adds up the sizes,
+//! so no node reads a message.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -38,7 +39,8 @@ const TASK: Singleton = Singleton {
 const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The shortest pause between two passes of one month.
 const PAUSE_MIN: Duration = Duration::from_secs(24 * 3_600);
-/// The pause after a pass is at least so many times its duration. So large archives take a bounded share of the store's time.
+/// The pause after a pass is at least so many times its duration. So large archives take a bounded
+/// share of the store's time.
 const PAUSE_FACTOR: u32 = 20;
 /// A node begins no further archive, or part of an archive, after this time in one request.
 const WORK_TIME_MAX: Duration = Duration::from_secs(2);
@@ -102,7 +104,8 @@ pub struct MeasuredPage {
     next: Option<Position>,
 }
 
-/// Runs the passes as long as the node runs. A suspended domain keeps its data, so it gets them too.
+/// Runs the passes as long as the node runs. A suspended domain keeps its data,
+/// so it gets them too.
 pub(super) fn start(system: &System, stored: Arc<StoredDomains>) {
     let names = |system: &System| {
         let domains = system.options().domains.iter();
@@ -122,7 +125,8 @@ pub(super) fn start(system: &System, stored: Arc<StoredDomains>) {
     });
 }
 
-/// Has one page measured, if a pass is in progress or due. The position and the sums change in one write, so no page counts twice.
+/// Has one page measured, if a pass is in progress or due. The position and the sums change in one
+/// write, so no page counts twice.
 async fn step(system: &System, tenant: Tenant) -> Outcome {
     let host = system.accounts();
     let domain = tenant.domain.clone();
@@ -261,7 +265,8 @@ impl Measurement {
         }
     }
 
-    /// Adds the sizes that the store keeps for an address. Its files count here unless the domain has a sum of its own.
+    /// Adds the sizes that the store keeps for an address. Its files count here unless the domain
+    /// has a sum of its own.
     async fn begin_address(&mut self, address: &str) -> Result<(), StoreError> {
         if !self.position.is_in_rooms && !domain_quota::is_counted(&self.domain) {
             self.bytes.files += self.file_bytes(address).await?;
@@ -274,7 +279,8 @@ impl Measurement {
         Ok(())
     }
 
-    /// The oldest part of an archive, as the last check of its limits has measured it. An archive without limits has no such size.
+    /// The oldest part of an archive, as the last check of its limits has measured it. An archive
+    /// without limits has no such size.
     async fn known_size(&self, address: &str) -> Result<Size, StoreError> {
         let Some(stored) = ARCHIVE_SIZE.get(address).read(&self.host).await? else {
             return Ok(Size::default());

@@ -1,4 +1,5 @@
-//! The arguments of a derived command: one for each parameter of its operation, and one for each member of the body.
+//! The arguments of a derived command: one for each parameter of its operation, and one for each
+//! member of the body.
 
 use clap::builder::{
     BoolishValueParser, NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser,
@@ -122,7 +123,8 @@ impl Field {
                 .required(self.is_required && default.is_none()),
         };
         let is_list = schema.is("array") || schema.is("object");
-        // A list is written as `--rooms a,b`. One that is renamed to the singular is written as `--address a b`.
+        // A list is written as `--rooms a,b`. One that is renamed to the singular is written
+        // as `--address a b`.
         let argument = match is_list {
             true if name == self.name && position.is_none() => {
                 argument.action(ArgAction::Append).value_delimiter(',')
@@ -158,7 +160,8 @@ impl Field {
         })
     }
 
-    /// The value from the command line, or the one that the command fixes. An empty word gives an empty list.
+    /// The value from the command line, or the one that the command fixes. An empty word
+    /// gives an empty list.
     pub(super) fn value(&self, command: &Definition, matches: &ArgMatches) -> Option<Value> {
         if !self.has_argument(command) {
             return lookup(command.fixed, self.name)

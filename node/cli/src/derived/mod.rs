@@ -1,5 +1,6 @@
-//! Builds and runs the commands of the table in `commands`. A derived command is one call of the API.
-//! Its arguments, their help and its output come from the OpenAPI document, so a new field of the API needs no edit here.
+//! Builds and runs the commands of the table in `commands`. A derived command is one call of the
+//! API. Its arguments, their help and its output come from the OpenAPI document, so a new field of
+//! the API needs no edit here.
 
 mod arguments;
 mod render;
@@ -23,7 +24,8 @@ use schema::{Schema, operation};
 /// Verbs of other programs, which are accepted in place of ours.
 const ALIASES: [(&str, &str); 3] = [("add", "create"), ("remove", "delete"), ("show", "info")];
 
-/// Adds the table's commands to the program, or to one of its commands. Those of the program are completed only when they are used.
+/// Adds the table's commands to the program, or to one of its commands. Those of the program are
+/// completed only when they are used.
 pub(super) fn extend(mut parent: Command) -> Command {
     let is_root = parent.get_name() == "muster";
     let prefix = if is_root {
@@ -63,7 +65,8 @@ pub(super) fn extend(mut parent: Command) -> Command {
             }
         });
     }
-    // Such a command has arguments of its own, as in `muster trace ADDRESS` and `muster trace list`.
+    // Such a command has arguments of its own, as in `muster trace ADDRESS` and
+    // `muster trace list`.
     if parent.has_subcommands()
         && parent
             .get_arguments()

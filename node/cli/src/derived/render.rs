@@ -44,7 +44,8 @@ fn cell(value: &Value, schema: Schema) -> String {
     }
 }
 
-/// A list as a table, without its empty columns. `columns` can name members of members, such as `error.text`. Default: all members.
+/// A list as a table, without its empty columns. `columns` can name members of members, such as
+/// `error.text`. Default: all members.
 pub(super) fn table(entries: &[Value], schema: Schema, columns: &str) -> String {
     let mut names: Vec<_> = columns.split_whitespace().collect();
     if names.is_empty() {

@@ -14,7 +14,8 @@ pub(super) fn parameter(segment: &str) -> Option<&str> {
     segment.strip_prefix('{')?.strip_suffix('}')
 }
 
-/// The path and the description of the operation of a call. The call can rename a parameter of the path, or give its value.
+/// The path and the description of the operation of a call. The call can rename a parameter of the
+/// path, or give its value.
 pub(super) fn operation(call: &str) -> (&'static str, &'static Value) {
     let (method, path) = call.split_once(' ').unwrap_or_default();
     let fits = |pattern: &str| {
@@ -87,7 +88,8 @@ impl Schema {
         )
     }
 
-    /// The members of an object, and whether each is required. Required ones come first, in the order of their declaration.
+    /// The members of an object, and whether each is required. Required ones come first, in the
+    /// order of their declaration.
     pub(super) fn members(self) -> Vec<(&'static str, Self, bool)> {
         let position = |name: &str| {
             elements(self.keyword("required"))

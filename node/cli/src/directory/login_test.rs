@@ -1,4 +1,5 @@
-//! `muster directory test`: runs a login step by step from this machine. It changes nothing, and needs no running node.
+//! `muster directory test`: runs a login step by step from this machine. It changes nothing, and
+//! needs no running node.
 
 use clap::Args;
 use jid::BareJid;

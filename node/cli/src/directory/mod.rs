@@ -12,7 +12,8 @@ use super::Failure;
 pub(super) enum Command {
     /// Run the login of a user at each server of the directory, and show each step and what failed
     Test(login_test::LoginTest),
-    /// Show the state of the synchronisation, a mass removal that waits, and skipped entries with their reasons
+    /// Show the state of the synchronisation, a mass removal that waits, and skipped entries
+    /// with their reasons
     Status(Domains),
     /// Synchronise users and groups now, and wait for the result
     Sync {
@@ -24,7 +25,8 @@ pub(super) enum Command {
     },
     /// Carry out the mass removal that waits for an administrator. The data of the users stays
     Confirm {
-        /// Only if the removal still has this number, which `status` shows. The number changes when the removal grows
+        /// Only if the removal still has this number, which `status` shows. The number changes
+        /// when the removal grows
         #[arg(long)]
         id: Option<u32>,
         #[command(flatten)]

@@ -28,7 +28,8 @@ pub(super) struct ClusterOptions {
     /// Start a cluster on this database, such as postgres://muster@db1:5432,db2:5432/muster
     #[arg(long, value_name = "URL")]
     postgres: Option<String>,
-    /// Start a cluster on this Redis server or Redis Cluster; several addresses are separated by commas
+    /// Start a cluster on this Redis server or Redis Cluster; several addresses are
+    /// separated by commas
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     redis: Vec<String>,
     /// The addresses of --redis are sentinels, and this is the name of their master

@@ -9,8 +9,8 @@ pub(super) const PORT: u16 = 3478;
 /// The first and the last UDP port of relayed calls.
 pub(super) const RELAY_PORTS: (u16, u16) = (49152, 65535);
 
-/// The networks that a call must not reach. Otherwise each user could send packets into the network of the server.
-/// The last IPv6 ranges contain IPv4 addresses: mapped, NAT64, Teredo and 6to4.
+/// The networks that a call must not reach. Otherwise each user could send packets into the network
+/// of the server. The last IPv6 ranges contain IPv4 addresses: mapped, NAT64, Teredo and 6to4.
 const DENIED_PEERS: [&str; 17] = [
     "0.0.0.0-0.255.255.255",
     "10.0.0.0-10.255.255.255",

@@ -35,7 +35,8 @@ impl NewFile {
     }
 }
 
-/// The files and directories that were created. Dropping it without [`Transaction::commit`] removes them.
+/// The files and directories that were created. Dropping it without
+/// [`Transaction::commit`] removes them.
 pub(crate) struct Transaction<'a> {
     owner: Option<&'a FileOwner>,
     files: Vec<PathBuf>,
@@ -126,7 +127,8 @@ impl<'a> Transaction<'a> {
 
 impl Drop for Transaction<'_> {
     fn drop(&mut self) {
-        // The command reports the error that has ended the transaction. A file that stays is named by the next attempt.
+        // The command reports the error that has ended the transaction. A file that stays is named
+        // by the next attempt.
         self.files
             .iter()
             .for_each(|file| drop(fs::remove_file(file)));

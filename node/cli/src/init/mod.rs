@@ -1,4 +1,5 @@
-//! `muster init`: writes the configuration and the secrets of a new server, and creates its first administrator.
+//! `muster init`: writes the configuration and the secrets of a new server, and creates its
+//! first administrator.
 
 mod cluster;
 mod coturn;
@@ -41,13 +42,15 @@ pub(super) struct Init {
     /// The part of user addresses after the @, such as chat.example.org
     #[arg(long)]
     domain: String,
-    /// The directory for the configuration. Data goes to DIR/data; with the default, to /var/lib/muster
+    /// The directory for the configuration. Data goes to DIR/data; with the default,
+    /// to /var/lib/muster
     #[arg(long, default_value = SYSTEM_DIRECTORY)]
     dir: PathBuf,
     /// The user name of the first administrator
     #[arg(long, value_name = "NAME", default_value = "admin")]
     admin: String,
-    /// Offer audio and video calls through coturn, and write its configuration [default HOST: the domain]
+    /// Offer audio and video calls through coturn, and write its configuration
+    /// [default HOST: the domain]
     #[arg(long, value_name = "HOST")]
     turn: Option<Option<String>>,
     #[command(flatten)]
@@ -88,7 +91,8 @@ struct NetworkOptions {
     /// The address to listen on [default: all]
     #[arg(long, value_name = "IP")]
     listen: Option<IpAddr>,
-    /// The public address for the DNS records and coturn, if the machine is behind NAT; once for IPv4 and once for IPv6
+    /// The public address for the DNS records and coturn, if the machine is behind NAT; once for
+    /// IPv4 and once for IPv6
     #[arg(long, value_name = "IP")]
     public_address: Vec<IpAddr>,
     /// The port of the web chat, invitations and files
@@ -132,7 +136,8 @@ pub(super) fn run(init: &Init) -> Result<(), Failure> {
         check_unused(&config)?;
     }
     if is_store_missing(&config) {
-        // An empty file is an empty database. SQLite gives its other files the owner and the mode of this one.
+        // An empty file is an empty database. SQLite gives its other files the owner and
+        // the mode of this one.
         transaction.add(&NewFile::secret(config.storage.path.clone(), String::new()))?;
     }
     let link = first_administrator(&config, plan.admin.as_str())?;
@@ -144,7 +149,8 @@ pub(super) fn run(init: &Init) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Refuses a shared store that other nodes use or have used. Their secrets differ from the new ones.
+/// Refuses a shared store that other nodes use or have used. Their secrets differ
+/// from the new ones.
 fn check_unused(config: &Config) -> Result<(), Failure> {
     match with_store(config, async |storage| {
         storage.register().load().await.map_err(to_failure)
@@ -159,7 +165,8 @@ fn check_unused(config: &Config) -> Result<(), Failure> {
 
 fn new_files(plan: &Plan<'_>) -> Vec<NewFile> {
     let mut files = vec![NewFile::public(plan.config_file(), settings::text(plan))];
-    // An existing secret has sealed the records of an existing database. A purge of the package keeps both.
+    // An existing secret has sealed the records of an existing database. A purge of the
+    // package keeps both.
     let server_secret = plan.directory.join(settings::AUTH_SECRET);
     if !server_secret.exists() {
         files.push(NewFile::secret(server_secret, random_secret()));
@@ -178,7 +185,8 @@ fn new_files(plan: &Plan<'_>) -> Vec<NewFile> {
     files
 }
 
-/// Creates the account with a password that nobody knows, and a link that sets another. An existing account keeps its password.
+/// Creates the account with a password that nobody knows, and a link that sets another. An existing
+/// account keeps its password.
 fn first_administrator(config: &Config, admin: &str) -> Result<PasswordLink, Failure> {
     with_users(config, async |users| {
         match users.add(admin, &random_secret()).await {

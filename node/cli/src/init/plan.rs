@@ -119,7 +119,8 @@ fn parse_domain(option: &str, text: &str) -> Result<(String, String), Failure> {
         })
 }
 
-/// The addresses from which this machine reaches other networks. Connecting a UDP socket sends nothing.
+/// The addresses from which this machine reaches other networks. Connecting a UDP
+/// socket sends nothing.
 fn local_addresses(listen: IpAddr) -> Vec<IpAddr> {
     if !listen.is_unspecified() {
         return vec![listen];

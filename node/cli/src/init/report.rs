@@ -1,4 +1,5 @@
-//! The output of `muster init`: the written files, DNS records, firewall ports, and the next commands.
+//! The output of `muster init`: the written files, DNS records, firewall ports, and
+//! the next commands.
 
 use std::path::PathBuf;
 
@@ -59,7 +60,8 @@ fn indent(lines: impl IntoIterator<Item = String>) -> String {
         .collect()
 }
 
-/// The records in the format of a zone file. Direct TLS (XEP-0368) has the better priority, because it saves round trips.
+/// The records in the format of a zone file. Direct TLS (XEP-0368) has the better priority, because
+/// it saves round trips.
 fn dns_records(plan: &Plan<'_>) -> Vec<String> {
     let (host, ports) = (&plan.host, &plan.options.network);
     let names = ["", "conference.", "pubsub.", "upload."].map(|service| format!("{service}{host}"));

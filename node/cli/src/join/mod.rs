@@ -32,13 +32,15 @@ use settings::{FILE, Machine, NodeSettings};
 pub(super) struct Join {
     /// The token that `muster cluster invite` has printed; "-" reads it from standard input
     token: String,
-    /// The directory for the configuration. Data goes to DIR/data; with the default, to /var/lib/muster
+    /// The directory for the configuration. Data goes to DIR/data; with the default,
+    /// to /var/lib/muster
     #[arg(long, default_value = SYSTEM_DIRECTORY)]
     dir: PathBuf,
     /// The name of this node [default: the host name]
     #[arg(long)]
     name: Option<String>,
-    /// The address at which other nodes reach this one [default: the address from which it reaches them]
+    /// The address at which other nodes reach this one
+    /// [default: the address from which it reaches them]
     #[arg(long, value_name = "IP")]
     advertise: Option<IpAddr>,
     /// The roles of this node, separated by commas [default: edge,core]
@@ -50,7 +52,8 @@ pub(super) struct Join {
     /// Add this number to all ports, for a further node on one machine
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     port_offset: u16,
-    /// Give a setting another value on this node, such as node.weight=200 or listener.0.address=10.0.0.2:5222
+    /// Give a setting another value on this node, such as node.weight=200 or
+    /// listener.0.address=10.0.0.2:5222
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_setting)]
     set: Vec<(String, Value)>,
     /// Replace only the credentials of the node in DIR, which was down during a rotation

@@ -97,7 +97,8 @@ impl NodeSettings {
         Ok(node)
     }
 
-    /// Replaces the addresses of the other machine by that of this one, and adds the offset to all ports.
+    /// Replaces the addresses of the other machine by that of this one, and adds the
+    /// offset to all ports.
     fn move_listeners(&mut self, machine: &Machine<'_>) -> Result<(), Failure> {
         for (index, (kind, address)) in self.listeners().into_iter().enumerate() {
             let is_own = !address.ip().is_loopback() && !machine.has_other_node
@@ -154,7 +155,8 @@ impl NodeSettings {
     }
 }
 
-/// The name of the copy of a file: its own name, with a number in front if another file has that name.
+/// The name of the copy of a file: its own name, with a number in front if another
+/// file has that name.
 fn copy_name(copies: &mut BTreeMap<String, String>, source: String) -> String {
     let own = Path::new(&source)
         .file_name()

@@ -1,4 +1,5 @@
-//! `muster journal export`: the records that name a user, and the messages of rooms while the user was an occupant or a member.
+//! `muster journal export`: the records that name a user, and the messages of rooms while the user
+//! was an occupant or a member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,8 @@ use super::texts::{self, Text};
 use super::{Input, Journal, records, require_intact, stamp};
 use crate::{Failure, output};
 
-/// What an export cannot contain, although all its records are verified. Its reader may not have the manual.
+/// What an export cannot contain, although all its records are verified. Its reader may
+/// not have the manual.
 const OMISSIONS: [&str; 6] = [
     "Earlier messages that the user has read later: the history that a room sends on joining, and messages from archives. \
      The export can lack them, so it does not prove that the user has never seen a message.",

@@ -1,4 +1,5 @@
-//! `muster journal`: reads the heads of a journal from the store, and checks and exports the records that its receiver has kept.
+//! `muster journal`: reads the heads of a journal from the store, and checks and exports the
+//! records that its receiver has kept.
 
 mod export;
 mod records;
@@ -45,10 +46,12 @@ pub(super) enum Command {
 pub(super) struct Input {
     /// The name of the webhook
     name: String,
-    /// Files with the records, as JSON objects or arrays, in any order. For the built-in receiver: its URL
+    /// Files with the records, as JSON objects or arrays, in any order. For the
+    /// built-in receiver: its URL
     #[arg(required = true)]
     records: Vec<String>,
-    /// Compare with this output of `muster journal heads`, in place of the store. Repeat it for each site
+    /// Compare with this output of `muster journal heads`, in place of the store.
+    /// Repeat it for each site
     #[arg(long, value_name = "FILE")]
     heads: Vec<PathBuf>,
     /// Check only the records after this earlier output of `muster journal heads`

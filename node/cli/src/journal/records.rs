@@ -22,7 +22,8 @@ struct Part {
     data: String,
 }
 
-/// The events of a request. A repeated member is an error, because other programs can read the value that no hash covers.
+/// The events of a request. A repeated member is an error, because other programs can read the
+/// value that no hash covers.
 struct Body(Vec<Value>);
 
 impl<'de> Deserialize<'de> for Body {
@@ -58,7 +59,8 @@ impl<'de> Visitor<'de> for Body {
     }
 }
 
-/// Visits each record. A record that lacks a part is left out, so the verification finds it missing.
+/// Visits each record. A record that lacks a part is left out, so the
+/// verification finds it missing.
 pub(super) fn read(
     input: &Input,
     config: &Config,

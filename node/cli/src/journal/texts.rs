@@ -1,14 +1,16 @@
 //! The readable texts of a message in a journal.
 //!
-//! The member `body` of a record has only the first body. An app can show another text instead: a body in another language
-//! (RFC 6121 §5.2.3), formatted text (XEP-0071), a link or a forwarded message. The sender chooses the form, so this module
-//! takes the text of every element, also of unknown ones.
+//! The member `body` of a record has only the first body. An app can show another text instead:
+//! a body in another language (RFC 6121 §5.2.3), formatted text (XEP-0071), a link or a
+//! forwarded message. The sender chooses the form, so this module takes the text of every
+//! element, also of unknown ones.
 
 use muster_proto::{Element, ns, xml};
 use serde::Serialize;
 use serde_json::Value;
 
-/// The attributes that apps show to their users: links, images, labels, and the reason of an invitation.
+/// The attributes that apps show to their users: links, images, labels, and the
+/// reason of an invitation.
 const SHOWN_ATTRIBUTES: [&str; 9] = [
     "href", "src", "alt", "title", "uri", "url", "target", "label", "reason",
 ];
@@ -22,7 +24,8 @@ const ENCRYPTED: [&str; 5] = [
 ];
 /// The elements of XHTML that begin a new line.
 const LINE_BREAKS: [&str; 4] = ["br", "p", "li", "blockquote"];
-/// The length of a path or a language. Each text repeats both, and a sender can put thousands of texts into one message.
+/// The length of a path or a language. Each text repeats both, and a sender can put thousands of
+/// texts into one message.
 const LABEL_CHARS_MAX: usize = 100;
 
 /// One text of a message.

@@ -1,5 +1,5 @@
-//! The lifecycle of a node. It binds ports, starts probes, loads certificates and starts actors. Then it accepts connections until it
-//! is stopped.
+//! The lifecycle of a node. It binds ports, starts probes, loads certificates and starts actors.
+//! Then it accepts connections until it is stopped.
 
 use std::net::{SocketAddr, TcpListener as StdListener, TcpStream};
 use std::sync::Arc;
@@ -148,7 +148,8 @@ async fn start_system(setup: muster_actors::Setup, shared: &Shared) -> Result<Sy
     Ok(system)
 }
 
-/// Without the home registry, logins, calls of the API and background tasks would act at the wrong site.
+/// Without the home registry, logins, calls of the API and background tasks would act
+/// at the wrong site.
 async fn wait_for_homes(
     system: &System,
     command_receiver: &mut CommandReceiver,
@@ -163,7 +164,8 @@ async fn wait_for_homes(
     }
 }
 
-/// Waits until the cluster is a site, and runs the tasks of a site. Returns the reason when the site must stop.
+/// Waits until the cluster is a site, and runs the tasks of a site. Returns the reason when
+/// the site must stop.
 async fn run_site(system: &System, config: &Config, shared: &Arc<Shared>) -> String {
     drop(
         system
@@ -245,8 +247,8 @@ async fn start_tasks(
     usage_recorder(system, config, shared).start();
     muster_admin::member_events::watch_members(system.clone(), shared.admin.clone());
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");
-    // This thread accepts bursts of connections, so it gets a lower priority than the others. Threads that it has already started
-    // keep their priority.
+    // This thread accepts bursts of connections, so it gets a lower priority than the others.
+    // Threads that it has already started keep their priority.
     priority::lower_priority();
     shared
         .admin
@@ -256,7 +258,8 @@ async fn start_tasks(
         .map_err(StartError::Thread)
 }
 
-/// Starts the task that reloads changed certificates and secrets, and renews the certificate of links.
+/// Starts the task that reloads changed certificates and secrets, and renews the
+/// certificate of links.
 ///
 /// A request with a key reloads the certificates even if their files seem unchanged.
 fn follow_credentials(
@@ -335,7 +338,8 @@ async fn handle_commands(
     }
 }
 
-/// Reads the files of all certificates again. Returns a description of each failure, which it also logs.
+/// Reads the files of all certificates again. Returns a description of each failure,
+/// which it also logs.
 fn reload_certificates(
     config: &Config,
     listeners: &[Arc<ClientListener>],

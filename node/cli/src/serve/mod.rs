@@ -101,14 +101,16 @@ pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Checks that the store does not belong to other nodes, and returns warnings. [`Failure::Other`] means that the store is unavailable.
+/// Checks that the store does not belong to other nodes, and returns warnings. [`Failure::Other`]
+/// means that the store is unavailable.
 fn check_store(config: &Config) -> Result<Vec<String>, Failure> {
     if is_store_missing(config) {
         return Ok(vec![]);
     }
     let mut cluster = setup::cluster(config).map_err(StartError::from)?;
     cluster.lock = data_dir::inspect_lock(config);
-    // In a container, a sandboxed service sees another boot id than this command, so the ids of their locks differ.
+    // In a container, a sandboxed service sees another boot id than this command, so the ids of
+    // their locks differ.
     let is_running =
         cluster.lock.as_ref().is_some_and(|lock| !lock.is_held) && cluster.network.is_none();
     let mut config = config.clone();
@@ -142,7 +144,8 @@ fn check_store(config: &Config) -> Result<Vec<String>, Failure> {
     })
 }
 
-/// Names the stored settings that this node would not use, and the keys of its file that have no effect.
+/// Names the stored settings that this node would not use, and the keys of its file
+/// that have no effect.
 async fn check_settings(
     config: &Config,
     storage: &dyn storage::Storage,
@@ -192,7 +195,8 @@ fn check_machine(config: &Config) -> Result<(), StartError> {
             })
         });
     let ports = config.listeners.iter().filter_map(|it| {
-        // A running node has its ports, and nodes can share the port of uploads. So these listeners try only their address.
+        // A running node has its ports, and nodes can share the port of uploads. So these listeners
+        // try only their address.
         let is_shared = [Kind::Gossip, Kind::Upload].contains(&it.kind)
             || data_dir::is_port_of_running_node(config, it.address.port());
         let mut address = it.address;

@@ -30,15 +30,16 @@ pub enum Command {
 pub struct Node;
 
 impl Node {
-    /// Starts a node on a thread of its own, and returns when its ports are bound. [`Running::is_ready`] says whether
-    /// the node is ready.
+    /// Starts a node on a thread of its own, and returns when its ports are bound.
+    /// [`Running::is_ready`] says whether the node is ready.
     ///
     /// # Errors A port, a certificate or a file cannot be used.
     pub fn start(config: Config) -> Result<Running, StartError> {
         Self::start_with(config, |_| {})
     }
 
-    /// As [`Node::start`]. `extend` adds what a configuration cannot name, for example a provider of accounts.
+    /// As [`Node::start`]. `extend` adds what a configuration cannot name, for example a
+    /// provider of accounts.
     ///
     /// # Errors As [`Node::start`].
     pub fn start_with(

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use super::Running;
 
-/// The time after which a node that is not ready counts as started. It may wait for other nodes, and systemd must not end it.
+/// The time after which a node that is not ready counts as started. It may wait for other nodes,
+/// and systemd must not end it.
 const WAIT_TIME_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

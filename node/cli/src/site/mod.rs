@@ -27,11 +27,14 @@ pub(super) enum Command {
         #[command(flatten)]
         file: ConfigFile,
     },
-    /// Move an account or a room to another site, with its history. Run it at its home or at the primary site
+    /// Move an account or a room to another site, with its history. Run it at its home or
+    /// at the primary site
     Move(moves::MoveArguments),
-    /// Continue a lost site on a promoted standby or a restored backup. Run it before the nodes start. The old site stops
+    /// Continue a lost site on a promoted standby or a restored backup. Run it before the nodes
+    /// start. The old site stops
     Recover {
-        /// A new address at which other sites reach this one; may be repeated. Default: the old addresses
+        /// A new address at which other sites reach this one; may be repeated.
+        /// Default: the old addresses
         #[arg(long = "address", value_name = "HOST:PORT", num_args = 1..)]
         addresses: Vec<String>,
         /// Use a store that was refused as outdated. The newer site stops, and its changes are lost

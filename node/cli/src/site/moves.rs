@@ -1,4 +1,5 @@
-//! `muster site move`: starts or cancels the move of an account or a room, and follows its progress.
+//! `muster site move`: starts or cancels the move of an account or a room, and
+//! follows its progress.
 
 use std::time::{Duration, Instant};
 

@@ -18,9 +18,11 @@ muster_proto::with_defaults! {
         pub secret_file: Option<SecretSource>,
         /// The name for Basic authentication. `None`: the secret is sent as a bearer token.
         pub user: Option<String>,
-        /// The SCRAM mechanisms for which `get_password` has keys. Without any, `check_password` checks passwords.
+        /// The SCRAM mechanisms for which `get_password` has keys. Without any,
+        /// `check_password` checks passwords.
         pub scram: Vec<Scram>,
-        /// Whether `check_password` is a GET request, as with MongooseIM. The password can then appear in logs of the service.
+        /// Whether `check_password` is a GET request, as with MongooseIM. The password can then
+        /// appear in logs of the service.
         pub password_in_url: bool = false,
         /// The time limit of one request. Its wait for other requests has the same limit.
         pub timeout_seconds: u64 = 5,

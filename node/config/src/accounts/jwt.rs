@@ -26,7 +26,8 @@ muster_proto::with_defaults! {
         pub audience: Option<String>,
         /// The claim that names the account: a user name, or an address of this domain.
         pub name_claim: String = "jid".into(),
-        /// Whether the domain still offers SCRAM. Clients with a token must then choose their mechanism themselves.
+        /// Whether the domain still offers SCRAM. Clients with a token must then choose their
+        /// mechanism themselves.
         pub scram: bool = false,
         /// The certificate authorities of `jwks_url`, as PEM. `None`: those of the system.
         pub ca_file: Option<SecretSource>,

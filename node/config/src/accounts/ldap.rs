@@ -1,4 +1,5 @@
-//! `[domain.accounts.ldap]`: the checks of a directory's settings. [`muster_ldap::Settings`] documents the keys.
+//! `[domain.accounts.ldap]`: the checks of a directory's settings. [`muster_ldap::Settings`]
+//! documents the keys.
 
 use muster_ldap::Settings;
 

@@ -38,7 +38,8 @@ pub struct AccountSources {
 }
 
 impl AccountSources {
-    /// Checks the settings and their files. `path` is the key of this table, such as `domain.0.accounts`.
+    /// Checks the settings and their files. `path` is the key of this table, such as
+    /// `domain.0.accounts`.
     pub(super) fn check(&self, path: &str, errors: &mut ConfigErrors) {
         if let Some(settings) = &self.ldap {
             ldap::check(settings, &format!("{path}.ldap"), errors);
@@ -97,7 +98,8 @@ fn check_url(url: &str, key: &str, example: &str, errors: &mut ConfigErrors) {
     }
 }
 
-/// Checks that only its owner can read a file, and that each of its lines is empty or has `bytes_min` bytes.
+/// Checks that only its owner can read a file, and that each of its lines is empty or has
+/// `bytes_min` bytes.
 fn check_secret_file(
     file: Option<&SecretSource>,
     bytes_min: usize,

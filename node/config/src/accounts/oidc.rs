@@ -15,7 +15,8 @@ muster_proto::with_defaults! {
         pub issuer: String,
         /// The name of Muster at the provider.
         pub client_id: String,
-        /// The file with the secret of that client. Without it the client is public, and opaque tokens are refused.
+        /// The file with the secret of that client. Without it the client is public, and opaque
+        /// tokens are refused.
         pub client_secret_file: Option<SecretSource>,
         /// The audience that an access token must have. `None`: `client_id`.
         pub audience: Option<String>,

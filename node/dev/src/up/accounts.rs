@@ -1,4 +1,5 @@
-//! The accounts of a development cluster: random passwords, kept in a file, made through the first node of their home site.
+//! The accounts of a development cluster: random passwords, kept in a file, made through the first
+//! node of their home site.
 
 use anyhow::{Result, anyhow, bail};
 use data_encoding::HEXLOWER;
@@ -74,7 +75,8 @@ pub(super) fn create(
         create_at(server, plan, passwords)?;
     }
     let room = api_path("rooms", &demo::room(&plans[0]));
-    // The cluster is useful without the demonstration, which other settings or a changed password can prevent.
+    // The cluster is useful without the demonstration, which other settings or a changed
+    // password can prevent.
     if with_demo
         && matches!(
             plans[0].first().call(server, "GET", &room, None)?,
@@ -102,7 +104,8 @@ fn create_at(server: &dyn Server, plan: &Plan, passwords: &Passwords) -> Result<
             Some(json!({ "jid": jid, "password": password })),
         )? {
             Ok(_) => {}
-            // The account exists. If its password was generated just now, nobody knows the one in the store.
+            // The account exists. If its password was generated just now, nobody knows
+            // the one in the store.
             Err((409, _)) if passwords.is_new(jid) => {
                 let change = json!({ "password": password });
                 node.call(server, "PATCH", &api_path("accounts", jid), Some(change))?

@@ -1,5 +1,5 @@
-//! Two certificate authorities, one for clients and one for links, and their certificates. Authorities are kept;
-//! certificates are issued again at each start.
+//! Two certificate authorities, one for clients and one for links, and their certificates.
+//! Authorities are kept; certificates are issued again at each start.
 
 use std::path::Path;
 

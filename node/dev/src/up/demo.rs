@@ -1,4 +1,5 @@
-//! The first conversation of a development cluster: romeo and juliet become contacts, and share a private room with some history.
+//! The first conversation of a development cluster: romeo and juliet become contacts, and share a
+//! private room with some history.
 //!
 //! Both log in as clients do, because only its owner can change the bookmarks of an account.
 
@@ -34,7 +35,8 @@ pub(super) fn room(plan: &Plan) -> String {
     format!("verona@conference.{}", plan.domain)
 }
 
-/// Creates the contacts, the room, its messages and the bookmarks. `accounts` has the addresses and the passwords.
+/// Creates the contacts, the room, its messages and the bookmarks. `accounts` has the addresses
+/// and the passwords.
 pub(super) fn create(plans: &[Plan], accounts: &[(String, String)]) -> Result<()> {
     let plan = &plans[0];
     let home = |name| {
@@ -126,7 +128,8 @@ impl Client {
         self.set(&self.jid.clone(), &vcard)
     }
 
-    /// Asks for the contact's presence, and approves the contact's request in advance (RFC 6121 §3.4).
+    /// Asks for the contact's presence, and approves the contact's request in
+    /// advance (RFC 6121 §3.4).
     fn add_contact(&mut self, contact: &str, name: &str) -> Result<()> {
         let presence = |kind| format!("<presence to='{contact}' type='{kind}'/>");
         self.stream.write_all(
@@ -142,7 +145,8 @@ impl Client {
         )
     }
 
-    /// Joins the room, and adds a bookmark with which all clients of the account join it (XEP-0402 §3.3).
+    /// Joins the room, and adds a bookmark with which all clients of the account join
+    /// it (XEP-0402 §3.3).
     fn join(&mut self, room: &str, nick: &str) -> Result<()> {
         self.send(
             &format!("<presence to='{room}/{nick}'><x xmlns='{MUC}'/></presence>"),

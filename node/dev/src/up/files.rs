@@ -1,4 +1,5 @@
-//! The directory of a development cluster: authorities, certificates, keys and configuration of each node.
+//! The directory of a development cluster: authorities, certificates, keys and
+//! configuration of each node.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -55,7 +56,8 @@ fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
         .map_err(|error| anyhow!("{} cannot be written: {error}", path.display()))
 }
 
-/// Writes a node's configuration and returns its path. `storage` has the tables of the store and of the LDAP directory.
+/// Writes a node's configuration and returns its path. `storage` has the tables of the store and of
+/// the LDAP directory.
 pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<std::path::PathBuf> {
     let seeds: Vec<_> = plan
         .nodes
@@ -153,7 +155,8 @@ pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<s
     Ok(path)
 }
 
-/// Adds the operator's settings to a configuration. The text keeps its form unless both have the same table.
+/// Adds the operator's settings to a configuration. The text keeps its form unless both
+/// have the same table.
 fn with_settings(text: &str, settings: &str, domain: &str) -> Result<String> {
     let appended = format!("{text}\n{settings}");
     let is_first = |entry: &&Value| {
@@ -195,7 +198,8 @@ fn with_settings(text: &str, settings: &str, domain: &str) -> Result<String> {
     ))
 }
 
-/// Merges tables by their keys, and entries by their names. A domain without a name is the first one.
+/// Merges tables by their keys, and entries by their names. A domain without a
+/// name is the first one.
 fn merge(key: &str, old: &mut Value, new: Value) {
     match (old, new) {
         (Value::Table(old), Value::Table(new)) => {
@@ -220,7 +224,8 @@ fn merge(key: &str, old: &mut Value, new: Value) {
     }
 }
 
-/// The services of a node's HTTP listener, and the other nodes. A browser can know those by name or by address.
+/// The services of a node's HTTP listener, and the other nodes. A browser can know those by
+/// name or by address.
 fn http_settings(plan: &Plan, node: &NodePlan) -> String {
     let others = || {
         plan.nodes

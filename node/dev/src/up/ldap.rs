@@ -1,4 +1,5 @@
-//! A private OpenLDAP server, with its data in the cluster's directory. It has romeo and juliet in one group.
+//! A private OpenLDAP server, with its data in the cluster's directory. It has romeo and
+//! juliet in one group.
 
 use anyhow::Result;
 

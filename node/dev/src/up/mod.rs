@@ -55,13 +55,15 @@ pub struct Up {
     /// Turn off the limits on connections, failed logins and registrations: for load tests
     #[arg(long)]
     no_rate_limits: bool,
-    /// Components that may connect: "gateway bot" allows gateway.DOMAIN and bot.DOMAIN. DIR/components has their secrets
+    /// Components that may connect: "gateway bot" allows gateway.DOMAIN and bot.DOMAIN.
+    /// DIR/components has their secrets
     #[arg(long, value_name = "NAMES")]
     components: Vec<String>,
     /// Other servers that are reached without DNS: "other.example=127.0.0.1:6229"
     #[arg(long, value_name = "DOMAIN=HOST:PORT")]
     peers: Vec<String>,
-    /// A TOML file with any settings for all nodes. They replace those of this command. Paths in it should be absolute
+    /// A TOML file with any settings for all nodes. They replace those of this command. Paths in it
+    /// should be absolute
     #[arg(long, value_name = "FILE")]
     settings: Option<PathBuf>,
     /// Leave the accounts empty: romeo and juliet get no contact and no room
@@ -73,7 +75,8 @@ pub struct Up {
     /// Write certificates, keys and configuration files, and start nothing
     #[arg(long, conflicts_with = "detach")]
     prepare: bool,
-    /// The first client port. Node k uses this port + 10k, and its other ports are derived from that
+    /// The first client port. Node k uses this port + 10k, and its other ports
+    /// are derived from that
     #[arg(long, default_value_t = 5222)]
     port: u16,
 }
@@ -125,7 +128,8 @@ pub fn up(server: &dyn Server, up: &Up) -> Result<()> {
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        // Signals are caught from here on, so all started processes are stopped whatever happens later.
+        // Signals are caught from here on, so all started processes are stopped
+        // whatever happens later.
         let mut term = signal(SignalKind::terminate())?;
         let mut int = signal(SignalKind::interrupt())?;
         // The terminal was closed.

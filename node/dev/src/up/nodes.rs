@@ -13,11 +13,13 @@ use super::server::Server;
 use crate::processes::{any_running, launch, spawn};
 use crate::shell;
 
-/// The timeout for the cluster to become ready. It grows with each node, because each join changes the view.
+/// The timeout for the cluster to become ready. It grows with each node, because each
+/// join changes the view.
 const READY_TIME_MAX: Duration = Duration::from_secs(90);
 const READY_TIME_PER_NODE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The nodes that start at the same time. With dozens on a few cores, all TLS handshakes of their links would time out.
+/// The nodes that start at the same time. With dozens on a few cores, all TLS handshakes of their
+/// links would time out.
 const STARTING_NODES_MAX: usize = 5;
 /// Lines of a log that are shown when its process ends too early.
 const LOG_LINES: usize = 12;
@@ -117,7 +119,8 @@ impl Nodes {
         Ok(())
     }
 
-    /// Waits until a node is ready. Returns the reason if it is not ready at the deadline. Fails if any process has exited.
+    /// Waits until a node is ready. Returns the reason if it is not ready at the deadline. Fails if
+    /// any process has exited.
     async fn why_not_ready(
         &mut self,
         server: &dyn Server,

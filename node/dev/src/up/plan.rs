@@ -13,7 +13,8 @@ use crate::network::SITE_PREFIX;
 use crate::processes::DEMO_USERS;
 use crate::slapd::Ports;
 
-/// The distance between the ports of two sites, and between the ranges that are tried when the wanted one is in use.
+/// The distance between the ports of two sites, and between the ranges that are tried when the
+/// wanted one is in use.
 const RANGE_STEP: u16 = 1000;
 /// The lowest port that a cluster starts at; with `--plaintext` it uses the port below, too.
 const PORT_MIN: u16 = 1025;
@@ -196,7 +197,8 @@ impl Plan {
         if self.has_sites() { "../.." } else { ".." }
     }
 
-    /// The address at which this site reaches another one. It has the last digit of the LDAP ports, and is above them.
+    /// The address at which this site reaches another one. It has the last digit of the LDAP ports,
+    /// and is above them.
     pub(super) fn proxy_to(&self, site: u16) -> SocketAddr {
         SocketAddr::from((Ipv4Addr::LOCALHOST, self.site_port() + 25 + site * 10))
     }
@@ -305,13 +307,15 @@ fn peer(text: &str) -> Result<(String, String)> {
     }
 }
 
-/// Whether all ports of this number of sites and nodes are valid if the first node starts at `port`.
+/// Whether all ports of this number of sites and nodes are valid if the first
+/// node starts at `port`.
 fn ports_fit(port: u16, sites: u16, nodes: usize) -> bool {
     let last_site = usize::from(port) + usize::from((sites - 1) * RANGE_STEP);
     port >= PORT_MIN && last_site + nodes.max(sites.into()) * 10 + 58 <= usize::from(u16::MAX)
 }
 
-/// The upload address that all nodes share. Only the ports for other sites have its last digit, and they are above it.
+/// The upload address that all nodes share. Only the ports for other sites have its last digit, and
+/// they are above it.
 fn upload_at(port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port + 6))
 }

@@ -52,7 +52,8 @@ pub trait Server {
     fn new_link_authority(&self) -> Result<Pem>;
     /// A certificate for the links of a node.
     fn issue_link_certificate(&self, authority: &Pem, node: &str) -> Result<Pem>;
-    /// Prepares a store that was last used with other nodes, another domain or another `--directory`. The users keep their data.
+    /// Prepares a store that was last used with other nodes, another domain or another
+    /// `--directory`. The users keep their data.
     async fn prepare_store(&self, config: &Path, nodes: &[&str], users: &[DemoUser]) -> Result<()>;
 }
 

@@ -1,4 +1,5 @@
-//! The database server of a development cluster. Each function returns the `[storage]` section of the nodes.
+//! The database server of a development cluster. Each function returns the `[storage]`
+//! section of the nodes.
 
 use anyhow::{Result, anyhow};
 

@@ -1,7 +1,8 @@
 //! The subset of BER that LDAP uses (RFC 4511 §5.1).
 //!
-//! The parser of `ldap3` recurses without a limit, and panics on malformed answers. This reader builds no tree.
-//! Its caller opens only the elements that it expects, so the depth of an answer has no effect.
+//! The parser of `ldap3` recurses without a limit, and panics on malformed answers. This reader
+//! builds no tree. Its caller opens only the elements that it expects, so the depth of an
+//! answer has no effect.
 
 use std::io;
 
@@ -21,7 +22,8 @@ const HEADER_BYTES_MAX: usize = 10;
 pub(crate) struct Content<'a>(pub(crate) &'a [u8]);
 
 impl Content<'_> {
-    /// Reads the next element. `None`: it is missing, malformed or has another tag, and nothing was read.
+    /// Reads the next element. `None`: it is missing, malformed or has another tag,
+    /// and nothing was read.
     pub(crate) fn take(&mut self, tag: u8) -> Option<Self> {
         let (length, rest) = length(self.0.strip_prefix(&[tag])?)?;
         let (content, rest) = rest.split_at_checked(length)?;
@@ -49,7 +51,8 @@ fn length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     Some((Content(digits).number()? as usize, rest))
 }
 
-/// Reads the header of a message, and returns the length of its content. `None`: the header is malformed.
+/// Reads the header of a message, and returns the length of its content. `None`: the
+/// header is malformed.
 pub(crate) async fn read_header(
     stream: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<Option<usize>> {

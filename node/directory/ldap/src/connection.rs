@@ -152,13 +152,15 @@ impl Connection {
         match result.rc {
             0 => Ok(Ok(())),
             49 => Ok(Err(refusal(&result.text))),
-            // Other servers than OpenLDAP answer so for accounts that are locked, inactive, gone or without a password.
+            // Other servers than OpenLDAP answer so for accounts that are locked, inactive, gone or
+            // without a password.
             19 | 32 | 48 | 50 | 53 => Ok(Err(Refusal::Account(describe(&result)))),
             _ => Err(failure(&result, dn)),
         }
     }
 
-    /// Runs a search, or one page of it. Every result other than success is an error, even if entries arrived.
+    /// Runs a search, or one page of it. Every result other than success is an error, even
+    /// if entries arrived.
     pub(crate) async fn search(
         &mut self,
         search: &Search<'_>,
@@ -188,7 +190,8 @@ async fn exchange(
     request.read_answer(id, stream).await
 }
 
-/// Whether a password may be sent. A bind with an empty one can succeed as anonymous (RFC 4513 §5.1.2).
+/// Whether a password may be sent. A bind with an empty one can succeed as anonymous
+/// (RFC 4513 §5.1.2).
 pub(crate) fn is_usable(password: &str) -> bool {
     (1..=1024).contains(&password.len()) && !password.contains('\0')
 }

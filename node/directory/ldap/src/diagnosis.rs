@@ -41,7 +41,8 @@ impl Diagnosis {
 }
 
 impl Directory {
-    /// Runs a login at each server over a new connection. Without a password, the bind as the user is left out.
+    /// Runs a login at each server over a new connection. Without a password, the bind as
+    /// the user is left out.
     ///
     /// A refused password goes to no further server, because each refusal counts towards a lockout.
     pub async fn diagnose(&self, address: &BareJid, mut password: Option<&str>) -> Vec<Diagnosis> {

@@ -46,7 +46,8 @@ pub enum Unusable {
         "several entries of the directory have this name ({0}); rename one, or narrow user_base or user_filter"
     )]
     Ambiguous(String),
-    /// LDAP matches names more loosely than XMPP, and an entry can have several names. Each user has only one address.
+    /// LDAP matches names more loosely than XMPP, and an entry can have several names. Each user
+    /// has only one address.
     #[error("the matching entry {:?} has the login name {:?}, which is another address", .0.dn, .0.name)]
     OtherName(Box<User>),
     /// The entry lacks an attribute.
@@ -54,10 +55,11 @@ pub enum Unusable {
     Malformed(Malformed),
 }
 
-/// The client for the directory of one domain. It connects at its first use, and needs a Tokio runtime from then on.
+/// The client for the directory of one domain. It connects at its first use, and needs a Tokio
+/// runtime from then on.
 ///
-/// The caller should run at most `connections_max` searches and as many binds at once, and queue the others.
-/// Here the wait for a connection counts as a delay of the server.
+/// The caller should run at most `connections_max` searches and as many binds at once, and queue
+/// the others. Here the wait for a connection counts as a delay of the server.
 pub struct Directory {
     pub(crate) settings: Arc<Settings>,
     pub(crate) servers: Vec<Arc<Server>>,
@@ -98,7 +100,8 @@ impl Directory {
 
     /// The time for which a query may wait in the caller's queue.
     pub fn wait_max(&self) -> Duration {
-        // A server can be back before a probe has noticed it. Then the queue advances within the shorter time.
+        // A server can be back before a probe has noticed it. Then the queue advances
+        // within the shorter time.
         if self.servers.iter().any(|it| it.is_up()) {
             self.settings.timeout()
         } else {
@@ -106,7 +109,8 @@ impl Directory {
         }
     }
 
-    /// Probes all servers in the background until the directory is dropped. Only the first call in a runtime has an effect.
+    /// Probes all servers in the background until the directory is dropped. Only the first call in
+    /// a runtime has an effect.
     pub fn monitor(&self) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else {
             return;
@@ -133,7 +137,8 @@ impl Directory {
             .collect()
     }
 
-    /// Searches the user with this address. Filter characters in its local part have no special meaning (RFC 4515 §3).
+    /// Searches the user with this address. Filter characters in its local part have no special
+    /// meaning (RFC 4515 §3).
     ///
     /// # Errors
     /// No server gave an answer.
@@ -235,7 +240,8 @@ impl Directory {
             .await
     }
 
-    /// Asks the servers in order, those that have failed last. The next one is asked after a failure, or after [`HEDGE_DELAY`].
+    /// Asks the servers in order, those that have failed last. The next one is asked after a
+    /// failure, or after [`HEDGE_DELAY`].
     async fn first_answer<T, F>(&self, ask: impl Fn(usize) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,

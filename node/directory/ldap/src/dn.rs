@@ -2,9 +2,11 @@
 
 use std::fmt::{self, Write};
 
-/// A distinguished name in lower case, without optional spaces, and with one way to escape characters.
+/// A distinguished name in lower case, without optional spaces, and with one way to
+/// escape characters.
 ///
-/// Groups name their members in the spelling of the administrator, which can differ from that of the entry.
+/// Groups name their members in the spelling of the administrator, which can differ from
+/// that of the entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Dn(Box<str>);
 

@@ -21,7 +21,8 @@ const WINDOWS_EPOCH_SECONDS: u64 = 11_644_473_600;
 pub struct Malformed {
     /// Its distinguished name. Empty: the name cannot be read.
     pub dn: String,
-    /// Its stable id, if it has one. Such an entry still exists, so its account must not count as removed.
+    /// Its stable id, if it has one. Such an entry still exists, so its account must
+    /// not count as removed.
     pub id: Option<String>,
     /// The problem, as the rest of a sentence.
     pub problem: String,
@@ -66,7 +67,8 @@ impl Entry {
             Some(Self { dn, attributes })
         };
         let entry = read().unwrap_or_default();
-        // An entry over the limit must not count as malformed, because its user would count as removed.
+        // An entry over the limit must not count as malformed, because its user
+        // would count as removed.
         budget.spend(0).map(|()| entry)
     }
 
@@ -113,13 +115,15 @@ impl Entry {
             .ok()
     }
 
-    /// A time of Active Directory, which counts units of 100 ns, in seconds since 1970. The value 0 means "never".
+    /// A time of Active Directory, which counts units of 100 ns, in seconds since 1970. The
+    /// value 0 means "never".
     pub(crate) fn windows_time(&self, name: &str) -> Option<u64> {
         let ticks = self.number(name).filter(|ticks| *ticks > 0)?;
         Some((ticks.unsigned_abs() / 10_000_000).saturating_sub(WINDOWS_EPOCH_SECONDS))
     }
 
-    /// One of the values that can name the entry: that of its distinguished name, or else the lowest. Values have no order.
+    /// One of the values that can name the entry: that of its distinguished name, or else the
+    /// lowest. Values have no order.
     pub(crate) fn name<'a>(&self, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
         let own = self
             .dn
@@ -135,7 +139,8 @@ impl Entry {
         })
     }
 
-    /// The stable id as text. Binary ids are written in hexadecimal, and `objectGUID` as Windows shows it.
+    /// The stable id as text. Binary ids are written in hexadecimal, and `objectGUID`
+    /// as Windows shows it.
     pub(crate) fn id(&self, settings: &Settings) -> Result<String, Malformed> {
         let attribute = &settings.id_attribute;
         let problem = match self.values(attribute) {

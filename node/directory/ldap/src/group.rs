@@ -14,7 +14,8 @@ pub struct Group {
     pub name: String,
     /// The description.
     pub description: Option<String>,
-    /// All direct members, including the users whose primary group this is. A member can occur twice, or not exist.
+    /// All direct members, including the users whose primary group this is. A member can occur
+    /// twice, or not exist.
     pub members: Vec<Member>,
     /// The last change of the entry, in seconds since 1970. Zero: unknown.
     pub modified: u64,
@@ -79,7 +80,8 @@ impl Group {
     }
 }
 
-/// The number by which users name this group as their primary one: `gidNumber`, or the last part of the security identifier.
+/// The number by which users name this group as their primary one: `gidNumber`, or the last part of
+/// the security identifier.
 pub(crate) fn primary_number(entry: &Entry) -> Option<i64> {
     let relative_id = entry
         .values("objectSid")
@@ -90,7 +92,8 @@ pub(crate) fn primary_number(entry: &Entry) -> Option<i64> {
         .or_else(|| entry.number("gidNumber"))
 }
 
-/// A part of the members of a large group. Active Directory sends `member;range=0-1499`, and `*` as the end of the last part.
+/// A part of the members of a large group. Active Directory sends `member;range=0-1499`, and `*` as
+/// the end of the last part.
 pub(crate) struct Range {
     pub(crate) members: Vec<Member>,
     /// The index at which the next part begins.

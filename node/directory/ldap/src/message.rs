@@ -108,7 +108,8 @@ impl Request {
         let fields = [
             element(STRING, search.base),
             element(ENUMERATED, [search.scope as u8]),
-            // The server follows no aliases, applies only its own limits of size and time, and sends values.
+            // The server follows no aliases, applies only its own limits of size and
+            // time, and sends values.
             [
                 element(ENUMERATED, [0]),
                 integer(0),
@@ -186,7 +187,8 @@ pub(crate) fn paging_controls((size, cookie): Paging<'_>) -> Vec<u8> {
     )
 }
 
-/// The cookie in the controls of a result. `None`: the controls are malformed, so further pages can exist.
+/// The cookie in the controls of a result. `None`: the controls are malformed, so
+/// further pages can exist.
 fn cookie(mut rest: Content<'_>) -> Option<Vec<u8>> {
     let mut controls = if rest.0.first() == Some(&CONTROLS) {
         rest.take(CONTROLS)?

@@ -1,6 +1,7 @@
 //! Complete listings of users and groups, page by page (RFC 2696).
 //!
-//! A listing is complete only after `next_page` has returned `Ok(None)`. After an error it never returns that.
+//! A listing is complete only after `next_page` has returned `Ok(None)`. After an error it
+//! never returns that.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use crate::group::{Range, primary_number};
 use crate::message::{Budget, Paging};
 use crate::{Dn, Error, Group, Malformed, Member, Preset, Settings, User};
 
-/// The entries of a page without photos and members. OpenLDAP allows 500 by default, and Active Directory 1,000.
+/// The entries of a page without photos and members. OpenLDAP allows 500 by default, and
+/// Active Directory 1,000.
 const SMALL_ENTRIES_PER_PAGE: u16 = 500;
 /// The entries of a page with photos.
 const PROFILES_PER_PAGE: u16 = 100;
@@ -24,7 +26,8 @@ const PROFILES_PER_PAGE: u16 = 100;
 const GROUPS_PER_PAGE: u16 = 25;
 /// The size of one answer.
 const PAGE_BYTES_MAX: usize = 64 << 20;
-/// The memory for the users or the groups of one listing. Profiles do not count, because no caller keeps them.
+/// The memory for the users or the groups of one listing. Profiles do not count, because no
+/// caller keeps them.
 const LISTING_BYTES_MAX: usize = 256 << 20;
 /// The memory of a user or a group in addition to its texts.
 const ENTRY_OVERHEAD_BYTES: usize = 160;
@@ -42,13 +45,15 @@ const PAGE_TIMEOUTS: u32 = 3;
 /// The users to list.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct UserQuery {
-    /// Only users whose entry has changed at or after this time of the server's clock. Allow for skew and replication.
+    /// Only users whose entry has changed at or after this time of the server's clock. Allow for
+    /// skew and replication.
     pub changed_since: Option<SystemTime>,
     /// Whether users come with their [`crate::Profile`], which includes the photo.
     pub profiles: bool,
 }
 
-/// A connection to one server for listings. After an error, get a new one from [`crate::Directory::reader`].
+/// A connection to one server for listings. After an error, get a new one from
+/// [`crate::Directory::reader`].
 pub struct Reader {
     link: Link,
     settings: Arc<Settings>,
@@ -146,7 +151,8 @@ impl Reader {
         }
     }
 
-    /// Makes each search fail with [`Error::Cancelled`] once this flag is set. So a listing ends after its current page.
+    /// Makes each search fail with [`Error::Cancelled`] once this flag is set. So a listing ends
+    /// after its current page.
     pub fn cancelled_by(mut self, flag: Arc<AtomicBool>) -> Self {
         self.link.is_cancelled = flag;
         self
@@ -157,7 +163,8 @@ impl Reader {
         &self.url
     }
 
-    /// Some URLs of subtrees on other servers, which listings have left out. Active Directory always names some.
+    /// Some URLs of subtrees on other servers, which listings have left out. Active Directory
+    /// always names some.
     pub fn referrals(&self) -> &[String] {
         &self.link.referrals
     }
@@ -269,7 +276,8 @@ impl Groups<'_> {
     }
 
     async fn read_page(&mut self) -> Result<Option<Vec<Result<Group, Malformed>>>, Error> {
-        // OpenLDAP keeps one paged search for each connection, so this search cannot run between two pages.
+        // OpenLDAP keeps one paged search for each connection, so this search cannot run
+        // between two pages.
         if self.primary.is_none() {
             self.primary = Some(self.primary_groups().await?);
         }

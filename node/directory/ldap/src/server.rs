@@ -27,7 +27,8 @@ muster_metrics::declare! {
         "1 if the last probe of an LDAP server succeeded, else 0; by domain and server.";
 }
 
-/// An unused connection is replaced after this time, because firewalls forget connections without closing them.
+/// An unused connection is replaced after this time, because firewalls forget connections
+/// without closing them.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
 /// The time between two probes of a server that answers.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
@@ -103,7 +104,8 @@ pub(crate) struct Server {
     is_up: AtomicBool,
     /// Only a monitored server logs its outages, because only probes are sure to see their end.
     outage: OnceLock<Outage>,
-    /// Held during a DNS lookup. A timeout cannot end a lookup, so a slow name server could otherwise take all blocking threads.
+    /// Held during a DNS lookup. A timeout cannot end a lookup, so a slow name server could
+    /// otherwise take all blocking threads.
     lookup: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -160,7 +162,8 @@ impl Server {
         Ok(connection)
     }
 
-    /// Runs an operation on a pooled connection. A connection that fails or is cancelled does not return to its pool.
+    /// Runs an operation on a pooled connection. A connection that fails or is cancelled does not
+    /// return to its pool.
     pub(crate) async fn run<O: Operation>(&self, operation: &O) -> Result<O::Output, Error> {
         let pool = if O::BINDS {
             &self.binds
@@ -242,7 +245,8 @@ impl Server {
             .map(drop)
     }
 
-    /// Probes a server until it is dropped. Its gauge then has no value, so that a removed server causes no alert.
+    /// Probes a server until it is dropped. Its gauge then has no value, so that a removed
+    /// server causes no alert.
     pub(crate) async fn monitor(server: Weak<Self>) {
         let Some((domain, url)) = server
             .upgrade()
@@ -257,7 +261,8 @@ impl Server {
             server.outage.get_or_init(|| {
                 Outage::of("directory", format!("{} {}", server.domain, server.url))
             });
-            // A panic counts as a failed probe. The server of a tenant must not end this task or the process.
+            // A panic counts as a failed probe. The server of a tenant must not end this
+            // task or the process.
             let probe = AssertUnwindSafe(server.attempt(server.probe())).catch_unwind();
             let is_up = matches!(probe.await, Ok(Ok(_)));
             gauge.set(u8::from(is_up));

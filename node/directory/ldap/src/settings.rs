@@ -35,13 +35,15 @@ pub enum Scram {
     Sha512,
 }
 
-/// The table `[domain.accounts.ldap]`. An empty base, filter or attribute has the value of the preset.
+/// The table `[domain.accounts.ldap]`. An empty base, filter or attribute has the
+/// value of the preset.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
     /// The kind of directory.
     pub preset: Preset,
-    /// Servers with the same content, in the order of preference: `ldaps://HOST`, or `ldap://HOST` for StartTLS.
+    /// Servers with the same content, in the order of preference: `ldaps://HOST`, or
+    /// `ldap://HOST` for StartTLS.
     pub urls: Vec<String>,
     /// The entry below which users and groups are searched.
     pub base: String,
@@ -79,7 +81,8 @@ pub struct Settings {
     pub photo_attribute: String,
     /// The attribute that names the home site of a user. Empty: the directory chooses no homes.
     pub site_attribute: String,
-    /// The site for each value of `site_attribute` that is not the name of a site. Case does not matter.
+    /// The site for each value of `site_attribute` that is not the name of a site.
+    /// Case does not matter.
     pub site_values: BTreeMap<String, String>,
     /// The entry below which groups are searched.
     pub group_base: String,
@@ -87,7 +90,8 @@ pub struct Settings {
     pub group_filter: String,
     /// The attribute with the name of a group.
     pub group_name_attribute: String,
-    /// The pause between two passes of the synchronisation. A large directory gets a longer one, up to 30 seconds.
+    /// The pause between two passes of the synchronisation. A large directory gets a longer
+    /// one, up to 30 seconds.
     pub sync_seconds: u64,
     /// A removal of more users waits for an administrator.
     pub removals_max: usize,
@@ -341,7 +345,8 @@ fn is_shallow(filter: &str) -> bool {
     })
 }
 
-/// Parses the URL of a server. `None`: it has another scheme, no host, or more than a host and a port.
+/// Parses the URL of a server. `None`: it has another scheme, no host, or more than
+/// a host and a port.
 pub(crate) fn server_url(text: &str) -> Option<Url> {
     Url::parse(text).ok().filter(|url| {
         matches!(url.scheme(), "ldap" | "ldaps")

@@ -16,13 +16,16 @@ pub struct User {
     pub id: String,
     /// The login name as the directory spells it, without the configured suffix.
     pub name: String,
-    /// An administrator has disabled the user, or the account has expired. A lockout after wrong passwords does not count.
+    /// An administrator has disabled the user, or the account has expired. A lockout after wrong
+    /// passwords does not count.
     pub is_disabled: bool,
-    /// A text that changes with each change of the entry. It can differ between servers. Empty: the server has none.
+    /// A text that changes with each change of the entry. It can differ between servers. Empty:
+    /// the server has none.
     pub version: String,
     /// The last change of the entry, in seconds since 1970. Zero: unknown.
     pub modified: u64,
-    /// The last change of the password, in seconds since 1970. Zero: unknown, as in OpenLDAP without a password policy.
+    /// The last change of the password, in seconds since 1970. Zero: unknown, as in OpenLDAP
+    /// without a password policy.
     pub password_changed: u64,
     /// The name of the home site that the entry gives, in lower case. Such a site need not exist.
     pub site: Option<String>,
@@ -53,7 +56,8 @@ impl User {
 
     /// The address of a login name. `None`: [`BareJid::of_exact`] refuses the name.
     ///
-    /// The letters A to Z are lowered first. A directory ignores their case too, so `JSmith` and `jsmith` are one name there.
+    /// The letters A to Z are lowered first. A directory ignores their case too, so `JSmith` and
+    /// `jsmith` are one name there.
     pub fn address_of(name: &str, domain: &str) -> Option<BareJid> {
         BareJid::of_exact(&name.to_ascii_lowercase(), domain)
     }
@@ -146,7 +150,8 @@ impl User {
     }
 }
 
-/// The site that the entry names. Of several values the least counts, because servers return them in any order.
+/// The site that the entry names. Of several values the least counts, because servers return
+/// them in any order.
 fn site(entry: &Entry, settings: &Settings) -> Option<String> {
     let values = entry
         .texts(&settings.site_attribute)
@@ -161,7 +166,8 @@ fn site(entry: &Entry, settings: &Settings) -> Option<String> {
 
 /// Whether the entry is disabled at this Unix time.
 ///
-/// Anybody can cause a temporary lockout with wrong passwords, so a lockout must not end the sessions of a user.
+/// Anybody can cause a temporary lockout with wrong passwords, so a lockout must not end the
+/// sessions of a user.
 fn is_disabled(entry: &Entry, now: u64) -> bool {
     entry
         .number("userAccountControl")

@@ -1,4 +1,5 @@
-//! Changes of access: users who are disabled, removed or replaced, who return, or who have a new password.
+//! Changes of access: users who are disabled, removed or replaced, who return, or who
+//! have a new password.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -21,7 +22,8 @@ use crate::{Error, Node};
 const CONCURRENCY: usize = 32;
 
 impl<N: Node> Pass<'_, N> {
-    /// Updates the records of accounts that logins have created or changed, and that administrators have erased or linked.
+    /// Updates the records of accounts that logins have created or changed, and that administrators
+    /// have erased or linked.
     pub(crate) async fn read_changed_accounts(&mut self) -> Result<(), Error> {
         let (mut pages, domain) = (SYNC_CHANGES.pages(self.domain, PAGE_SIZE), self.domain);
         while let Some(mut addresses) = pages.next_names(self.host).await? {
@@ -44,7 +46,8 @@ impl<N: Node> Pass<'_, N> {
                 let user = account
                     .and_then(|account| account.external)
                     .filter(|user| user.source == Source::Ldap);
-                // The account can be new although its id is known: an administrator has erased it, and the user has logged in.
+                // The account can be new although its id is known: an administrator has erased it,
+                // and the user has logged in.
                 let record = user.map(|user| {
                     let period = self.host.random() as u32;
                     // The login may have asked any server.
@@ -133,7 +136,8 @@ impl<N: Node> Pass<'_, N> {
         Ok(())
     }
 
-    /// Changes accounts, then their groups, and last their records. So the next pass repeats an interrupted change.
+    /// Changes accounts, then their groups, and last their records. So the next pass repeats an
+    /// interrupted change.
     pub(crate) async fn apply(&mut self, updates: &[Update]) -> Result<(), Error> {
         let (host, deadline) = (self.host, self.deadline());
         for batch in updates.chunks(CONCURRENCY) {
@@ -205,7 +209,8 @@ impl<N: Node> Pass<'_, N> {
         Ok(())
     }
 
-    /// Removes the users without access from all groups. Their records first note the groups that the directory does not restore.
+    /// Removes the users without access from all groups. Their records first note the groups that
+    /// the directory does not restore.
     async fn leave_groups(&mut self, changed: &mut [(&BareJid, UserRecord)]) -> Result<(), Error> {
         let (mut leaving, mut writes) = (BTreeMap::<String, Vec<BareJid>>::new(), vec![]);
         for (address, record) in changed.iter_mut().filter(|(_, record)| !record.is_active()) {

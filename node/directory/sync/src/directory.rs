@@ -3,7 +3,8 @@
 use muster_ldap::{Error, Group, Malformed, User, UserQuery};
 use muster_proto::sasl::{External, ExternalState, Source};
 
-/// A connection to one server of a directory. A listing is complete only if its method returns `Ok`.
+/// A connection to one server of a directory. A listing is complete only if its
+/// method returns `Ok`.
 pub trait Reader {
     /// The URL of the server.
     fn server(&self) -> &str;

@@ -1,6 +1,8 @@
-//! Each group of the directory becomes a shared group. The directory sets its name, its description and its members.
+//! Each group of the directory becomes a shared group. The directory sets its name, its
+//! description and its members.
 //!
-//! All other settings belong to administrators and stay, except for a role that the configuration names.
+//! All other settings belong to administrators and stay, except for a role that the
+//! configuration names.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -64,7 +66,8 @@ impl<N: Node> Pass<'_, N> {
         let release = self
             .release(new.len(), held.len(), graph.groups.is_empty())
             .await?;
-        // All marks are stored before any removal. Otherwise the rest of a mass removal would look small in the next pass.
+        // All marks are stored before any removal. Otherwise the rest of a mass removal would look
+        // small in the next pass.
         let mut writes = vec![];
         for Changed {
             id,
@@ -112,7 +115,8 @@ impl<N: Node> Pass<'_, N> {
         Ok(())
     }
 
-    /// The roles that the configuration gives, by the position of the group. An ambiguous name gives none.
+    /// The roles that the configuration gives, by the position of the group. An
+    /// ambiguous name gives none.
     fn roles(&mut self, graph: &Graph) -> HashMap<usize, Role> {
         let (settings, mut roles) = (self.settings, HashMap::new());
         let is_stored = self
@@ -160,7 +164,8 @@ impl<N: Node> Pass<'_, N> {
         roles
     }
 
-    /// The groups that must be compared with the store: first those that are gone, and the most recently changed ones next.
+    /// The groups that must be compared with the store: first those that are gone, and the most
+    /// recently changed ones next.
     fn changed_groups(&mut self, graph: &Graph, listing: &Listing) -> Vec<Changed> {
         let (roles, reading) = (self.roles(graph), self.reading);
         let member_hash = |position| {
@@ -293,7 +298,8 @@ impl<N: Node> Pass<'_, N> {
         }
     }
 
-    /// The stored members that the group no longer has. A user who is missing in the listing leaves only with the account.
+    /// The stored members that the group no longer has. A user who is missing in the listing leaves
+    /// only with the account.
     ///
     /// Nobody leaves a group that contains a malformed group.
     async fn leaving(

@@ -1,6 +1,8 @@
-//! A mass removal waits for an administrator, because a wrong filter or a lost permission looks the same.
+//! A mass removal waits for an administrator, because a wrong filter or a lost
+//! permission looks the same.
 //!
-//! The records mark the removals that wait. So later removals are judged by their own number, and single ones continue.
+//! The records mark the removals that wait. So later removals are judged by their own number, and
+//! single ones continue.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +17,8 @@ use crate::{Error, Hold, Node};
 
 /// The field with the id of the hold that an administrator has confirmed.
 const CONFIRMED: &str = "confirmed";
-/// So many removals never wait. Twice as many wait only if they concern more than half of the users.
+/// So many removals never wait. Twice as many wait only if they concern more than
+/// half of the users.
 const FEW: usize = 2;
 /// The accounts and the groups that a report names.
 const EXAMPLES_MAX: usize = 10;
@@ -74,9 +77,11 @@ pub(crate) struct Release {
 }
 
 impl<N: Node> Pass<'_, N> {
-    /// Decides about the removals of so many users. An empty result removes nobody without a confirmation.
+    /// Decides about the removals of so many users. An empty result removes nobody
+    /// without a confirmation.
     ///
-    /// If new removals must wait, the hold gets another id. So an earlier confirmation does not cover them.
+    /// If new removals must wait, the hold gets another id. So an earlier confirmation
+    /// does not cover them.
     pub(crate) async fn release(
         &mut self,
         new: usize,

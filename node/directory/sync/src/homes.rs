@@ -1,7 +1,7 @@
 //! The users of a directory that several sites share.
 //!
-//! Each site lists all users, and changes only the accounts whose home it is. The primary site also keeps records of the other users,
-//! because it alone stores the groups.
+//! Each site lists all users, and changes only the accounts whose home it is. The primary site also
+//! keeps records of the other users, because it alone stores the groups.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,8 @@ impl<N: Node> Pass<'_, N> {
                 .is_some_and(|record| record.home_version != 0)
     }
 
-    /// Whether the account belongs to the user of its record. Another site can have a local account of that name.
+    /// Whether the account belongs to the user of its record. Another site can have a local
+    /// account of that name.
     pub(crate) fn is_verified(&self, address: &BareJid) -> bool {
         !self.is_foreign(address)
             || self.registered(address).map(|home| home.version)
@@ -60,7 +61,8 @@ impl<N: Node> Pass<'_, N> {
             == table.me
     }
 
-    /// Updates the records of accounts that other sites have created or removed, and of those that have moved.
+    /// Updates the records of accounts that other sites have created or removed, and of
+    /// those that have moved.
     pub(crate) async fn follow_homes(&mut self, listing: &Listing) -> Result<(), Error> {
         let options = self.host.options();
         if !options.sites.is_enabled() {
@@ -95,9 +97,11 @@ impl<N: Node> Pass<'_, N> {
         }
     }
 
-    /// Asks the homes whether their new accounts belong to the listed users. A user joins groups only afterwards.
+    /// Asks the homes whether their new accounts belong to the listed users. A user joins
+    /// groups only afterwards.
     ///
-    /// An account can get another source at its home. So each pass asks again about users with roles, and a full pass about all.
+    /// An account can get another source at its home. So each pass asks again about users with
+    /// roles, and a full pass about all.
     async fn verify_foreign(&mut self, listing: &Listing) -> Result<(), Error> {
         let (host, deadline) = (self.host, self.deadline());
         let mut by_home = BTreeMap::<SiteId, Vec<(&Listed, u64)>>::new();
@@ -161,7 +165,8 @@ impl<N: Node> Pass<'_, N> {
         Ok(())
     }
 
-    /// Notes that the account with this version in the registry belongs to the listed user, if its home says so.
+    /// Notes that the account with this version in the registry belongs to the listed user,
+    /// if its home says so.
     fn adopt(&mut self, listed: &Listed, at_home: UserRecord, home_version: u64) -> Option<Write> {
         if *at_home.id != listed.user.id {
             return None;
@@ -249,7 +254,8 @@ impl<N: Node> Pass<'_, N> {
         }
     }
 
-    /// Whether a change of this user must wait: the account is moving, or its home has not confirmed a user who would gain rights.
+    /// Whether a change of this user must wait: the account is moving, or its home has not
+    /// confirmed a user who would gain rights.
     pub(crate) fn must_wait(&self, (address, user): &Update) -> bool {
         self.host.options().location(address) == Location::Moving
             || (user.is_active() && !self.is_verified(address))

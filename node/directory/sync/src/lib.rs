@@ -1,9 +1,11 @@
 //! Synchronises the accounts, profiles and groups of a domain with its LDAP directory.
 //!
-//! A pass lists all users without their profiles, and all groups. It compares them with its records of the previous passes, and
-//! writes only differences. Profiles are read only for changed entries. Every step can be repeated, so another node can continue.
+//! A pass lists all users without their profiles, and all groups. It compares them with its records
+//! of the previous passes, and writes only differences. Profiles are read only for changed entries.
+//! Every step can be repeated, so another node can continue.
 //!
-//! A pass changes the account, then its groups, and last its record. A name with a new id is retired first.
+//! A pass changes the account, then its groups, and last its record. A name with a new
+//! id is retired first.
 
 mod access;
 mod directory;

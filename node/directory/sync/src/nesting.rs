@@ -1,4 +1,5 @@
-//! The groups of a directory as a graph. A group has the users of all groups that it contains, at any depth and also in a cycle.
+//! The groups of a directory as a graph. A group has the users of all groups that it contains, at
+//! any depth and also in a cycle.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,7 +10,8 @@ use muster_proto::groups::{DESCRIPTION_BYTES_MAX, GROUP_BYTES, clean_name};
 use crate::listing::Listing;
 use crate::{Reader, Report};
 
-/// The direct and indirect members of all groups together. A cycle of groups makes this number quadratic.
+/// The direct and indirect members of all groups together. A cycle of groups makes
+/// this number quadratic.
 const MEMBERSHIPS_MAX: usize = 20_000_000;
 /// A nested group costs as much work as this number of users.
 const NESTED_GROUP_WEIGHT: usize = 16;
@@ -193,7 +195,8 @@ impl Graph {
         all
     }
 
-    /// The positions of the groups that a setting names, by their distinguished name or by their name.
+    /// The positions of the groups that a setting names, by their distinguished
+    /// name or by their name.
     pub(crate) fn named(&self, name: &str) -> Vec<usize> {
         let (dn, lower) = (
             name.contains('=').then(|| Dn::new(name)),

@@ -15,7 +15,8 @@ use crate::plan::Plan;
 use crate::records::{Reading, Records};
 use crate::{Error, Hold, Reader, Report, hash, hold};
 
-/// A step stops after this many milliseconds, and the next pass continues it. So a large change does not delay a revocation.
+/// A step stops after this many milliseconds, and the next pass continues it. So a large change
+/// does not delay a revocation.
 const STEP_TIME_MAX: u64 = 8_000;
 
 /// The node that runs a pass.
@@ -24,11 +25,14 @@ pub trait Node {
     type Host: AccountEnvironment;
     /// That environment.
     fn host(&self) -> &Self::Host;
-    /// Whether this node still synchronises the domain. Otherwise the pass stops before its next write.
+    /// Whether this node still synchronises the domain. Otherwise the pass stops
+    /// before its next write.
     fn is_responsible(&self) -> bool;
-    /// Sends a request to an account in the name of the server. The error is a text for administrators.
+    /// Sends a request to an account in the name of the server. The error is a text
+    /// for administrators.
     fn request(&self, request: Stanza) -> impl Future<Output = Result<(), String>>;
-    /// Begins to move an account to the site that the directory names. The error is a text for administrators.
+    /// Begins to move an account to the site that the directory names. The error is a text
+    /// for administrators.
     fn move_account(
         &self,
         account: &BareJid,
@@ -36,7 +40,8 @@ pub trait Node {
     ) -> impl Future<Output = Result<(), String>>;
 }
 
-/// The synchronisation of one domain. Drop it when another node becomes responsible, because it keeps a copy of the records.
+/// The synchronisation of one domain. Drop it when another node becomes responsible, because it
+/// keeps a copy of the records.
 pub struct Synchroniser {
     domain: String,
     settings: Settings,
@@ -72,7 +77,8 @@ impl Synchroniser {
         }
     }
 
-    /// Makes the next passes read all profiles and compare all groups with the store, also those whose entries have not changed.
+    /// Makes the next passes read all profiles and compare all groups with the store, also those
+    /// whose entries have not changed.
     pub fn request_full_pass(&mut self) {
         self.is_full = true;
     }
@@ -162,7 +168,8 @@ impl Synchroniser {
 
 impl<N: Node> Pass<'_, N> {
     async fn steps(&mut self, reader: &mut impl Reader) -> Result<(), Error> {
-        // This comes first. A user who logs in for the first time during the listing must not count as missing.
+        // This comes first. A user who logs in for the first time during the listing must
+        // not count as missing.
         self.read_changed_accounts().await?;
         let listing = Listing::read(
             reader,
@@ -178,7 +185,8 @@ impl<N: Node> Pass<'_, N> {
         plan.removals
             .retain(|(address, user)| !user.is_active() || !self.is_foreign(address));
         self.update_access(plan, &listing).await?;
-        // The unread part can have a second entry with the name of a new user. Such users are created when they log in.
+        // The unread part can have a second entry with the name of a new user. Such users are
+        // created when they log in.
         if let Some(error) = listing.error.clone() {
             return Err(error.into());
         }

@@ -14,7 +14,8 @@ pub(crate) type Update = (BareJid, External);
 pub(crate) struct Plan {
     /// Changes that the directory states explicitly. Those that end access come first.
     pub(crate) updates: Vec<Update>,
-    /// Users who are missing, or whose name has another id. These changes can wait for an administrator.
+    /// Users who are missing, or whose name has another id. These changes can wait
+    /// for an administrator.
     pub(crate) removals: Vec<Update>,
 }
 
@@ -55,7 +56,8 @@ impl Plan {
     }
 }
 
-/// Whether the entry comes from a server that has not received the last change yet. The time of a removal is that of its reading.
+/// Whether the entry comes from a server that has not received the last change yet. The time of a
+/// removal is that of its reading.
 fn is_outdated(listed: &Listed, record: &UserRecord, reading: Reading) -> bool {
     let is_removed = record.state == ExternalState::Removed && listed.user.id == *record.id;
     let last_change = if is_removed {

@@ -37,7 +37,8 @@ impl<N: Node> Pass<'_, N> {
         reader: &mut impl Reader,
     ) -> Result<(), Error> {
         let new = self.unused_names(listing).await?;
-        // One search reads a whole directory faster than one request for each user, but it cannot continue in the next pass.
+        // One search reads a whole directory faster than one request for each user, but it cannot
+        // continue in the next pass.
         let is_first_pass = new.len() > PAGE_SIZE.max(listing.users.len() / 2);
         if is_first_pass {
             self.create_from_listing(listing, &new, reader).await?;
@@ -89,7 +90,8 @@ impl<N: Node> Pass<'_, N> {
         Ok(())
     }
 
-    /// The new users whose names no account has ever had. The other new users get their accounts here, one by one.
+    /// The new users whose names no account has ever had. The other new users get their
+    /// accounts here, one by one.
     async fn unused_names<'a>(
         &mut self,
         listing: &'a Listing,
@@ -223,7 +225,8 @@ impl<N: Node> Pass<'_, N> {
 
     /// Creates accounts with unused names in two batches, without loading their sessions.
     ///
-    /// The first batch claims the names by compare-and-set. Only the successful claims get data, so no other account is changed.
+    /// The first batch claims the names by compare-and-set. Only the successful claims get data, so
+    /// no other account is changed.
     async fn create(&mut self, new: Vec<Loaded<'_>>) -> Result<(), Error> {
         let host = self.host;
         let account = |loaded: &Loaded<'_>| Credentials::default().mirroring(&loaded.listed.user);
@@ -261,7 +264,8 @@ impl<N: Node> Pass<'_, N> {
         self.write(writes).await
     }
 
-    /// Sends changed profiles to the sessions of their accounts. A new version of an entry alone is noted only in memory.
+    /// Sends changed profiles to the sessions of their accounts. A new version of an entry alone is
+    /// noted only in memory.
     async fn publish(&mut self, known: Vec<Loaded<'_>>) -> Result<(), Error> {
         let (mut requests, mut changed) = (vec![], vec![]);
         for loaded in &known {

@@ -1,4 +1,5 @@
-//! The records that the synchronisation has stored for each user and group. The responsible node keeps a copy in memory.
+//! The records that the synchronisation has stored for each user and group. The responsible node
+//! keeps a copy in memory.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -32,7 +33,8 @@ pub(crate) struct Records {
     pub(crate) groups: BTreeMap<String, GroupRecord>,
 }
 
-/// The server and the time of a reading. Servers replicate with a delay, so a later reading can show an earlier state.
+/// The server and the time of a reading. Servers replicate with a delay, so a later reading can
+/// show an earlier state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Reading {
     /// The hash of the server's URL.
@@ -47,7 +49,8 @@ impl Reading {
         self.server != later.server && later.at < self.at + LAG_SECONDS_MAX
     }
 
-    /// Whether the server of `later` may not have received the entry yet. A removal must not wait long, so this time is short.
+    /// Whether the server of `later` may not have received the entry yet. A removal must not wait
+    /// long, so this time is short.
     pub(crate) fn is_in_transit(self, later: Self) -> bool {
         self.server != later.server && later.at < self.at + REPLICATION_SECONDS
     }
@@ -69,7 +72,8 @@ pub(crate) struct UserRecord {
     pub(crate) modified: u64,
     /// The reading that has last changed the state.
     pub(crate) reading: Reading,
-    /// A random number that changes with each change of the state. So the groups of a returning user count as changed.
+    /// A random number that changes with each change of the state. So the groups of a returning
+    /// user count as changed.
     pub(crate) period: u32,
     /// The hash of the distinguished name. It identifies a malformed entry that has no id.
     pub(crate) dn: u64,
@@ -87,13 +91,16 @@ pub(crate) struct UserRecord {
     /// The removal of the user waits for an administrator.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) is_held: bool,
-    /// A login has changed the account. Its groups and its entry for searches have not followed yet.
+    /// A login has changed the account. Its groups and its entry for searches
+    /// have not followed yet.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) is_pending: bool,
-    /// For an account of another site, its version in the home registry when its home confirmed the user. Otherwise zero.
+    /// For an account of another site, its version in the home registry when its home confirmed the
+    /// user. Otherwise zero.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) home_version: u64,
-    /// The groups of administrators that the user has left with the loss of access, and joins again on return.
+    /// The groups of administrators that the user has left with the loss of access, and
+    /// joins again on return.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) left_groups: BTreeSet<String>,
 }
@@ -165,7 +172,8 @@ pub(crate) struct GroupRecord {
 }
 
 impl Records {
-    /// Reads the records of a domain. The next pass replaces damaged ones, because only a record lets it end access.
+    /// Reads the records of a domain. The next pass replaces damaged ones, because only a record
+    /// lets it end access.
     pub(crate) async fn load(
         host: &impl AccountEnvironment,
         domain: &str,
@@ -191,7 +199,8 @@ impl Records {
             records.groups.extend(page);
         }
         if SYNC_GROUPS.count(domain).read(host).await? > records.groups.len() as u64 {
-            // The group of a damaged record gets an id that the directory lacks. So the pass removes it, and creates it again.
+            // The group of a damaged record gets an id that the directory lacks. So the pass
+            // removes it, and creates it again.
             let known: BTreeSet<_> = records
                 .groups
                 .values()
@@ -216,7 +225,8 @@ impl Records {
         self.users.get(address).map(|record| &**record)
     }
 
-    /// Replaces or removes the record of a user in memory. Returns the write, if the record has changed.
+    /// Replaces or removes the record of a user in memory. Returns the write, if the
+    /// record has changed.
     pub(crate) fn set_user(
         &mut self,
         address: &BareJid,

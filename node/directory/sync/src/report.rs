@@ -1,4 +1,5 @@
-//! The result of the last pass, for administrators. It is kept in memory, because an unchanged directory must cause no writes.
+//! The result of the last pass, for administrators. It is kept in memory, because an unchanged
+//! directory must cause no writes.
 
 use std::fmt::Display;
 

@@ -127,7 +127,8 @@ fn address(name: &str) -> BareJid {
 }
 
 impl Company {
-    /// A synchronised directory of romeo, juliet and so many further users. The first two are in the group `Verona`.
+    /// A synchronised directory of romeo, juliet and so many further users. The first two are in
+    /// the group `Verona`.
     fn of(others: usize) -> Self {
         let mut company = Self::before_first_pass(others);
         assert_eq!(company.pass().users, others + 2);

@@ -13,7 +13,8 @@ pub(super) struct Body {
 }
 
 impl Body {
-    /// Reads a request. Returns `None` if it is invalid. The limits of streams apply to each element.
+    /// Reads a request. Returns `None` if it is invalid. The limits of streams
+    /// apply to each element.
     pub(super) fn parse(bytes: &[u8], limits: &Limits) -> Option<Self> {
         Self::read(bytes, limits, false)
     }
@@ -31,7 +32,8 @@ impl Body {
             return None;
         };
         let mut tag = bytes[..bytes.len() - rest.len()].to_vec();
-        // Attribute values cannot contain <, so the last < starts the tag. An XML declaration before it is dropped.
+        // Attribute values cannot contain <, so the last < starts the tag. An XML declaration
+        // before it is dropped.
         tag.drain(..tag.iter().rposition(|byte| *byte == b'<')?);
         if !header.is_empty {
             tag.truncate(tag.len() - 1);

@@ -1,7 +1,7 @@
 //! `/http-bind`: XMPP over BOSH (XEP-0124, XEP-0206), for clients that have only HTTP.
 //!
-//! A session exists only on the node that created it, and ends with that node. It exchanges whole elements with its stream
-//! through a pipe (`Framing::Elements`).
+//! A session exists only on the node that created it, and ends with that node. It exchanges whole
+//! elements with its stream through a pipe (`Framing::Elements`).
 
 mod body;
 mod session;
@@ -47,7 +47,8 @@ pub const PATH: &str = "/http-bind";
 const PIPE_BYTES: usize = 16 * 1024;
 /// The capacity of a session's request queue.
 const QUEUED_REQUESTS_MAX: usize = 8;
-/// The maximum size of a request before login, in bytes. Afterwards a request can have one stanza of maximum size in addition.
+/// The maximum size of a request before login, in bytes. Afterwards a request can have one stanza
+/// of maximum size in addition.
 const SMALL_BYTES_MAX: usize = 64 * 1024;
 /// The start of a request, in bytes. The node parses it for anybody, because it names the session.
 const START_BYTES: usize = 1024;
@@ -70,7 +71,8 @@ enum Error {
     RateLimited,
 }
 
-/// The queue of a session, the holder of the memory for its bodies, and whether its client has authenticated.
+/// The queue of a session, the holder of the memory for its bodies, and whether its client
+/// has authenticated.
 type Entry = (mpsc::Sender<Request>, PermitHolder, Arc<AtomicBool>);
 
 /// The sessions of a listener, by id.
@@ -203,7 +205,8 @@ async fn read(
     let peer = request.peer_addr().ok_or(Error::NotServing)?;
     let parse = || Body::parse(&bytes, limits).ok_or(BAD_REQUEST);
 
-    // The limits of a session see only valid requests, so the client's address pays for the parsing.
+    // The limits of a session see only valid requests, so the client's address
+    // pays for the parsing.
     if bytes.len() <= START_BYTES || listener.sessions.is_from_user(&bytes, limits)? {
         listener
             .clients
@@ -250,7 +253,8 @@ async fn receive(
     Err(Error::TooLarge)
 }
 
-/// Answers the preflight request of a browser, which precedes a request from a page of another site.
+/// Answers the preflight request of a browser, which precedes a request from a
+/// page of another site.
 async fn options(request: HttpRequest, listener: Data<HttpListener>) -> HttpResponse {
     match response(&request, &listener) {
         Some(mut response) => response

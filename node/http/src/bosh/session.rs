@@ -1,7 +1,8 @@
-//! A BOSH session: requests in the order of their ids, and answers that wait for data from the stream.
+//! A BOSH session: requests in the order of their ids, and answers that wait for
+//! data from the stream.
 //!
-//! A held request whose connection is closed takes no data. The data waits until the client repeats that request (XEP-0124 §14.3)
-//! or sends the next one.
+//! A held request whose connection is closed takes no data. The data waits until the client repeats
+//! that request (XEP-0124 §14.3) or sends the next one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -22,16 +23,20 @@ use crate::budget::{Memory, PERMIT_BYTES};
 
 /// The maximum time for which a request is held, in seconds.
 const WAIT_SECONDS_MAX: u64 = 60;
-/// The maximum number of held requests (XEP-0124 §7.2). stanza.js asks for two, but never opens a third one to send.
+/// The maximum number of held requests (XEP-0124 §7.2). stanza.js asks for two, but never opens a
+/// third one to send.
 const HOLD_MAX: u64 = 1;
 /// The time without a request after which the session ends, in seconds.
 const INACTIVITY_SECONDS: u64 = 60;
-/// The maximum of bytes buffered for the client. Above it, the session stops reading from the stream.
+/// The maximum of bytes buffered for the client. Above it, the session stops
+/// reading from the stream.
 const OUTBOX_BYTES_MAX: usize = 256 * 1024;
-/// The maximum of bytes buffered for the stream, which throttles busy clients. Above it, the session stops taking requests.
+/// The maximum of bytes buffered for the stream, which throttles busy clients. Above it, the
+/// session stops taking requests.
 const TO_STREAM_BYTES_MAX: usize = 256 * 1024;
-/// The number of responses cached for repeated requests, as far as they fit into [`OUTBOX_BYTES_MAX`]. The cache always holds one
-/// response for each concurrent request that the client may make (§14.3).
+/// The number of responses cached for repeated requests, as far as they fit into
+/// [`OUTBOX_BYTES_MAX`]. The cache always holds one response for each concurrent request that the
+/// client may make (§14.3).
 const CACHED_RESPONSES_MAX: usize = 16;
 /// The maximum length of a domain, in bytes (RFC 7622 §3.2).
 const DOMAIN_BYTES_MAX: usize = 1023;
@@ -43,7 +48,8 @@ const RECOVERABLE: &str = " type='error'";
 /// A request, with the channel for its response.
 pub(super) struct Request {
     pub(super) body: Body,
-    /// The body counts for its sender until the stream has read it, also after its connection has ended.
+    /// The body counts for its sender until the stream has read it, also after its
+    /// connection has ended.
     pub(super) memory: Memory,
     pub(super) reply: oneshot::Sender<String>,
 }
@@ -52,7 +58,8 @@ pub(super) struct Request {
 struct HeldRequest {
     rid: u64,
     until: Instant,
-    /// The request terminates the session. Its answer waits for the end of the stream, which confirms all stanzas.
+    /// The request terminates the session. Its answer waits for the end of the stream, which
+    /// confirms all stanzas.
     is_last: bool,
     reply: oneshot::Sender<String>,
 }

@@ -58,8 +58,8 @@ impl Files {
     }
 }
 
-/// The routes for files on an HTTP listener. They take all requests for the host name of the files, and no others. So a file
-/// never shares its origin with a page.
+/// The routes for files on an HTTP listener. They take all requests for the host name of the files,
+/// and no others. So a file never shares its origin with a page.
 pub fn routes(app: &mut web::ServiceConfig, listener: &Arc<HttpListener>) {
     let Some((_, files)) = &listener.files else {
         return;
@@ -92,8 +92,8 @@ pub fn bind(config: &Config) -> Result<BoundListeners, StartError> {
     Ok(BoundListeners(bound.collect::<Result<_, StartError>>()?))
 }
 
-/// Binds with `SO_REUSEPORT`, so the nodes of one machine can share an address. The URL of a file then stays valid when a node
-/// dies.
+/// Binds with `SO_REUSEPORT`, so the nodes of one machine can share an address. The URL of a file
+/// then stays valid when a node dies.
 fn bind_shared(address: SocketAddr) -> std::io::Result<TcpListener> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()?

@@ -1,6 +1,7 @@
 //! Uploads and downloads.
 //!
-//! An uploaded file must not harm its viewers. Browsers show only types that cannot contain scripts, and run no script.
+//! An uploaded file must not harm its viewers. Browsers show only types that cannot contain
+//! scripts, and run no script.
 
 use std::io;
 use std::time::Duration;

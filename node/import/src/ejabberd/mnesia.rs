@@ -1,4 +1,5 @@
-//! Reads the text that `ejabberdctl dump` writes: a list of the tables, and then one term for each record.
+//! Reads the text that `ejabberdctl dump` writes: a list of the tables, and then one
+//! term for each record.
 
 use std::collections::HashMap;
 use std::path::Path;

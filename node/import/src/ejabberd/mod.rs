@@ -1,4 +1,5 @@
-//! Reads ejabberd's data. Mnesia and SQL have the same Erlang terms for the options of rooms, nodes and groups.
+//! Reads ejabberd's data. Mnesia and SQL have the same Erlang terms for the options of
+//! rooms, nodes and groups.
 
 mod joins;
 pub mod mnesia;
@@ -172,7 +173,8 @@ fn room(address: Address, options: &Term<'_>, out: &mut Collector<'_>) -> Parsed
             Err(reason) => out.skip("affiliation", &room.address, reason),
         }
     }
-    // The subject is a binary or a list of `{text, Language, Text}`. Since 23.10, the author is `{Nick, Jid}`.
+    // The subject is a binary or a list of `{text, Language, Text}`. Since 23.10, the
+    // author is `{Nick, Jid}`.
     let (subject, author) = (options.get("subject"), options.get("subject_author"));
     let nick = author.filled().or(author.at(0).filled());
     room.subject = subject

@@ -1,4 +1,5 @@
-//! Reads ejabberd's tables, in the schema for one domain and in the schema with the column `server_host`.
+//! Reads ejabberd's tables, in the schema for one domain and in the schema with the
+//! column `server_host`.
 
 use std::io;
 use std::path::Path;
@@ -225,7 +226,8 @@ fn word(row: &Row<'_>, column: &str, words: &'static str) -> Option<&'static str
     words.split(' ').skip_while(|it| *it != letter).nth(1)
 }
 
-/// With a salt, the column `password` has the stored key. Since 25.03, a user can have a row for each hash.
+/// With a salt, the column `password` has the stored key. Since 25.03, a user can have a
+/// row for each hash.
 fn credentials(row: &Row<'_>) -> Parsed<Part> {
     let (password, salt) = (row.text("password")?, row.text("salt").unwrap_or_default());
     if salt.is_empty() && row.lossy("serverkey").is_empty() {

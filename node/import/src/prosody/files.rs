@@ -1,4 +1,5 @@
-//! Reads Prosody's data directory: `HOST/STORE/NAME.dat` and `.list`, or `HOST/STORE.dat` for the host itself.
+//! Reads Prosody's data directory: `HOST/STORE/NAME.dat` and `.list`, or `HOST/STORE.dat`
+//! for the host itself.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -184,7 +185,8 @@ fn read_list(
             return Ok(());
         }
     };
-    // A string cannot contain a line end, so this text always begins an entry, even after an incomplete write.
+    // A string cannot contain a line end, so this text always begins an entry, even after
+    // an incomplete write.
     const START: &[u8] = b"item({\n";
     while !window.view().is_empty() {
         let before = window.offset;

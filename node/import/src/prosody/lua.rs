@@ -151,7 +151,8 @@ impl<'a> Value<'a> {
         })
     }
 
-    /// `__array` has the positional values. `__hash` has the keys that are not text, each followed by its value.
+    /// `__array` has the positional values. `__hash` has the keys that are not text, each
+    /// followed by its value.
     fn of_json(json: Json) -> Self {
         match json {
             Json::Null => Self::Nil,

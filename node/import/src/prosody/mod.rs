@@ -16,7 +16,8 @@ use crate::stanzas;
 use crate::xml::Element;
 use lua::Value;
 
-/// Stores that hold only caches, or state of the running server. Rooms repeat `persistent` in their configuration.
+/// Stores that hold only caches, or state of the running server. Rooms repeat `persistent` in
+/// their configuration.
 const TRANSIENT: [&str; 9] = [
     "archive_cleanup",
     "archive2_cleanup",

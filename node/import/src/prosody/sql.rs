@@ -1,4 +1,5 @@
-//! Reads Prosody's tables: `prosody` has a row for each key of a document, and `prosodyarchive` has the lists.
+//! Reads Prosody's tables: `prosody` has a row for each key of a document, and
+//! `prosodyarchive` has the lists.
 
 use std::collections::HashSet;
 use std::io;
@@ -52,7 +53,8 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// `directory` is for temporary files. `roots` are the directories that may have uploaded files.
+    /// `directory` is for temporary files. `roots` are the directories that may
+    /// have uploaded files.
     pub fn new(directory: &Path, stores: &'a mut Stores, roots: &'a [PathBuf]) -> Self {
         Self {
             fields: Sorter::new(directory),

@@ -1,6 +1,7 @@
 //! Reads the rows in the output of `sqlite3 .dump`, `pg_dump` and `mysqldump`.
 //!
-//! Only `CREATE TABLE`, `INSERT` and `COPY` are interpreted. After bad syntax, the scan continues on a later line.
+//! Only `CREATE TABLE`, `INSERT` and `COPY` are interpreted. After bad syntax, the scan
+//! continues on a later line.
 
 use std::collections::HashMap;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -151,7 +152,8 @@ fn lacks_ending(path: &Path, view: &[u8]) -> io::Result<bool> {
         .any(|(first, last)| has(head, first) && !has(&tail, last)))
 }
 
-/// Only `mysqldump` writes conditional comments. Other tools for MariaDB at least quote names with backticks.
+/// Only `mysqldump` writes conditional comments. Other tools for MariaDB at least quote
+/// names with backticks.
 fn is_from_mariadb(view: &[u8]) -> bool {
     let before_data = Cursor(&view[..view.len().min(4096)]).take_while(|byte| byte != b'\'');
     let has = |text: &str| memchr::memmem::find(before_data, text.as_bytes()).is_some();
@@ -162,7 +164,8 @@ fn is_from_mariadb(view: &[u8]) -> bool {
 }
 
 impl Parser {
-    /// Reads a statement, a row or white space. The error has a reason if the lexer is after the bad row.
+    /// Reads a statement, a row or white space. The error has a reason if the lexer is
+    /// after the bad row.
     fn step<'a>(
         &mut self,
         lexer: &mut Lexer<'a>,

@@ -226,7 +226,8 @@ impl Database {
         })
     }
 
-    /// Reads until the schema and the domain are known. Returns `None` if neither server has rows here.
+    /// Reads until the schema and the domain are known. Returns `None` if neither
+    /// server has rows here.
     pub fn survey(&mut self) -> Result<Option<Schema>, Error> {
         let mut schema = None;
         let mut visit = |event: Event<'_>| {

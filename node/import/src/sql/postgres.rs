@@ -106,7 +106,8 @@ impl Connection for Postgres {
         runtime.block_on(async {
             let result = self.copy(query, visit).await;
             if result.is_err() {
-                // A refused query must not end the snapshot. If this fails too, the next query reports it.
+                // A refused query must not end the snapshot. If this fails too, the
+                // next query reports it.
                 let _ = timeout(
                     CONNECT_TIMEOUT,
                     self.client.batch_execute("ROLLBACK TO start"),

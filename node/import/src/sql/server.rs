@@ -53,7 +53,8 @@ fn decode(text: &str) -> String {
 }
 
 impl Server {
-    /// Parses `postgres://USER:PASSWORD@HOST:PORT/DATABASE?PARAMETERS`. The password may lack percent-encoding.
+    /// Parses `postgres://USER:PASSWORD@HOST:PORT/DATABASE?PARAMETERS`. The password may
+    /// lack percent-encoding.
     pub fn parse(url: &str) -> Result<Self, Error> {
         let invalid = |advice: &str| Error(format!("The URL of the database is invalid. {advice}"));
         let rest = match url.split_once("://") {

@@ -37,7 +37,8 @@ pub(super) fn open(path: &Path) -> Result<Sqlite, Error> {
         }
     };
     size("-journal")?;
-    // https://sqlite.org/wal.html: an ordinary reader creates the log and its index, and writes to the index.
+    // https://sqlite.org/wal.html: an ordinary reader creates the log and its index, and
+    // writes to the index.
     let (parameters, is_private) = match (header[18] == 2, size("-wal")? > 0, size("-shm")? > 0) {
         (false, false, _) => ("", false),
         (true, false, _) => ("immutable=1", false),
@@ -70,7 +71,8 @@ pub(super) fn open(path: &Path) -> Result<Sqlite, Error> {
 }
 
 impl Connection for Sqlite {
-    /// Views, virtual tables and generated columns would run code from the file, so they are not read.
+    /// Views, virtual tables and generated columns would run code from the file, so
+    /// they are not read.
     fn tables(&mut self) -> Result<Vec<String>, Error> {
         let query = "SELECT name FROM sqlite_master AS t WHERE type = 'table' AND rootpage > 0 \
                      AND NOT EXISTS (SELECT 1 FROM pragma_table_xinfo(t.name) WHERE hidden = 2) ORDER BY name";

@@ -452,7 +452,8 @@ fn an_unusable_source_gets_advice() {
     );
 }
 
-/// `ACCOUNTS` and `MESSAGES` set the size. With `--nocapture`, the test shows the speed and the memory of the readers.
+/// `ACCOUNTS` and `MESSAGES` set the size. With `--nocapture`, the test shows the speed and the
+/// memory of the readers.
 #[test]
 fn generated_data_is_read_completely() {
     let size =

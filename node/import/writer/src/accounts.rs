@@ -166,7 +166,8 @@ impl Import<'_> {
                 LoginChange::Writes(outcome, writes) if may_write || writes.is_empty() => {
                     break (fields, outcome, writes);
                 }
-                // A user can register, change or remove the account until its maintenance begins. So the decision is repeated.
+                // A user can register, change or remove the account until its maintenance begins.
+                // So the decision is repeated.
                 LoginChange::Writes(..) | LoginChange::NeedsMaintenance => {
                     self.target
                         .begin_maintenance(std::slice::from_ref(&address))
@@ -275,7 +276,8 @@ impl Import<'_> {
                 Successor::Nobody
             });
         };
-        // A domain without data in the source was another server for the old one, and may have been this one.
+        // A domain without data in the source was another server for the old one, and may
+        // have been this one.
         let is_foreign = !self.hosts.borrow().contains(domain);
         let login = IMPORTED.contains(user, LOGIN);
         let is_same = !is_refused
@@ -369,7 +371,8 @@ impl Import<'_> {
         LoginChange::Writes(Outcome::Changed, vec![self.listing_write(address), login])
     }
 
-    /// The writes that apply a new password or state of the source. A password that was changed on Muster stays.
+    /// The writes that apply a new password or state of the source. A password that was
+    /// changed on Muster stays.
     async fn update(
         &self,
         address: &BareJid,

@@ -1,4 +1,5 @@
-//! Gives up an interrupted import or restore. Its new addresses are erased, and the others return to service as they are.
+//! Gives up an interrupted import or restore. Its new addresses are erased, and the others return
+//! to service as they are.
 
 use std::sync::Arc;
 
@@ -103,8 +104,9 @@ async fn has_rights_or_files(target: &Target<'_>, account: &str) -> Result<bool>
 
 /// Queues the writes that erase an address.
 ///
-/// A node completes the removal of an account, with its files and its rights. The roster is gone by then, so no contact is told.
-/// Otherwise the user would lose these subscriptions on the old server too.
+/// A node completes the removal of an account, with its files and its rights. The roster is
+/// gone by then, so no contact is told. Otherwise the user would lose these subscriptions on
+/// the old server too.
 async fn erase(target: &Target<'_>, address: &BareJid) -> Result {
     let (owner, host) = (address.as_str(), address.domain().as_str());
     let places = target.read(Ledger::select(owner)).await?.places()?;

@@ -44,7 +44,8 @@ impl Import<'_> {
             return false;
         };
 
-        // An account that Muster has in this domain is not the one of the source, even if the run leaves the domain out.
+        // An account that Muster has in this domain is not the one of the source, even if the run
+        // leaves the domain out.
         if matches!(part, Part::Account(_)) {
             self.hosts
                 .borrow_mut()

@@ -1,4 +1,5 @@
-//! The small data of an account: contacts, subscription requests, the block list, preferences and private XML.
+//! The small data of an account: contacts, subscription requests, the block list,
+//! preferences and private XML.
 
 use futures_util::future::try_join_all;
 use jid::{BareJid, Jid};
@@ -42,7 +43,8 @@ fn request_write(account: &BareJid, from: &BareJid, request: &Request) -> Write 
 }
 
 impl Import<'_> {
-    /// Merges the contacts and subscription requests of all accounts. Only now is it known which local names have an account.
+    /// Merges the contacts and subscription requests of all accounts. Only now is it known which
+    /// local names have an account.
     pub(super) async fn merge_contacts(&self) -> Result {
         self.target.flush().await?;
         let mut open: Vec<_> = self
@@ -149,7 +151,8 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// The address of a contact or of the sender of a request, and whether that user exists. `None`: the unit is left out.
+    /// The address of a contact or of the sender of a request, and whether that user exists.
+    /// `None`: the unit is left out.
     async fn peer(
         &self,
         kind: Kind,
@@ -172,8 +175,8 @@ impl Import<'_> {
         if let Err(error) = peer.check_strict() {
             return leave_out(&convert::invalid_address(error));
         }
-        // The removal clears the rosters. The same entry can belong to a new user of the name by now.
-        // An account that has moved to another site keeps its entries.
+        // The removal clears the rosters. The same entry can belong to a new user of the name by
+        // now. An account that has moved to another site keeps its entries.
         if let Some(reason @ (REMOVED_HERE | ELSEWHERE)) =
             self.owner(&peer).and_then(|owner| owner.refusal)
         {
@@ -187,7 +190,8 @@ impl Import<'_> {
         }
     }
 
-    /// The units of an account apart from its contacts, and the parts that are converted together with its nodes.
+    /// The units of an account apart from its contacts, and the parts that are converted
+    /// together with its nodes.
     pub(super) fn account_units(
         &self,
         address: &BareJid,

@@ -1,4 +1,5 @@
-//! Reads the text of a source as addresses, times, forms and XML. An error is the reason for the report.
+//! Reads the text of a source as addresses, times, forms and XML. An error is the
+//! reason for the report.
 
 use std::borrow::Cow;
 
@@ -47,7 +48,8 @@ pub(super) fn message(text: &str) -> Result<Stanza, &'static str> {
         let parts = &mut **message;
         [&mut parts.from, &mut parts.to].into_iter().flatten()
     }) {
-        // Searches compare prepared addresses. An address that only the old server accepts stays as it is.
+        // Searches compare prepared addresses. An address that only the old server
+        // accepts stays as it is.
         if let Ok(prepared) = jid::Jid::new(address.as_str()) {
             *address = prepared;
         }

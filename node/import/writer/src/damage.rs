@@ -1,4 +1,5 @@
-//! Tells which data a reader may have missed. Missing data counts as deleted on the old server only if nothing of it is damaged.
+//! Tells which data a reader may have missed. Missing data counts as deleted on the old server only
+//! if nothing of it is damaged.
 
 use muster_import::{Address, Skipped};
 

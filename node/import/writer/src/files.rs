@@ -1,4 +1,5 @@
-//! Uploaded files. Their place follows from their old link, so a download needs no query: see [`FileLocation::imported`].
+//! Uploaded files. Their place follows from their old link, so a download needs no query: see
+//! [`FileLocation::imported`].
 
 use std::fs::File;
 use std::io;
@@ -16,11 +17,13 @@ use super::accounts::{EXISTS_HERE, REMOVED_HERE};
 use super::report::{Kind, Outcome};
 use super::{Import, ImportError, Result, store};
 
-/// The number of ids for the entries of imported files. They lie after [`IMPORTED_DAY`], and below 2^53.
+/// The number of ids for the entries of imported files. They lie after
+/// [`IMPORTED_DAY`], and below 2^53.
 const IDS: u64 = 1 << 48;
 
 impl Import<'_> {
-    /// Copies a file, and adds it to the index of its uploader, or else of its domain. So their removal deletes the file.
+    /// Copies a file, and adds it to the index of its uploader, or else of its domain. So their
+    /// removal deletes the file.
     pub(super) async fn file(&self, source: &Upload, file: io::Result<File>) -> Result {
         let leave_out = |reason: &str| {
             self.report
@@ -99,7 +102,8 @@ impl Import<'_> {
         }
     }
 
-    /// The domain whose erasure deletes a file without a local uploader. The names in the source or its only domain show it.
+    /// The domain whose erasure deletes a file without a local uploader. The names in the source or
+    /// its only domain show it.
     pub(super) fn domain_of(&self, source: &Upload) -> Option<String> {
         let find = |host: &str| {
             self.options()

@@ -1,4 +1,5 @@
-//! Shared groups. Only the changes since the last run are applied, so members that were added or removed on Muster stay so.
+//! Shared groups. Only the changes since the last run are applied, so members that were added or
+//! removed on Muster stay so.
 
 use std::collections::BTreeSet;
 

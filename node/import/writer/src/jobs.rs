@@ -1,4 +1,5 @@
-//! The record of an import or a restore in one domain. It exists while addresses of that domain are in maintenance.
+//! The record of an import or a restore in one domain. It exists while addresses of that domain
+//! are in maintenance.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ table! {
     /// The unfinished imports and restores, by domain.
     pub JOBS: Map<str, Job> = "import-jobs", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
-    /// The accounts, rooms and nodes of a domain that can have the mark of a maintenance. The entry precedes the mark, and outlasts it.
+    /// The accounts, rooms and nodes of a domain that can have the mark of a maintenance. The entry
+    /// precedes the mark, and outlasts it.
     pub MAINTAINED: Map<BareJid, ()> = "maintained", Codec::EMPTY,
     owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Paged];
 }

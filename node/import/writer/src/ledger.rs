@@ -1,7 +1,8 @@
 //! The record of what an import has written for one owner, and the three-way merge with it.
 //!
-//! Data is merged in *units*, such as one contact or one node. The ledger has a digest of each value of a unit. A unit that the
-//! source has changed is written only if the store still has the imported values. Otherwise a user has changed it here.
+//! Data is merged in *units*, such as one contact or one node. The ledger has a digest of each
+//! value of a unit. A unit that the source has changed is written only if the store still has the
+//! imported values. Otherwise a user has changed it here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +35,8 @@ pub(super) const MAY_BE_DAMAGED: &str =
 pub(super) const CHANGED_ON_BOTH: &str =
     "It was changed on Muster and on the old server. Muster's version stays.";
 
-/// The place of a value: its collection, its owner unless that is the owner of the ledger, and its position.
+/// The place of a value: its collection, its owner unless that is the owner of the
+/// ledger, and its position.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Location(pub String, String, pub Position);
 
@@ -46,7 +48,8 @@ pub(super) enum Position {
     Field(String),
 }
 
-/// A unit as it was written: its kind, the digest of the format of its source, and the digest of each value.
+/// A unit as it was written: its kind, the digest of the format of its source, and the
+/// digest of each value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Unit(Kind, u16, pub Vec<(Location, u64)>);
 
@@ -232,7 +235,8 @@ impl Import<'_> {
         Ok(value.map(|value| if value.is_empty() { 0 } else { hash64(&value) }))
     }
 
-    /// Whether each value of a unit is as one of these versions has it. Indexes of other owners do not count.
+    /// Whether each value of a unit is as one of these versions has it. Indexes of other
+    /// owners do not count.
     async fn is_untouched(&self, owner: &str, versions: [Option<&Unit>; 2]) -> Result<bool> {
         let places = versions
             .iter()
@@ -255,7 +259,8 @@ impl Import<'_> {
         Ok(true)
     }
 
-    /// As [`Import::is_untouched`], and the answer stays true, because the owner is out of service then.
+    /// As [`Import::is_untouched`], and the answer stays true, because the owner is
+    /// out of service then.
     async fn may_replace(&self, owner: &BareJid, versions: [Option<&Unit>; 2]) -> Result<bool> {
         let is_out_of_service = self.target.may_write(owner)
             || (self.is_untouched(owner.as_str(), versions).await?
@@ -264,7 +269,8 @@ impl Import<'_> {
         Ok(is_out_of_service && self.is_untouched(owner.as_str(), versions).await?)
     }
 
-    /// Merges the units of the source into the store, and counts them. Returns the writes, with that of the ledger.
+    /// Merges the units of the source into the store, and counts them. Returns the writes, with
+    /// that of the ledger.
     ///
     /// `is_new`: the store has nothing of this owner. `label` names the owner in the report.
     pub(super) async fn merge(

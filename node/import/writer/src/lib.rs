@@ -1,10 +1,12 @@
 //! The import of another server's data into the store. Nodes may run meanwhile.
 //!
-//! One thread reads the source and groups its records ([`parts`]). This thread converts each chunk to writes, and stores them
-//! through the [`Target`]. The store remembers digests of what was imported (`ledger`). So a run writes only what the source
-//! has changed, an interrupted run continues without a position, and changes that users made here stay.
+//! One thread reads the source and groups its records ([`parts`]). This thread converts each chunk
+//! to writes, and stores them through the [`Target`]. The store remembers digests of what was
+//! imported (`ledger`). So a run writes only what the source has changed, an interrupted run
+//! continues without a position, and changes that users made here stay.
 //!
-//! An address is out of service from its first change until the end of the run. An address without changes stays in service.
+//! An address is out of service from its first change until the end of the run. An address without
+//! changes stays in service.
 
 mod accounts;
 mod cancellation;
@@ -71,7 +73,8 @@ pub enum ImportError {
         "the source is damaged, so nothing was written. {0} Get a complete copy, or add --allow-damaged to import what can be read"
     )]
     Damaged(String),
-    /// The command cannot continue now, for example because another one uses the store. The text says what to do.
+    /// The command cannot continue now, for example because another one uses the store. The
+    /// text says what to do.
     #[error("{0}")]
     Refused(String),
     /// The store has failed.
@@ -88,13 +91,15 @@ type Result<T = ()> = std::result::Result<T, ImportError>;
 pub struct Settings {
     /// Nothing is written.
     pub is_dry_run: bool,
-    /// Everything that an earlier import brought and this source lacks is removed, however much it is.
+    /// Everything that an earlier import brought and this source lacks is removed,
+    /// however much it is.
     pub removes_missing: bool,
     /// The readable part of a damaged source is imported.
     pub allows_damage: bool,
     /// The domains, services, accounts and rooms to import. An empty set chooses all.
     pub only: BTreeSet<BareJid>,
-    /// The format of the source. Only a source of the same format removes what an import has written.
+    /// The format of the source. Only a source of the same format removes what an
+    /// import has written.
     pub format: String,
 }
 
@@ -102,7 +107,8 @@ pub struct Settings {
 pub type FileWriter =
     Arc<dyn Fn(&FileLocation, File) -> std::result::Result<(), String> + Send + Sync>;
 
-/// The configuration and the files of the server that receives the data. Errors are texts for the operator.
+/// The configuration and the files of the server that receives the data. Errors are
+/// texts for the operator.
 pub trait Installation {
     /// The domains and the limits.
     fn options(&self) -> &Options;
@@ -116,7 +122,8 @@ pub trait Installation {
     fn process_lock(&self) -> Option<ProcessLock>;
     /// If a node runs the command for a stored request: the query whether this run may still work.
     fn is_run_current(&self) -> Option<Select<bool>>;
-    /// The key for digests of passwords. It is not in the store, so a copy of the store permits no fast guessing.
+    /// The key for digests of passwords. It is not in the store, so a copy of the store
+    /// permits no fast guessing.
     fn digest_secret(&self, is_dry_run: bool) -> std::result::Result<[u8; 32], String>;
     /// Opens the store of uploaded files.
     fn file_writer(&self) -> std::result::Result<FileWriter, String>;
@@ -132,9 +139,11 @@ struct Owner {
     /// The sections of its ledger that must be merged even if no record for them follows.
     has_open_nodes: bool,
     has_open_offline: bool,
-    /// The vCard and the older bookmarks of an account, which are converted together with its nodes.
+    /// The vCard and the older bookmarks of an account, which are converted
+    /// together with its nodes.
     profile: Option<spool::Position>,
-    /// The contacts and subscription requests of an account, which are converted when all accounts are known.
+    /// The contacts and subscription requests of an account, which are converted when all
+    /// accounts are known.
     contacts: Option<spool::Position>,
     /// The secret of a room, and whether the room is anonymous.
     room: Option<(Box<str>, bool)>,
@@ -255,7 +264,8 @@ impl Import<'_> {
             }
 
             if let Some(Part::Archive(_)) = parts.first() {
-                // The store writes the messages of the chunk before, which this chunk does not read.
+                // The store writes the messages of the chunk before, which this
+                // chunk does not read.
                 try_join(self.target.flush(), archives.import(self, parts)).await?;
             } else {
                 self.target.flush().await?;
@@ -314,7 +324,8 @@ impl Import<'_> {
 
     /// Takes an address of an earlier run out of service, so that this run can change it.
     ///
-    /// Returns `false` if it was removed on Muster since this run has read it. Its name can belong to another user by now.
+    /// Returns `false` if it was removed on Muster since this run has read it. Its name can belong
+    /// to another user by now.
     async fn take_out_of_service(&self, address: &BareJid) -> Result<bool> {
         let owner = self.owner(address).unwrap_or_default();
         if owner.refusal.is_some() || self.target.may_write(address) {
@@ -505,7 +516,8 @@ impl Import<'_> {
         ))
     }
 
-    /// The account or the room that these records belong to. Reports them if their owner is not imported.
+    /// The account or the room that these records belong to. Reports them if their
+    /// owner is not imported.
     fn owner_of(
         &self,
         address: &Address,

@@ -1,4 +1,5 @@
-//! The SCRAM mechanisms and the spelling of names in a domain with imported accounts: see [`muster_proto::imported`].
+//! The SCRAM mechanisms and the spelling of names in a domain with imported accounts: see
+//! [`muster_proto::imported`].
 
 use futures_util::future::try_join_all;
 use jid::BareJid;
@@ -87,7 +88,8 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// The stored rules, and the same with folded names. Existing accounts and rooms keep their spelling.
+    /// The stored rules, and the same with folded names. Existing accounts and rooms
+    /// keep their spelling.
     async fn read_rules(&self, domain: &str) -> Result<[Imported; 2]> {
         let stored = self.target.read(Imported::select(domain)).await?;
         // Another system decides how the names of its users are spelled.

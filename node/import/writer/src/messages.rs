@@ -1,6 +1,7 @@
 //! Archives of accounts and rooms, and offline messages.
 //!
-//! The index of old ids is the ledger of an archive. Each message is written in one batch with its field there.
+//! The index of old ids is the ledger of an archive. Each message is written in one batch
+//! with its field there.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -26,7 +27,8 @@ use super::{Import, Owner, Result, convert};
 
 /// The field of the index with the highest imported id. No id of a message has a line feed.
 pub(super) const LAST: &str = "\nlast";
-/// The distance between the ids of messages with the same time. A later run can put messages between them.
+/// The distance between the ids of messages with the same time. A later run can put
+/// messages between them.
 const STEP: u64 = 16;
 /// The number of old ids of one archive among which duplicates are found.
 const SEEN_MAX: usize = 1 << 22;
@@ -204,7 +206,8 @@ impl Archive {
         })
     }
 
-    /// The field of a message in the index. A message whose old id is unusable or repeated loses that id.
+    /// The field of a message in the index. A message whose old id is unusable or
+    /// repeated loses that id.
     fn name(&mut self, message: &mut Archived) -> String {
         if self.seen.len() >= SEEN_MAX {
             self.seen.clear();
@@ -232,7 +235,8 @@ impl Archive {
         import.target.read(select.map(Index::from_iter)).await
     }
 
-    /// The batches with the messages that are new, or that the old server has replaced, as it does after a retraction.
+    /// The batches with the messages that are new, or that the old server has replaced, as it does
+    /// after a retraction.
     fn import<'a>(
         &mut self,
         import: &Import<'_>,
@@ -257,7 +261,8 @@ impl Archive {
         for (message, name) in messages {
             let digest = hash64(message.xml.as_bytes());
             let (id, outcome) = match read(&name) {
-                // Another format writes the same message differently. Only a tombstone replaces a message.
+                // Another format writes the same message differently. Only a tombstone
+                // replaces a message.
                 Some((id, old)) if old != digest && message.xml.contains("retracted") => {
                     (id, Outcome::Changed)
                 }
@@ -387,7 +392,8 @@ impl Import<'_> {
         }
     }
 
-    /// Merges offline messages. Those that either server has delivered since an earlier run do not wait again.
+    /// Merges offline messages. Those that either server has delivered since an earlier run
+    /// do not wait again.
     pub(super) async fn account_offline(
         &self,
         account: &BareJid,

@@ -1,4 +1,5 @@
-//! The nodes of accounts (XEP-0163) with profiles and bookmarks, and the nodes of services (XEP-0060).
+//! The nodes of accounts (XEP-0163) with profiles and bookmarks, and the nodes of
+//! services (XEP-0060).
 
 use std::collections::BTreeSet;
 
@@ -256,7 +257,8 @@ impl Import<'_> {
         Ok(node)
     }
 
-    /// The address that a room or a node gives a right, or bans. A local name gets a right only if it keeps its user.
+    /// The address that a room or a node gives a right, or bans. A local name gets a right only if
+    /// it keeps its user.
     pub(super) async fn holder(
         &self,
         text: &str,

@@ -1,4 +1,5 @@
-//! Groups the records of a source into chunks of limited size. This runs on the thread that reads the source.
+//! Groups the records of a source into chunks of limited size. This runs on the thread
+//! that reads the source.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -36,7 +37,8 @@ pub(crate) enum Part {
     Archive(Vec<Archived>),
     /// All offline messages of an account.
     Offline(Vec<Offline>),
-    /// An uploaded file. The reading thread opens it, because only that thread keeps the rights of root.
+    /// An uploaded file. The reading thread opens it, because only that thread keeps
+    /// the rights of root.
     Upload(Upload, io::Result<File>),
 }
 

@@ -1,6 +1,7 @@
 //! Refuses a command that would exceed a quota of accounts or rooms, before its first write.
 //!
-//! A source has its accounts, groups and rooms before all other records. They wait in a temporary file until all are counted.
+//! A source has its accounts, groups and rooms before all other records. They wait in a temporary
+//! file until all are counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,16 +51,19 @@ impl QuotaUse {
         }))
     }
 
-    /// A domain that is above a lowered quota keeps what it has, so a command that adds nothing fits.
+    /// A domain that is above a lowered quota keeps what it has, so a command that
+    /// adds nothing fits.
     fn fits(&self, new: u64) -> bool {
         new == 0 || self.used + new <= self.max
     }
 }
 
-/// Checks that domains and conference services have space for further accounts or rooms. `new` has their numbers, by host.
+/// Checks that domains and conference services have space for further accounts or rooms. `new` has
+/// their numbers, by host.
 ///
 /// # Errors
-/// A quota is too small: the text has the numbers and the remedy for each such quota. Or the store has failed.
+/// A quota is too small: the text has the numbers and the remedy for each such quota. Or
+/// the store has failed.
 pub async fn check_quotas(target: &Target<'_>, new: &BTreeMap<&str, u64>) -> Result {
     let mut reasons = String::new();
     for (host, &count) in new {
@@ -223,7 +227,8 @@ impl Import<'_> {
         Ok(is_free && self.target.site_refusal(address).await?.is_none())
     }
 
-    /// Counts the bytes of an imported file, and warns if the files of its domain exceed the quota of uploads.
+    /// Counts the bytes of an imported file, and warns if the files of its domain exceed
+    /// the quota of uploads.
     pub(super) fn count_upload(&self, owner: &str, bytes: u64) {
         let name = owner.rsplit_once('@').map_or(owner, |(_, domain)| domain);
         let Some(max) = self

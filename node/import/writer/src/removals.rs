@@ -1,4 +1,5 @@
-//! Accounts, rooms and nodes that an earlier import brought, and that the old server has deleted since.
+//! Accounts, rooms and nodes that an earlier import brought, and that the old server
+//! has deleted since.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,7 +59,8 @@ impl Import<'_> {
 
     /// The imported addresses at a host that the source lacks. `None`: nothing may be removed.
     ///
-    /// A source with few of the earlier addresses is another part of the data, such as the export of one user.
+    /// A source with few of the earlier addresses is another part of the data, such as the
+    /// export of one user.
     async fn missing(&self, host: &str, kind: HostKind) -> Result<Option<Vec<BareJid>>> {
         let mut addresses = self.listed(host).await?;
         let listed = addresses.len();
@@ -110,7 +112,8 @@ impl Import<'_> {
             fields.sections.contains_key(rooms::SECRET),
         );
         let mut is_used = self.is_used(address, &places, is_room).await?;
-        // The address can be in maintenance since an interrupted run, and returns to service with the others.
+        // The address can be in maintenance since an interrupted run, and returns to
+        // service with the others.
         self.removed.borrow_mut().insert(address.clone());
         if !is_used && host != HostKind::Users {
             self.target
@@ -162,7 +165,8 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Removes an account. One that is or was in use on Muster is only disabled, so that its user loses no data.
+    /// Removes an account. One that is or was in use on Muster is only disabled, so that its
+    /// user loses no data.
     async fn remove_account(&self, address: &BareJid, is_used: bool) -> Result {
         let account = self.target.account(address).await?;
         // A directory decides about its own accounts.

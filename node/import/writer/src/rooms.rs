@@ -18,7 +18,8 @@ use super::mechanisms::keep_spelling;
 use super::report::Kind;
 use super::{Import, Result, convert};
 
-/// The field of the ledger with the secret of the room. It tells the imported room from a later one with its address.
+/// The field of the ledger with the secret of the room. It tells the imported room from a later
+/// one with its address.
 pub(super) const SECRET: &str = "secret";
 
 impl Import<'_> {

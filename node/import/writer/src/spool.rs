@@ -1,4 +1,5 @@
-//! A temporary file for data that needs later records. A profile waits for the nodes of its account, and contacts wait for all accounts.
+//! A temporary file for data that needs later records. A profile waits for the nodes of its
+//! account, and contacts wait for all accounts.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;

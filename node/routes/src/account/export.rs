@@ -1,7 +1,8 @@
 //! The download of a user's own data, in the format of `muster archive export`.
 //!
-//! The node that has the browser's connection reads one page after another from the home of the account. So it holds one page for
-//! each download. Each page needs the session, so a logout, a new password or a suspension ends the download.
+//! The node that has the browser's connection reads one page after another from the home of the
+//! account. So it holds one page for each download. Each page needs the session, so a logout, a new
+//! password or a suspension ends the download.
 
 use std::future::ready;
 use std::time::Duration;
@@ -28,7 +29,8 @@ use muster_admin::site_calls::{Call, other_home};
 
 /// The number of downloads that one node serves at once.
 const DOWNLOADS_MAX: usize = 32;
-/// The size of the pieces in which the connection gets a page, in bytes. A stalled connection keeps only a few of them.
+/// The size of the pieces in which the connection gets a page, in bytes. A stalled connection keeps
+/// only a few of them.
 const PIECE_BYTES: usize = 64 * 1024;
 /// The time that a browser has to read one piece.
 const STALL_TIME_MAX: Duration = Duration::from_secs(60);
@@ -48,7 +50,8 @@ pub(crate) fn permits() -> FairSemaphore {
 
 /// The response with the file. The home of the account has permitted the export.
 ///
-/// After a later error the connection closes before the end of the body, so the browser reports a failed download.
+/// After a later error the connection closes before the end of the body, so the browser reports
+/// a failed download.
 pub(super) fn download(
     shared: Data<Shared>,
     system: System,
@@ -62,7 +65,8 @@ pub(super) fn download(
         .try_acquire(share.into())
         .ok_or_else(busy)?;
 
-    // The connection polls the body only while the browser reads. So a task must notice a stall, and release the permit.
+    // The connection polls the body only while the browser reads. So a task must notice a stall,
+    // and release the permit.
     let (sender, mut receiver) = mpsc::channel(1);
     let task = actix_rt::spawn(async move {
         let outcome = send_pages(&shared, &system, &token, &sender).await;
@@ -106,7 +110,8 @@ async fn send_pages(
                 .json()?,
         };
 
-        // A hostile home could send empty pages for ever, and no piece would show that the browser has left.
+        // A hostile home could send empty pages for ever, and no piece would show that
+        // the browser has left.
         let stalled = || ApiError::unavailable("the browser has stopped reading");
         if sender.is_closed() {
             return Err(stalled());
@@ -144,7 +149,8 @@ pub(crate) async fn answer_site(
     .await
 }
 
-/// Reads one page at the home of the account, and then pauses if users wait for the node or the store.
+/// Reads one page at the home of the account, and then pauses if users wait for the
+/// node or the store.
 async fn read_page(
     shared: &Shared,
     system: &System,

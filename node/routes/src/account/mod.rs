@@ -1,6 +1,8 @@
-//! `/account`: the page on which a user manages the main password and device passwords, and downloads their data.
+//! `/account`: the page on which a user manages the main password and device passwords, and
+//! downloads their data.
 //!
-//! Its sessions are stored like those of the dashboard, but do not open it. Only the main password and single sign-on begin one.
+//! Its sessions are stored like those of the dashboard, but do not open it. Only the main password
+//! and single sign-on begin one.
 
 pub(crate) mod export;
 #[cfg(test)]
@@ -230,7 +232,8 @@ async fn credentials_of_session(
     system: &System,
     token: &SessionToken,
 ) -> Result<Option<Credentials>, ApiError> {
-    // The account is read first. So a password that changes after the check of the session also stops the change.
+    // The account is read first. So a password that changes after the check of the session
+    // also stops the change.
     let found = system
         .providers()
         .exists(&token.account)
@@ -310,7 +313,8 @@ async fn submit(
         system,
         domain: query.into_inner().domain,
     };
-    // A change has its own task. Otherwise a client that disconnects could stop it halfway, before the audit log.
+    // A change has its own task. Otherwise a client that disconnects could stop it halfway,
+    // before the audit log.
     let change = actix_rt::spawn(async move {
         let view = match visit.perform(form.into_inner()).await {
             Ok(view) => view,
@@ -468,7 +472,8 @@ impl Visit {
         confidential_peer(&self.request, &self.listener).ok_or_else(refusal)
     }
 
-    /// Sets a new main password, which also ends this session. `found` are the credentials of the session.
+    /// Sets a new main password, which also ends this session. `found` are the
+    /// credentials of the session.
     async fn change_password(
         &self,
         account: &BareJid,
@@ -487,7 +492,8 @@ impl Visit {
         }
         password::check(&self.system, account, new).map_err(ApiError::bad_request)?;
 
-        // A wrong password counts as a failed login, so a stolen session cannot test passwords faster.
+        // A wrong password counts as a failed login, so a stolen session cannot
+        // test passwords faster.
         let attempt = attempt(&self.request, account, peer);
         let checked =
             api::authenticate(&self.system, &attempt, current, calling_site(&self.request)).await;

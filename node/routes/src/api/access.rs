@@ -1,5 +1,5 @@
-//! Authentication and permissions of callers: tokens of the node and of programs, and administrators who have logged
-//! in.
+//! Authentication and permissions of callers: tokens of the node and of programs, and
+//! administrators who have logged in.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -37,7 +37,8 @@ const RATE: Rate = Rate {
 const CALLERS_MAX: usize = 10_000;
 /// The number of requests that the administrators and tokens of one domain can have in progress.
 const TENANT_REQUESTS_MAX: usize = 16;
-/// The number of password links that a node posts to webhooks at once, and the share of one domain. Each needs a thread.
+/// The number of password links that a node posts to webhooks at once, and the share of one domain.
+/// Each needs a thread.
 const LINK_REQUESTS_MAX: usize = 32;
 const DOMAIN_LINK_REQUESTS_MAX: usize = 8;
 
@@ -135,7 +136,8 @@ pub(super) async fn check(
         }
         return Ok(answer);
     }
-    // A change has its own task. Otherwise a client that disconnects could stop it halfway, before the audit log.
+    // A change has its own task. Otherwise a client that disconnects could stop it halfway,
+    // before the audit log.
     let change = actix_rt::spawn(async move {
         let answer = answer.await;
         let status = answer
@@ -147,7 +149,8 @@ pub(super) async fn check(
     change.await.map_err(ErrorInternalServerError)?
 }
 
-/// The permit for one request of a tenant. So a tenant has only a few entries in each queue behind the API.
+/// The permit for one request of a tenant. So a tenant has only a few entries in each
+/// queue behind the API.
 fn tenant_permit(
     caller: &Caller,
     request: &HttpRequest,
@@ -210,7 +213,8 @@ async fn admit(permission: Permission, request: &HttpRequest) -> Result<Caller, 
         permission,
         shared.settings.options(),
     );
-    // Another site chooses the names of its callers, and must not use up the requests of local ones.
+    // Another site chooses the names of its callers, and must not use up the
+    // requests of local ones.
     if shared.access.is_rate_limited(&format!(
         "{} {}",
         caller.site.0,
@@ -263,8 +267,8 @@ async fn identify(
     if *request.method() == Method::GET {
         return Ok(Credential::Session(session));
     }
-    // Another web site can make a browser send the cookie. But it does not know this token, and cannot send JSON
-    // without a preflight request.
+    // Another web site can make a browser send the cookie. But it does not know this token, and
+    // cannot send JSON without a preflight request.
     let csrf = session.csrf();
     let is_ours = header("x-csrf-token").is_some_and(|presented| {
         csrf.len() == presented.len() && openssl::memcmp::eq(csrf.as_bytes(), presented.as_bytes())

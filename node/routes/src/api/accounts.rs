@@ -76,7 +76,8 @@ pub(super) struct AccountFilter {
 /// The parts of an account's details that the caller requests.
 #[derive(Deserialize, IntoParams)]
 pub(super) struct AccountQuery {
-    /// Whether the messages of the archive are counted, which takes long for a large one. Default: yes.
+    /// Whether the messages of the archive are counted, which takes long for a large
+    /// one. Default: yes.
     archive: Option<bool>,
 }
 
@@ -86,7 +87,8 @@ pub(super) struct AccountQuery {
 pub(super) struct AccountChange {
     password: Option<String>,
     enabled: Option<bool>,
-    /// Why the account is disabled: one line of at most 200 characters. The user sees it after a login with correct credentials.
+    /// Why the account is disabled: one line of at most 200 characters. The user sees it after a
+    /// login with correct credentials.
     reason: Option<String>,
 }
 
@@ -108,7 +110,8 @@ struct ListedAccount {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     site: Option<String>,
     enabled: bool,
-    /// The system that manages the account: `ldap`, `oidc`, `jwt` or `http`. Null for a local account.
+    /// The system that manages the account: `ldap`, `oidc`, `jwt` or `http`. Null
+    /// for a local account.
     #[schema(value_type = Option<String>)]
     source: Option<Source>,
     /// Whether the user can log in, or why not.
@@ -120,8 +123,8 @@ struct ListedAccount {
     messages: Option<u64>,
 }
 
-/// `pending`: the first user whom the source gives this name gets the account. `disabled`: by an administrator.
-/// `domain_suspended`: the account is enabled, but its domain refuses all logins.
+/// `pending`: the first user whom the source gives this name gets the account. `disabled`: by an
+/// administrator. `domain_suspended`: the account is enabled, but its domain refuses all logins.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 enum AccountState {
@@ -167,7 +170,8 @@ pub(super) struct Account {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     site: Option<String>,
     enabled: bool,
-    /// The system that manages the account: `ldap`, `oidc`, `jwt` or `http`. Null for a local account.
+    /// The system that manages the account: `ldap`, `oidc`, `jwt` or `http`. Null
+    /// for a local account.
     source: Option<String>,
     /// Whether the user can log in, or why not.
     state: AccountState,
@@ -214,7 +218,8 @@ struct Device {
 /// The number of domains whose lists are read at once.
 pub(super) const DOMAINS_AT_ONCE: usize = 64;
 
-/// A page of addresses from the sorted lists of these domains, and the value of `after` for the next page.
+/// A page of addresses from the sorted lists of these domains, and the value of `after`
+/// for the next page.
 pub(super) async fn read_page(
     system: &System,
     query: fn(String, FieldRange) -> Read,
@@ -372,7 +377,8 @@ pub(super) async fn create(
     }))
 }
 
-/// Reads a file of accounts. It discards the excess of a tenant's file, so that a client that still sends gets the refusal.
+/// Reads a file of accounts. It discards the excess of a tenant's file, so that a client that still
+/// sends gets the refusal.
 async fn read_import(mut body: Payload, is_tenant: bool) -> Result<String, ApiError> {
     let bytes_max = if is_tenant {
         TENANT_IMPORT_BYTES_MAX
@@ -561,7 +567,8 @@ pub(super) async fn change(
     Ok(Json(Done {}))
 }
 
-/// Checks the reason of a request. Only a request that disables an account or suspends a domain can have one.
+/// Checks the reason of a request. Only a request that disables an account or suspends a
+/// domain can have one.
 pub(super) fn parse_reason(
     text: Option<String>,
     is_suspension: bool,

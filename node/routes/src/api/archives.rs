@@ -264,7 +264,8 @@ async fn read(
     Ok(ArchivePage { messages, next })
 }
 
-/// The messages with this `archive_id` or `id`, newest first. `with` narrows the search to one conversation.
+/// The messages with this `archive_id` or `id`, newest first. `with` narrows the search
+/// to one conversation.
 async fn find(
     shared: &Shared,
     owner: &BareJid,
@@ -336,7 +337,8 @@ async fn to_remove(
     Ok(found)
 }
 
-/// The copies of a message of `account` in the archive of the other user. A sender has one for each refused attempt.
+/// The copies of a message of `account` in the archive of the other user. A sender has one for
+/// each refused attempt.
 async fn copies_at(
     shared: &Shared,
     peer: &BareJid,

@@ -1,7 +1,9 @@
-//! The limits of the scope `domains`, with which a billing system manages tenants. A caller with all scopes has none of them.
+//! The limits of the scope `domains`, with which a billing system manages tenants. A caller with
+//! all scopes has none of them.
 //!
-//! Most settings of a domain lead to its accounts. `admins` and `accounts` decide who logs in, `web_url` receives password links,
-//! and `push` receives the text of messages. So this scope may set only the keys that are listed here.
+//! Most settings of a domain lead to its accounts. `admins` and `accounts` decide who logs in,
+//! `web_url` receives password links, and `push` receives the text of messages. So this scope may
+//! set only the keys that are listed here.
 
 use jid::BareJid;
 use muster_actors::PageRange;
@@ -80,7 +82,8 @@ pub(super) async fn authorize_addition(
     )))
 }
 
-/// Refuses to suspend or resume a domain of the operator's own staff. A suspension would end their access.
+/// Refuses to suspend or resume a domain of the operator's own staff. A suspension
+/// would end their access.
 pub(super) fn authorize_state(
     caller: &Caller,
     shared: &Shared,

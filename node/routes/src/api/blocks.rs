@@ -1,4 +1,5 @@
-//! Block lists of accounts (XEP-0191). The account's session changes them, so its clients are told at once.
+//! Block lists of accounts (XEP-0191). The account's session changes them, so its
+//! clients are told at once.
 
 use actix_web::web::{Data, Json, Path};
 use muster_proto::ns;

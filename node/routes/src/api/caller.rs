@@ -26,7 +26,8 @@ const SUBJECTS_PER_LINE: usize = 100;
 /// The verified credential of a request.
 #[derive(Clone)]
 pub(super) enum Credential {
-    /// The token of a program or of the node, and the domain to which it is limited. The node's token has no `id`.
+    /// The token of a program or of the node, and the domain to which it is limited. The node's
+    /// token has no `id`.
     Token {
         name: String,
         scopes: Vec<Scope>,
@@ -60,7 +61,8 @@ pub(super) struct Caller {
     pub(super) credential: Credential,
     /// The site that has verified the credential.
     pub(super) site: SiteId,
-    /// The other site that has passed the request on. The audit log needs it, because a join changes the id of this site.
+    /// The other site that has passed the request on. The audit log needs it, because a join
+    /// changes the id of this site.
     from: Option<SiteId>,
     /// The scopes of the requested operation. Each of them is sufficient.
     scopes: Vec<Scope>,
@@ -147,7 +149,8 @@ impl Caller {
         })
     }
 
-    /// Whether an operation of another scope may reveal content of this domain. The request is then audited.
+    /// Whether an operation of another scope may reveal content of this domain. The
+    /// request is then audited.
     pub(super) fn reads_content(&self, domain: &str) -> bool {
         let may = self.has_scope_on(Scope::Content, Target::Domain(domain));
         if may {
@@ -210,7 +213,8 @@ impl Caller {
                 .any(|name| options.role_allows(principal, scope, Target::Domain(name)))
     }
 
-    /// Whether the caller has a scope of the requested operation in at least one domain, at any site.
+    /// Whether the caller has a scope of the requested operation in at least one
+    /// domain, at any site.
     pub(super) fn has_required_scope(&self) -> bool {
         self.scopes.iter().any(|scope| self.has_scope(*scope))
     }
@@ -227,7 +231,8 @@ impl Caller {
             .any(|scope| self.has_scope_on(*scope, target))
     }
 
-    /// A scope of the requested operation that the caller's role or token has on a target. It ignores sites.
+    /// A scope of the requested operation that the caller's role or token has on a
+    /// target. It ignores sites.
     fn granted_scope(&self, target: Target<'_>) -> Option<Scope> {
         self.scopes
             .iter()
@@ -235,7 +240,8 @@ impl Caller {
             .find(|scope| self.options.role_allows(self.principal(), *scope, target))
     }
 
-    /// The domain for whose limits the request counts. `None`: the caller has the needed rights in the whole cluster.
+    /// The domain for whose limits the request counts. `None`: the caller has the needed rights in
+    /// the whole cluster.
     pub(super) fn tenant(&self) -> Option<&str> {
         self.session()
             .filter(|_| self.granted_scope(Target::Cluster).is_none())
@@ -266,7 +272,8 @@ impl Caller {
         matches!(&self.credential, Credential::Token { scopes, .. } if Scope::ALL.iter().any(|it| !scopes.contains(it)))
     }
 
-    /// Refuses a token that lacks a scope. The token of an app must not remove the rules that bind that app.
+    /// Refuses a token that lacks a scope. The token of an app must not remove the rules
+    /// that bind that app.
     pub(super) fn require_administrator(&self) -> Result<(), ApiError> {
         (!self.is_limited_token()).then_some(()).ok_or_else(|| {
             self.forbidden("it changes rules or settings, which needs the scope \"all\"")
@@ -352,7 +359,8 @@ impl Caller {
         )
     }
 
-    /// Checks that the caller may act on an account, a room or a domain, and names the address in the audit log.
+    /// Checks that the caller may act on an account, a room or a domain, and names the
+    /// address in the audit log.
     pub(super) fn authorize(&self, address: &str) -> Result<(), ApiError> {
         let address = BareJid::new(address).map_err(|error| {
             ApiError::bad_request(format!(
@@ -364,7 +372,8 @@ impl Caller {
         authorization
     }
 
-    /// As [`Caller::authorize`], for an address that the request creates. A name of another site is a conflict.
+    /// As [`Caller::authorize`], for an address that the request creates. A name of another
+    /// site is a conflict.
     pub(super) fn authorize_new(&self, address: &str) -> Result<(), ApiError> {
         self.authorize(address).map_err(|refusal| {
             let listed = BareJid::new(address)

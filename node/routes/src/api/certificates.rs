@@ -61,14 +61,16 @@ pub struct AcceptedRenewal {
 }
 
 impl DomainCertificate {
-    /// The certificate of a domain. `None`: the domain does not exist, or the node has no certificate.
+    /// The certificate of a domain. `None`: the domain does not exist, or the node
+    /// has no certificate.
     pub(super) fn of_domain(all: &Certificates, name: &str) -> Option<Self> {
         let (name, stored) = (jid::dns_name(name), all.stored_at(&jid::dns_name(name)));
         let domain = stored
             .as_deref()
             .or_else(|| all.domains.iter().find(|domain| domain.name == name))?;
         let (certificate, status) = (all.select(Some(&name))?, domain.status.load());
-        // The certificate of another domain is of no use, and its names are not for this domain's administrators.
+        // The certificate of another domain is of no use, and its names are not for this
+        // domain's administrators.
         let is_foreign = domain.is_stored() && !certificate.covers(&name);
         (!is_foreign).then(|| Self {
             domain: domain.name.clone(),

@@ -21,7 +21,8 @@ pub(super) struct CheckOptions {
 
 pub(super) async fn show(shared: Data<Shared>) -> ApiResult<Report> {
     let system = system(&shared)?;
-    // A caller that disconnects must not end the run, or each of its requests would start the probes again.
+    // A caller that disconnects must not end the run, or each of its requests would
+    // start the probes again.
     let report = actix_rt::spawn(async move { shared.doctor.report(&system, false).await });
     report
         .await

@@ -1,4 +1,5 @@
-//! Who is connected to the cluster: accounts, other servers and components. Each node reports one page, and the pages are merged.
+//! Who is connected to the cluster: accounts, other servers and components. Each node reports one
+//! page, and the pages are merged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,7 +63,8 @@ struct OnlineUser {
     resumable: usize,
     /// The nodes that hold its connections.
     nodes: Vec<String>,
-    /// The start of its oldest session, in seconds since 1970. Null if the account was too busy to report details.
+    /// The start of its oldest session, in seconds since 1970. Null if the account was too busy
+    /// to report details.
     since: Option<u64>,
     /// Whether the user has logged in without an account.
     guest: bool,
@@ -222,7 +224,8 @@ pub(super) async fn components(shared: Data<Shared>, cursor: Query<Cursor>) -> A
     peers(&shared, &rpc::Components(cursor.range(vec![])), &cursor).await
 }
 
-/// The owner of a domain knows its connections and its queue. Each node knows the errors of its own sockets.
+/// The owner of a domain knows its connections and its queue. Each node knows the errors
+/// of its own sockets.
 async fn peers(
     shared: &Shared,
     request: &impl Request<Response = BTreeMap<String, PeerStatus>>,

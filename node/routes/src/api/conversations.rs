@@ -1,4 +1,5 @@
-//! The conversations of an account with their unread counts. The account answers as it does for its clients (XEP-0430).
+//! The conversations of an account with their unread counts. The account answers as it does for its
+//! clients (XEP-0430).
 
 use actix_web::web::{Data, Json, Path, Query};
 use minidom::Element;
@@ -42,7 +43,8 @@ pub(super) struct ConversationPage {
 
 #[derive(Serialize, ToSchema)]
 struct Conversation {
-    /// The other user or the room. For private messages in a room, the address ends with a nickname.
+    /// The other user or the room. For private messages in a room, the address
+    /// ends with a nickname.
     jid: String,
     /// `chat` or `room`.
     kind: String,
@@ -58,7 +60,8 @@ struct Conversation {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ReadPosition {
-    /// The `id` or `archive_id` of the last message that the user has read. Default: the newest message.
+    /// The `id` or `archive_id` of the last message that the user has read. Default:
+    /// the newest message.
     id: Option<String>,
 }
 

@@ -1,4 +1,5 @@
-//! The delivery status of the messages between two addresses. The site that is asked collects the side of each address from its home.
+//! The delivery status of the messages between two addresses. The site that is asked collects the
+//! side of each address from its home.
 
 use std::time::Duration;
 
@@ -71,7 +72,8 @@ impl StatusFilter {
             after: cursor
                 .transpose()?
                 .unwrap_or(start.unwrap_or(default_start).saturating_sub(1)),
-            // The end includes its whole millisecond, so the time of a message can be given as the end.
+            // The end includes its whole millisecond, so the time of a message can
+            // be given as the end.
             until: end.map_or(u64::MAX, |end| end + 999),
             limit: self.limit.unwrap_or(LIMIT).clamp(1, LIMIT_MAX),
         })
@@ -97,7 +99,8 @@ impl From<SideError> for ApiError {
     }
 }
 
-/// Answers a caller with a page. Another site gets only the side of the first address, and builds the page itself.
+/// Answers a caller with a page. Another site gets only the side of the first address, and
+/// builds the page itself.
 pub(super) async fn show(
     request: HttpRequest,
     caller: ReqData<Caller>,
@@ -191,7 +194,8 @@ impl SideReader<'_> {
         })
     }
 
-    /// The side of an address of another site. That site checks the caller's rights, too. `None`: it has given no valid answer.
+    /// The side of an address of another site. That site checks the caller's rights, too. `None`:
+    /// it has given no valid answer.
     async fn ask_home(&self, home: SiteId, owner: &BareJid, contact: &BareJid) -> Option<Side> {
         let mut call = forwarding::call(self.request, String::new(), Some(self.caller.known()));
         if let Call::Http(_, call) = &mut call {

@@ -25,7 +25,8 @@ use muster_admin::domains::{DomainAdmin, DomainError, normal_name};
 use muster_config::{DomainSettings, without_secrets};
 use muster_runtime::settings::{Edit, SettingsPatch};
 
-/// The settings that the administrators of a domain may change. The others can use resources of the server or its network.
+/// The settings that the administrators of a domain may change. The others can use resources of the
+/// server or its network.
 const OWN_SETTINGS: [&str; 10] = [
     "title",
     "admins",
@@ -95,7 +96,8 @@ pub struct DomainDetails {
     pub group_bytes: Usage,
     /// The certificate that this node presents.
     pub certificate: Option<DomainCertificate>,
-    /// The settings that were given, without secrets. `accounts` and `push` need rights in the whole cluster.
+    /// The settings that were given, without secrets. `accounts` and `push` need rights in
+    /// the whole cluster.
     #[schema(value_type = Object)]
     pub settings: Value,
     /// The names of the stored secrets, such as `ldap.password`.
@@ -123,7 +125,8 @@ pub(super) struct Confirmation {
 
 #[derive(Deserialize, IntoParams)]
 pub(super) struct Suspension {
-    /// Why the domain is suspended: one line of at most 200 characters. Its users see it after a login with correct credentials.
+    /// Why the domain is suspended: one line of at most 200 characters. Its users see it after a
+    /// login with correct credentials.
     reason: Option<String>,
 }
 
@@ -146,7 +149,8 @@ pub(super) fn admin(shared: &Shared) -> Result<DomainAdmin<'_>, ApiError> {
     })
 }
 
-/// Refuses a caller without all rights. A domain's provider and administrators decide who can log in, so one scope is too little.
+/// Refuses a caller without all rights. A domain's provider and administrators decide who can log
+/// in, so one scope is too little.
 pub(super) fn require_all_scopes(caller: &Caller, shared: &Shared) -> Result<(), ApiError> {
     let has = |scope: &Scope| {
         shared
@@ -372,7 +376,8 @@ pub(super) async fn change(
     Ok(Json(details(&caller, &shared, &name).await?))
 }
 
-/// Checks that the caller may make these changes. An administrator of the domain, and the scope `domains`, may change only some settings.
+/// Checks that the caller may make these changes. An administrator of the domain, and the scope
+/// `domains`, may change only some settings.
 pub(super) fn authorize_change(
     caller: &Caller,
     shared: &Shared,

@@ -49,11 +49,13 @@ pub(super) const ERRORS: [(u16, &str, &str); 8] = [
 pub struct Refusal {
     /// The problem and its solution.
     pub error: String,
-    /// `bad_request`, `unauthorized`, `forbidden`, `not_found`, `conflict`, `rate_limited`, `unavailable`, `timeout` or `internal`.
+    /// `bad_request`, `unauthorized`, `forbidden`, `not_found`, `conflict`, `rate_limited`,
+    /// `unavailable`, `timeout` or `internal`.
     #[serde(default)]
     #[schema(required = true)]
     pub code: String,
-    /// The reason of an account or a room that has refused, such as `policy-violation` (RFC 6120 §8.3.3).
+    /// The reason of an account or a room that has refused, such as `policy-violation`
+    /// (RFC 6120 §8.3.3).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub condition: Option<String>,
     /// Only for a login that needs a one-time code.

@@ -25,7 +25,8 @@ type GroupPath = Path<(String, String)>;
 /// The parameters of a page of groups or members.
 #[derive(Deserialize, IntoParams)]
 pub(super) struct Search {
-    /// Only groups whose id or name contains this text, or only members whose address begins with it.
+    /// Only groups whose id or name contains this text, or only members whose
+    /// address begins with it.
     #[serde(default)]
     prefix: String,
     /// Only entries after this one: `next` of the previous page.
@@ -82,7 +83,8 @@ pub struct GroupDetails {
     pub role: GroupRole,
     /// The number of members.
     pub members: usize,
-    /// Whether the group has more members than `limits.roster_items_max`. Such a group shares no contacts.
+    /// Whether the group has more members than `limits.roster_items_max`. Such a group
+    /// shares no contacts.
     pub oversized: bool,
 }
 
@@ -237,7 +239,8 @@ async fn read(system: &System, id: GroupId, group: Group) -> Result<GroupDetails
     Ok(details(system, (id.id, group, members as usize)))
 }
 
-/// Refuses the request unless the caller has everything that the group grants, and administers the rules that name it.
+/// Refuses the request unless the caller has everything that the group grants, and administers the
+/// rules that name it.
 pub(super) fn require_grants(
     caller: &Caller,
     system: &System,

@@ -1,7 +1,8 @@
-//! The header `Idempotency-Key`. `POST /messages` honours it, a `GET` needs none, and all other routes refuse it.
+//! The header `Idempotency-Key`. `POST /messages` honours it, a `GET` needs none, and all
+//! other routes refuse it.
 //!
-//! The store binds a key to the content and the id of one message, for all nodes. While the outcome is unknown, each request
-//! sends that message again, and its first entity drops the duplicates.
+//! The store binds a key to the content and the id of one message, for all nodes. While the outcome
+//! is unknown, each request sends that message again, and its first entity drops the duplicates.
 
 use std::future::{Ready, ready};
 
@@ -29,7 +30,8 @@ const LIFETIME_MILLIS: u64 = 600_000;
 const TENANT_KEYS_MAX: usize = 128;
 
 table! {
-    /// The recent keys, in 65,536 records by the first digits of their hashes. Each write removes the expired keys of its record.
+    /// The recent keys, in 65,536 records by the first digits of their hashes. Each write removes
+    /// the expired keys of its record.
     KEYS: Document<Vec<KeyUse>> = "idempotency-keys", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false
 }
@@ -110,7 +112,8 @@ pub(super) struct KeyUse {
 }
 
 impl KeyUse {
-    /// A use that is not stored yet. The key of a tenant must not suppress a message of another domain.
+    /// A use that is not stored yet. The key of a tenant must not suppress a message
+    /// of another domain.
     pub fn new(tenant: Option<&str>, key: &Value, content: &Value, id: String) -> Self {
         let hash = |value: &Value| HEXLOWER.encode(&sha256(value.to_string().as_bytes())[..12]);
         let [tenant, key, content] = [&json!(tenant), &json!([tenant, key]), content].map(hash);
@@ -124,7 +127,8 @@ impl KeyUse {
         }
     }
 
-    /// Stores the outcome, unless the message is known as sent. Returns the stored use, which has the id of the first request.
+    /// Stores the outcome, unless the message is known as sent. Returns the stored use, which has
+    /// the id of the first request.
     pub async fn store(mut self, outcome: Outcome, system: &System) -> Result<Self, ApiError> {
         let (record, now) = (self.key[..4].to_owned(), muster_actors::now().0);
         self.outcome = outcome;

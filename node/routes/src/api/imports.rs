@@ -45,7 +45,8 @@ pub(super) struct LatestImportRequest {
 pub(super) struct NewImport {
     /// The name of a file or a directory in `admin.import_directory`.
     source: String,
-    /// Import only these domains, accounts and rooms, at most 1,000. Default: all domains that are served.
+    /// Import only these domains, accounts and rooms, at most 1,000. Default: all
+    /// domains that are served.
     #[serde(default)]
     only: Vec<String>,
     /// Write nothing, and report what an import would do.

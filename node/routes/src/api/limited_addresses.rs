@@ -1,4 +1,5 @@
-//! The IP addresses that have reached a limit. Each node counts for itself, so each operation asks all nodes.
+//! The IP addresses that have reached a limit. Each node counts for itself, so each
+//! operation asks all nodes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -30,7 +31,8 @@ struct LimitedAddressEntry {
     address: String,
     /// The key of the limit in `[limits]`.
     limit: AddressLimit,
-    /// The account, if the limit applies to only one. The client chooses this name, so escape it before you show it.
+    /// The account, if the limit applies to only one. The client chooses this name, so escape it
+    /// before you show it.
     account: Option<String>,
     /// The nodes at which the address has reached the limit.
     nodes: Vec<String>,

@@ -24,7 +24,8 @@ use super::{ApiResult, Done, rooms, system};
 use crate::state::Shared;
 use muster_admin::users::{UserError, Users};
 
-/// Clients trust these children if the sender is a bare address, as it is here (XEP-0280 §11, XEP-0313 §8.2).
+/// Clients trust these children if the sender is a bare address, as it is here
+/// (XEP-0280 §11, XEP-0313 §8.2).
 const SERVER_PAYLOADS: Facts = Facts::CARBON
     .union(Facts::RESULT)
     .union(Facts::PUBSUB_EVENT);
@@ -41,15 +42,18 @@ pub(super) struct Message {
     subject: Option<String>,
     /// Further children of the message, as XML.
     payload: Option<String>,
-    /// `chat`, `groupchat`, `normal` or `headline`. Default: `groupchat` for a room of this server, otherwise `chat`.
+    /// `chat`, `groupchat`, `normal` or `headline`. Default: `groupchat` for a room of this
+    /// server, otherwise `chat`.
     #[serde(rename = "type")]
     kind: Option<String>,
-    /// An account of this server. A room also accepts the name of a bot. Default: the server or the room.
+    /// An account of this server. A room also accepts the name of a bot. Default: the
+    /// server or the room.
     from: Option<String>,
 }
 
 impl Message {
-    /// The stanza without addresses. The reader of client streams checks it, and removes internal elements.
+    /// The stanza without addresses. The reader of client streams checks it, and removes
+    /// internal elements.
     fn to_stanza(&self, default: MessageType, options: &Options) -> Result<Stanza, ApiError> {
         let kind = match self
             .kind
@@ -109,11 +113,13 @@ pub(super) struct SendResult {
     id: String,
     /// An earlier request with this key has succeeded, so the message was not sent again.
     repeated: bool,
-    /// The message waits in the store of this site for the home of its receiver. A later error goes to the account in `from`.
+    /// The message waits in the store of this site for the home of its receiver. A later error goes
+    /// to the account in `from`.
     queued: bool,
 }
 
-/// Whether the home of this receiver cannot be reached or is changing. The site that is asked then handles the message.
+/// Whether the home of this receiver cannot be reached or is changing. The site that is asked then
+/// handles the message.
 pub(super) fn must_wait(options: &Options, to: &Jid) -> bool {
     match options.location(to) {
         Location::Here => false,

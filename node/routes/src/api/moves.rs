@@ -32,7 +32,8 @@ pub(super) struct AddressHome {
     step: Option<String>,
     /// The number of messages and other records that the new home has confirmed.
     copied: u64,
-    /// Why the step has failed. It is repeated. Without a step: the home cannot be reached, so the answer is from the local registry.
+    /// Why the step has failed. It is repeated. Without a step: the home cannot be reached, so the
+    /// answer is from the local registry.
     problem: Option<String>,
 }
 

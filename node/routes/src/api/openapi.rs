@@ -1,4 +1,5 @@
-//! The OpenAPI 3.1 document. It is generated from `OPERATIONS` and from the signature of each handler.
+//! The OpenAPI 3.1 document. It is generated from `OPERATIONS` and from the
+//! signature of each handler.
 
 use actix_web::web::{Data, Json, Path, Payload, Query, ReqData};
 use actix_web::{CustomizeResponder, Either, Handler, HttpRequest};

@@ -1,7 +1,8 @@
 //! Password links that their issuer does not see.
 //!
-//! A person who has a link can set the password, and then read the account's messages. So the helpdesk never gets a link.
-//! A webhook of the operator gets it, and sends it to the mail address or phone number in the operator's own records.
+//! A person who has a link can set the password, and then read the account's messages. So the
+//! helpdesk never gets a link. A webhook of the operator gets it, and sends it to the mail address
+//! or phone number in the operator's own records.
 
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path, ReqData};

@@ -1,4 +1,5 @@
-//! The permission of a route. The check of each request and the OpenAPI document both read it, so they cannot differ.
+//! The permission of a route. The check of each request and the OpenAPI document both read it, so
+//! they cannot differ.
 
 use muster_proto::authorization::Scope;
 
@@ -21,7 +22,8 @@ pub(super) enum ScopeLevel {
     Cluster,
     /// For the address `{jid}` in the path.
     Path,
-    /// In at least one domain. The handler authorises each address of the request, or filters its answer.
+    /// In at least one domain. The handler authorises each address of the request, or
+    /// filters its answer.
     Handler,
 }
 
@@ -102,7 +104,8 @@ impl Permission {
         }
     }
 
-    /// Requires all scopes of tokens. The token of an app must not change the rules or settings that bind that app.
+    /// Requires all scopes of tokens. The token of an app must not change the rules or settings
+    /// that bind that app.
     pub(super) const fn token_needs_all(self) -> Self {
         Self {
             is_for_full_tokens: true,

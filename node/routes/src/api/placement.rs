@@ -1,4 +1,5 @@
-//! The site at which a call of the API runs: the home of its address, the primary site, all sites, or the one that it names.
+//! The site at which a call of the API runs: the home of its address, the primary site, all sites,
+//! or the one that it names.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,20 +33,24 @@ use muster_admin::site_calls::{Call, other_home};
 /// The time for which a change at the primary site waits until the other sites have it.
 const COPY_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// The rule that chooses the site of an operation. Without an address, it runs at the site that `?site=` names, or else here.
+/// The rule that chooses the site of an operation. Without an address, it runs at the site that
+/// `?site=` names, or else here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Placement {
     /// Only by that default.
     Asked,
-    /// At the home of the address in this part of the path, member of the body, or parameter of the query.
+    /// At the home of the address in this part of the path, member of the body, or
+    /// parameter of the query.
     Home(&'static str),
-    /// At the home of the account that sends a message, or else of its receiver. A message that can wait for the latter stays here.
+    /// At the home of the account that sends a message, or else of its receiver. A message that can
+    /// wait for the latter stays here.
     Message,
     /// At the site that the member `site` of the body names.
     Chosen,
     /// At the primary site.
     Primary,
-    /// At the primary site if the query names a domain. Each site has the revisions of its own keys.
+    /// At the primary site if the query names a domain. Each site has the
+    /// revisions of its own keys.
     History,
     /// At all sites. Their pages have their entries in this member.
     List(&'static str),
@@ -53,7 +58,8 @@ enum Placement {
     Holder,
     /// The handler divides the request.
     Divided,
-    /// Only at the site that is asked. The operation reads the caller's cookie, or changes who is trusted.
+    /// Only at the site that is asked. The operation reads the caller's cookie, or
+    /// changes who is trusted.
     Direct,
 }
 
@@ -185,7 +191,8 @@ fn choose(
     }
 }
 
-/// The call for other sites. It names an invitation only by its digest, because each site could use the token.
+/// The call for other sites. It names an invitation only by its digest, because each site
+/// could use the token.
 fn call(request: &HttpRequest, body: String, caller: &Caller) -> Call {
     let mut call = forwarding::call(request, body, Some(caller.known()));
     if let (Call::Http(_, call), Some(digest)) = (
@@ -323,7 +330,8 @@ async fn ask_peers<T: DeserializeOwned>(
     join_all(ask).await
 }
 
-/// The response of the other site that knows an id. `None`: all sites have answered that they do not.
+/// The response of the other site that knows an id. `None`: all sites have
+/// answered that they do not.
 async fn from_holder(system: &System, call: &Call) -> Option<HttpResponse> {
     let mut silent = None;
     for (site, reply) in ask_peers::<HttpReply>(system, call, LIST_TIME_MAX).await {
@@ -386,7 +394,8 @@ fn page_of(
     Ok(page)
 }
 
-/// Whether a page has distinct entries within the limit. Its `next` ends the merged page, so `next` must end a full page.
+/// Whether a page has distinct entries within the limit. Its `next` ends the merged page, so `next`
+/// must end a full page.
 fn is_page(page: &Value, member: &str, cursor: &Cursor, may_be_short: bool) -> bool {
     let Some(entries) = page[member]
         .as_array()
@@ -404,7 +413,8 @@ fn is_page(page: &Value, member: &str, cursor: &Cursor, may_be_short: bool) -> b
             .is_none_or(|next| next > cursor.after.as_str() && is_end(next))
 }
 
-/// Writes the sending site into each entry. It removes addresses that are not normalised or have another home.
+/// Writes the sending site into each entry. It removes addresses that are not normalised or
+/// have another home.
 fn attribute(entries: &mut Value, site: &str, is_elsewhere: impl Fn(&BareJid) -> bool) {
     let Some(entries) = entries.as_array_mut() else {
         return;
@@ -421,7 +431,8 @@ fn attribute(entries: &mut Value, site: &str, is_elsewhere: impl Fn(&BareJid) ->
     }
 }
 
-/// Merges pages that are sorted by `jid`. The result ends with the page that ends first, so the next page misses no entry.
+/// Merges pages that are sorted by `jid`. The result ends with the page that ends first, so the
+/// next page misses no entry.
 fn merge(
     cursor: &Cursor,
     member: &str,

@@ -38,7 +38,8 @@ pub(super) fn start(directory: &Path, node: &str) -> Result<(), ApiError> {
         return Err(failed(format!("{node} runs already")));
     }
     let directory = directory.canonicalize().map_err(failed)?.join(node);
-    // A path in place of a name would start a node with any configuration, for example an uploaded one.
+    // A path in place of a name would start a node with any configuration, for
+    // example an uploaded one.
     if Path::new(node).file_name() != Some(node.as_ref())
         || !directory.join("muster.toml").is_file()
     {

@@ -28,7 +28,8 @@ pub(super) struct Profile {
     family_name: Option<String>,
     /// The mail address.
     mail: Option<String>,
-    /// A PNG, JPEG, GIF or WebP image in base64. An empty text removes the avatar. Default: the avatar stays.
+    /// A PNG, JPEG, GIF or WebP image in base64. An empty text removes the avatar.
+    /// Default: the avatar stays.
     avatar: Option<String>,
 }
 

@@ -1,4 +1,5 @@
-//! The push registrations of an account. Its session entity checks and stores them, as it does for clients.
+//! The push registrations of an account. Its session entity checks and stores them, as
+//! it does for clients.
 
 use actix_web::web::{Data, Json, Path, ReqData};
 use jid::BareJid;
@@ -25,7 +26,8 @@ pub(super) struct PushDevice {
     /// `apns`, `fcm` or `webpush`.
     #[schema(value_type = String)]
     service: Service,
-    /// The XMPP resource of the app. Without it, the device is also notified while the app is in use.
+    /// The XMPP resource of the app. Without it, the device is also notified while
+    /// the app is in use.
     resource: Option<String>,
     /// APNs and FCM: the device token.
     device_id: Option<String>,
@@ -41,7 +43,8 @@ pub(super) struct PushDevice {
     p256dh: Option<String>,
     /// Web Push: the secret of the subscription, in base64url.
     auth: Option<String>,
-    /// Whether the app takes notifications that it does not show. Default: true, except for Web Push.
+    /// Whether the app takes notifications that it does not show. Default: true,
+    /// except for Web Push.
     background: Option<bool>,
 }
 
@@ -59,7 +62,8 @@ pub(super) struct PushRegistration {
 #[derive(Serialize, ToSchema)]
 pub(super) struct PushRegistrations {
     registrations: Vec<PushRegistration>,
-    /// The `applicationServerKey` with which a browser subscribes. Null: the domain has no Web Push.
+    /// The `applicationServerKey` with which a browser subscribes. Null: the
+    /// domain has no Web Push.
     vapid_public_key: Option<String>,
 }
 

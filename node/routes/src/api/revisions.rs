@@ -1,4 +1,5 @@
-//! The history of all settings. An undo needs the rights, and passes the checks, of the change that it makes.
+//! The history of all settings. An undo needs the rights, and passes the checks, of the
+//! change that it makes.
 
 use actix_web::web::{Data, Json, Query, ReqData};
 use muster_proto::accounts::{self, AccountError};
@@ -17,14 +18,16 @@ use muster_runtime::settings::{Edit, Editor, SettingChange, SettingsError, Setti
 
 #[derive(Deserialize, IntoParams)]
 pub(super) struct HistoryOwner {
-    /// Only the revisions of this domain. Default: those of the cluster, and of the domains that changed last.
+    /// Only the revisions of this domain. Default: those of the cluster, and of the domains
+    /// that changed last.
     domain: Option<String>,
 }
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Undo {
-    /// The revision to revert. Default: the last one that is not undone. Without `domain`, the default skips those of tenants and of joins.
+    /// The revision to revert. Default: the last one that is not undone. Without `domain`, the
+    /// default skips those of tenants and of joins.
     revision: Option<u64>,
 }
 

@@ -1,5 +1,5 @@
-//! The configuration, the affiliations and the roles of a room. The server sends the requests of XEP-0045 as an owner, so the room
-//! checks and announces each change as it does for clients.
+//! The configuration, the affiliations and the roles of a room. The server sends the requests of
+//! XEP-0045 as an owner, so the room checks and announces each change as it does for clients.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +55,8 @@ pub(super) struct ConfigurationChange {
     values: BTreeMap<String, Vec<String>>,
 }
 
-/// The lasting rank of a user in a room. `outcast` is a ban, and `none` removes the user from the lists.
+/// The lasting rank of a user in a room. `outcast` is a ban, and `none` removes the
+/// user from the lists.
 #[derive(Clone, Copy, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Affiliation {
@@ -83,7 +84,8 @@ pub(super) struct AffiliationEntry {
     /// The address of a user, or a domain.
     jid: String,
     affiliation: Affiliation,
-    /// The registered nickname, which no other user can take. Without one, a member writes under the user name.
+    /// The registered nickname, which no other user can take. Without one, a member writes
+    /// under the user name.
     #[serde(skip_serializing_if = "Option::is_none")]
     nick: Option<String>,
     /// The room stores the reason, and shows it to its occupants.
@@ -166,7 +168,8 @@ pub(super) async fn configuration(
     }))
 }
 
-/// A room ignores unknown fields and some impossible values, for the sake of old clients. The API refuses them.
+/// A room ignores unknown fields and some impossible values, for the sake of old clients.
+/// The API refuses them.
 fn submitted(offered: &[Field], name: &str, values: &[String]) -> Result<Field, ApiError> {
     let refuse = |why: &str| {
         ApiError::bad_request(format!(

@@ -1,4 +1,5 @@
-//! Contact lists of accounts (RFC 6121 §2). The account's session changes them, so its clients get a roster push at once.
+//! Contact lists of accounts (RFC 6121 §2). The account's session changes them, so its clients get
+//! a roster push at once.
 
 use actix_web::web::{Data, Json, Path};
 use jid::{BareJid, Jid};

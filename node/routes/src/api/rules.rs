@@ -38,7 +38,8 @@ pub(super) struct ListOwner {
 struct DeliveryRule {
     /// A name that is unique in the list.
     name: String,
-    /// Senders: a bare address, `DOMAIN`, `*.DOMAIN`, `group:DOMAIN/ID`, `any:hosted` or `any:external`.
+    /// Senders: a bare address, `DOMAIN`, `*.DOMAIN`, `group:DOMAIN/ID`, `any:hosted`
+    /// or `any:external`.
     #[serde(default)]
     from: Vec<String>,
     /// Receivers, in the same forms.
@@ -53,7 +54,8 @@ struct DeliveryRule {
     contact: Option<bool>,
     /// Whether the two belong to one hosted domain.
     same_domain: Option<bool>,
-    /// Parts of the text, in any case. Each has at most 100 bytes. Only administrators of the cluster can set them.
+    /// Parts of the text, in any case. Each has at most 100 bytes. Only administrators of the
+    /// cluster can set them.
     #[serde(default)]
     text: Vec<String>,
     /// Names of `[[block_list]]` settings. One of these lists has the sender.
@@ -402,7 +404,8 @@ fn may_read(caller: &Caller, list: &RuleList) -> bool {
     caller.has_scope_on(Scope::Read, target)
 }
 
-/// A note for the delivery status, if the rules now stop a message without a text. Like [`explain`], it names only a readable rule.
+/// A note for the delivery status, if the rules now stop a message without a text. Like
+/// [`explain`], it names only a readable rule.
 pub(super) async fn note_if_stopped(
     system: &System,
     caller: &Caller,

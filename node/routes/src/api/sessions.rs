@@ -32,7 +32,8 @@ pub(super) const COOKIE: &str = "muster-admin";
 /// The result of a handler that sets the cookie.
 type WithCookie<T> = Result<CustomizeResponder<Json<T>>, ApiError>;
 
-/// Refuses requests that do not come from the dashboard. Browsers send the cookie to all ports of a host, and for all its pages.
+/// Refuses requests that do not come from the dashboard. Browsers send the cookie to all ports of a
+/// host, and for all its pages.
 fn require_dashboard(request: &HttpRequest) -> Result<(), ApiError> {
     if !request
         .app_data::<Data<HttpListener>>()
@@ -117,7 +118,8 @@ pub(super) struct Session {
     others: Vec<String>,
     /// Whether nodes can be killed and started here.
     development: bool,
-    /// Whether a webhook can send password links. With sites it is true, because the home of each account decides.
+    /// Whether a webhook can send password links. With sites it is true, because the home of
+    /// each account decides.
     sends_password_links: bool,
     /// The name of this site, if the cluster is one.
     site: Option<String>,

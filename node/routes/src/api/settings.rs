@@ -26,7 +26,8 @@ use muster_runtime::settings::{Edit, SettingsError, SettingsOutcome, SettingsPat
 pub(super) struct NewToken {
     /// Letters, digits, - and _. The audit log shows this name.
     name: String,
-    /// Some of `read`, `accounts`, `rooms`, `messages`, `content`, `nodes`, `domains` and `support`, or `all`.
+    /// Some of `read`, `accounts`, `rooms`, `messages`, `content`, `nodes`, `domains` and
+    /// `support`, or `all`.
     scopes: Vec<String>,
     /// Limits the token to this domain and its rooms. Default: all domains.
     domain: Option<String>,
@@ -69,9 +70,11 @@ struct ListedToken {
 pub(super) struct NewWebhook {
     /// Letters, digits, - and _.
     name: String,
-    /// The HTTPS URL to which events are posted. A journal can name `files:`, or `s3:` and the URL of a bucket.
+    /// The HTTPS URL to which events are posted. A journal can name `files:`, or `s3:` and
+    /// the URL of a bucket.
     url: String,
-    /// The kinds of events, such as `message` and `room_message`. /manual/events lists all. A journal names none.
+    /// The kinds of events, such as `message` and `room_message`. /manual/events lists all. A
+    /// journal names none.
     #[serde(default)]
     events: Vec<String>,
     /// The number of events in one request, up to 100. Above 1, the body is an array. Default: 1.

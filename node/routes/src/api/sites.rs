@@ -30,7 +30,8 @@ pub(super) struct SiteJoin {
 
 #[derive(Serialize, ToSchema)]
 pub(super) struct JoinedSite {
-    /// Unused local accounts of administrators that the join has removed. Administrators log in with their accounts at other sites.
+    /// Unused local accounts of administrators that the join has removed. Administrators log in
+    /// with their accounts at other sites.
     removed_accounts: Vec<String>,
 }
 

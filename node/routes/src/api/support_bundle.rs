@@ -1,4 +1,5 @@
-//! The support bundle of the cluster. The archive is a member of a JSON object, because only JSON passes between sites.
+//! The support bundle of the cluster. The archive is a member of a JSON object, because only JSON
+//! passes between sites.
 
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json};

@@ -1,4 +1,5 @@
-//! The accounts, rooms, domains and IP addresses that cause the most stanzas. Each node counts for itself, so a request asks all nodes.
+//! The accounts, rooms, domains and IP addresses that cause the most stanzas. Each node counts for
+//! itself, so a request asks all nodes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -34,18 +35,22 @@ pub(super) struct TopQuery {
     limit: Option<usize>,
 }
 
-/// The largest causes of work in the last minutes. The administrators and tokens of a domain see only its names.
+/// The largest causes of work in the last minutes. The administrators and tokens of a domain
+/// see only its names.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Top {
     /// The longest period that a node has counted, in seconds.
     seconds: u64,
     /// The stanzas that the clients of each account have sent, at the nodes of their connections.
     accounts: TopList,
-    /// The deliveries of each room, at the node that runs it. A message to 100 occupants counts 100 times.
+    /// The deliveries of each room, at the node that runs it. A message to 100
+    /// occupants counts 100 times.
     rooms: TopList,
-    /// The stanzas that the clients of each hosted domain, each component and each other server have sent.
+    /// The stanzas that the clients of each hosted domain, each component and each
+    /// other server have sent.
     domains: TopList,
-    /// The same stanzas by IP address, or by IPv6 network of 64 bits. Null without rights in the whole cluster.
+    /// The same stanzas by IP address, or by IPv6 network of 64 bits. Null without rights in
+    /// the whole cluster.
     addresses: Option<TopList>,
     /// The nodes that have not answered. Their counts are missing.
     unanswered: Vec<String>,
@@ -58,7 +63,8 @@ struct TopList {
     unit: &'static str,
     /// The highest count first.
     entries: Vec<TopEntry>,
-    /// The most by which any count is too low. No count is too high. A name with a smaller true count can be missing.
+    /// The most by which any count is too low. No count is too high. A name with a smaller true
+    /// count can be missing.
     error_max: u64,
     /// The exact sum for all names. Null without rights in the whole cluster.
     total: Option<u64>,

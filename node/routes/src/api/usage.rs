@@ -46,7 +46,8 @@ pub(super) struct UsagePage {
     next: Option<String>,
     /// All months that have records, oldest first.
     months: Vec<String>,
-    /// The other sites. Each has its own rows, which the parameter `site` selects. Omitted if there are none.
+    /// The other sites. Each has its own rows, which the parameter `site` selects. Omitted
+    /// if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     other_sites: Vec<String>,
 }
@@ -80,7 +81,8 @@ impl openapi::Response for UsageResponse {
     }
 }
 
-/// The administrators of a domain see only its present holder, because an earlier one was another customer.
+/// The administrators of a domain see only its present holder, because an earlier one
+/// was another customer.
 fn select(caller: &Caller, shared: &Shared, domain: Option<String>) -> Result<Selection, ApiError> {
     if caller.may(Target::Cluster) {
         return Ok(domain.map_or(Selection::All, Selection::Domain));

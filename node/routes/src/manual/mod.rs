@@ -1,4 +1,5 @@
-//! The manual: the documentation of this version, built into the program. Its pages need no script and no other host.
+//! The manual: the documentation of this version, built into the program. Its pages need no script
+//! and no other host.
 
 mod render;
 mod search;
@@ -94,7 +95,8 @@ pub(super) async fn page(request: HttpRequest, name: Path<String>) -> HttpRespon
     layout(found.page.title, Some(found), "", &found.html)
 }
 
-/// Puts the search and the sidebar around the content. A narrow window shows a menu in place of the sidebar.
+/// Puts the search and the sidebar around the content. A narrow window shows a menu in
+/// place of the sidebar.
 fn layout(title: &str, current: Option<&Rendered>, query: &str, content: &str) -> HttpResponse {
     let (links, query, length) = (links(current), escaped(query), search::QUERY_CHARS_MAX);
     let body = format!(

@@ -1,4 +1,5 @@
-//! Turns a file of the repository into HTML for the manual, and into sections of plain text for the search.
+//! Turns a file of the repository into HTML for the manual, and into sections of plain
+//! text for the search.
 
 use std::borrow::Cow;
 
@@ -157,7 +158,8 @@ fn sections(events: &[Event<'_>]) -> Vec<Section> {
     sections
 }
 
-/// The URL for a link of a page. `None`: the target is a file of the repository that the manual does not contain.
+/// The URL for a link of a page. `None`: the target is a file of the repository that the
+/// manual does not contain.
 fn address(page: &Page, target: &str, pages: &[Page]) -> Option<String> {
     if target.contains(':') || target.starts_with('#') {
         return Some(target.to_owned());

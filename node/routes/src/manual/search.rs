@@ -1,6 +1,8 @@
-//! The search of the manual. It ranks sections by BM25 over the stems of their words, and tolerates typing errors.
+//! The search of the manual. It ranks sections by BM25 over the stems of their words, and
+//! tolerates typing errors.
 //!
-//! Readers often use other words than the manual. A comment `<!-- search: vhost, tenant -->` adds such words to its section.
+//! Readers often use other words than the manual. A comment `<!-- search: vhost, tenant -->` adds
+//! such words to its section.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -152,7 +154,8 @@ impl<'a> Index<'a> {
         )
     }
 
-    /// The term itself if it is known. Otherwise the most common term that completes it, or differs by one typing error.
+    /// The term itself if it is known. Otherwise the most common term that completes it, or differs
+    /// by one typing error.
     fn nearest(&self, term: &str) -> Option<&str> {
         if let Some((known, _)) = self.weights.get_key_value(term) {
             return Some(known.as_str());
@@ -170,7 +173,8 @@ impl<'a> Index<'a> {
             .map(|(known, _)| known.as_str())
     }
 
-    /// The positions of the best sections for known terms. A missing term lowers the score by its rarity.
+    /// The positions of the best sections for known terms. A missing term lowers the
+    /// score by its rarity.
     fn ranked(&self, terms: &BTreeSet<&str>, phrase: &str) -> Vec<usize> {
         let mut sums: BTreeMap<usize, (f64, f64, usize)> = BTreeMap::new();
         for weights in terms.iter().map(|term| &self.weights[*term]) {

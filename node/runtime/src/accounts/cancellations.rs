@@ -1,7 +1,7 @@
 //! Disables the accounts of customers whom the account service no longer has.
 //!
-//! For each domain, the owner of the domain's name on the ring asks the service about one account after the other.
-//! After its death the next owner begins a new pass.
+//! For each domain, the owner of the domain's name on the ring asks the service about one account
+//! after the other. After its death the next owner begins a new pass.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,8 @@ const TASK: Singleton = Singleton {
 };
 /// The number of accounts that are listed at once.
 const PAGE_SIZE: usize = 1_000;
-/// A pass disables this many accounts, or a tenth of the enabled ones if that is more. More suggest a fault of the service.
+/// A pass disables this many accounts, or a tenth of the enabled ones if that is more. More suggest
+/// a fault of the service.
 const CANCELLATIONS_MAX: usize = 10;
 /// The report of [`Pass::Held`].
 const HELD: &str = "the account service denies too many customers, so none was disabled";
@@ -147,8 +148,8 @@ async fn check(
     Ok(Pass::Complete)
 }
 
-/// Revokes all access, because the service can give the name to another customer. Then disables the account.
-/// The next pass skips a disabled account, so that step comes last.
+/// Revokes all access, because the service can give the name to another customer. Then disables the
+/// account. The next pass skips a disabled account, so that step comes last.
 async fn cancel(host: &AccountService, address: &BareJid) -> Outcome {
     match Operation::RevokeAccess.run(host, address).await {
         // The store has recorded an unconfirmed revocation.

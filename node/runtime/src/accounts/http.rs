@@ -1,4 +1,5 @@
-//! A web service in front of a customer database as a source of accounts. The methods are those of MongooseIM's HTTP authentication.
+//! A web service in front of a customer database as a source of accounts. The methods are those of
+//! MongooseIM's HTTP authentication.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use super::ldap::{hash, keys};
 use super::web_client::{Request, Response, WebClient, basic, form, secret_text};
 use muster_config::accounts::Http;
 
-/// The service of `[domain.accounts.http]`. Only its explicit answers count; all others are outages.
+/// The service of `[domain.accounts.http]`. Only its explicit answers count; all
+/// others are outages.
 pub(super) struct HttpSource {
     settings: Http,
     client: WebClient,
@@ -79,7 +81,8 @@ impl HttpSource {
         self.client.send(request).await.map_err(unavailable)
     }
 
-    /// Calls a method that answers `false` or `true`. The time of the last password change can follow `true`.
+    /// Calls a method that answers `false` or `true`. The time of the last password change
+    /// can follow `true`.
     async fn ask(
         &self,
         method: &str,
@@ -97,7 +100,8 @@ impl HttpSource {
         };
         let password_changed =
             password_changed.ok_or_else(|| self.unexpected(method, &response))?;
-        // The service has no ids. So a cancelled customer's account stays disabled, whoever gets the name.
+        // The service has no ids. So a cancelled customer's account stays disabled,
+        // whoever gets the name.
         Ok(Some(External {
             password_changed,
             ..External::new(Source::Http, NO_ID)

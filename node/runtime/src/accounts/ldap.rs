@@ -1,4 +1,5 @@
-//! An LDAP directory as a source of accounts: a login searches the user, and binds with the password.
+//! An LDAP directory as a source of accounts: a login searches the user, and binds
+//! with the password.
 
 use async_trait::async_trait;
 use jid::BareJid;
@@ -24,7 +25,8 @@ pub(crate) struct LdapSource {
     binds: FairSemaphore,
 }
 
-/// The SCRAM keys among the values of an attribute (RFC 5803 §3). Values of other schemes are ignored.
+/// The SCRAM keys among the values of an attribute (RFC 5803 §3). Values of other
+/// schemes are ignored.
 pub fn keys(values: &[String]) -> Credentials {
     let sets = values
         .iter()

@@ -14,7 +14,8 @@ use muster_proto::federation::Federation;
 
 use muster_config::{AccountSources, Config};
 
-/// The id of all users of a source that has no ids. An empty id would let any source claim the account.
+/// The id of all users of a source that has no ids. An empty id would let any source
+/// claim the account.
 pub const NO_ID: &str = "-";
 /// The length of the claim `sub` (OpenID Connect Core §2).
 pub const SUBJECT_BYTES_MAX: usize = 255;
@@ -28,7 +29,8 @@ pub struct SourceError {
     problem: String,
 }
 
-/// Checks that the sources of all domains in a configuration can be prepared. It connects to none of them.
+/// Checks that the sources of all domains in a configuration can be prepared. It
+/// connects to none of them.
 pub fn check(config: &Config) -> Result<(), SourceError> {
     for (domain, settings) in &config.account_sources {
         if let Some(Err(error)) = settings
@@ -68,7 +70,8 @@ pub(crate) fn provider(
     Ok((!sources.is_empty()).then(|| StoredAccounts::with_sources(storage, sources)))
 }
 
-/// The sources of a domain, in the order in which a login asks them. `rules` limit the addresses that a source can name.
+/// The sources of a domain, in the order in which a login asks them. `rules` limit the addresses
+/// that a source can name.
 ///
 /// # Errors
 /// A setting is invalid, or a file is unusable.

@@ -63,7 +63,8 @@ pub(super) struct WebClient {
 }
 
 impl WebClient {
-    /// A client for the host of `url`. It trusts the certificate authorities in `ca`, or else those of the system.
+    /// A client for the host of `url`. It trusts the certificate authorities in `ca`, or else
+    /// those of the system.
     pub(super) fn new(
         source: &'static str,
         url: &str,
@@ -92,7 +93,8 @@ impl WebClient {
         }
     }
 
-    /// Sends a request when fewer than `requests_max` are open. The wait counts against the time limit.
+    /// Sends a request when fewer than `requests_max` are open. The wait counts
+    /// against the time limit.
     ///
     /// # Errors
     /// The service cannot be reached, is too slow, or reports a fault or an overload.

@@ -1,7 +1,8 @@
 //! Certificates from a certificate authority (ACME, RFC 8555).
 //!
-//! Each node copies the certificates from the store. One node orders and renews them: the owner of the name `acme` on the
-//! ring. After its death the next owner continues. The challenges are in the store, so any node can answer them.
+//! Each node copies the certificates from the store. One node orders and renews them: the owner of
+//! the name `acme` on the ring. After its death the next owner continues. The challenges are in the
+//! store, so any node can answer them.
 
 mod http_client;
 mod order;
@@ -26,7 +27,8 @@ pub use store::{RenewalRequest, is_of_processes, key_authorization, request_rene
 
 /// The path below which an authority requests the answers to its challenges.
 pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
-/// A token that every node answers with [`PROBE_ANSWER`]. It shows that port 80 of a name leads to Muster.
+/// A token that every node answers with [`PROBE_ANSWER`]. It shows that port 80 of a
+/// name leads to Muster.
 pub const PROBE_TOKEN: &str = "muster-doctor";
 /// The answer to [`PROBE_TOKEN`].
 pub const PROBE_ANSWER: &str = "Muster answers challenges here.\n";
@@ -48,7 +50,8 @@ struct Renewer {
 /// The state of that task for one domain.
 #[derive(Default)]
 struct DomainState {
-    /// The encrypted record that was read last, and the time of its order. `None`: it cannot be decrypted.
+    /// The encrypted record that was read last, and the time of its order. `None`: it
+    /// cannot be decrypted.
     last_record: Option<(Vec<u8>, Option<u64>)>,
     /// The time of the last DNS lookup of refused names, in seconds since 1970.
     dns_checked: u64,
@@ -151,7 +154,8 @@ impl Renewer {
             return Ok(());
         }
 
-        // The store lacks the certificate after a failed write, a restore from a backup, or a change of the secret.
+        // The store lacks the certificate after a failed write, a restore from a backup, or a
+        // change of the secret.
         if domain
             .issued()
             .is_some_and(|own| Some(own.issued()) > stored)
@@ -183,7 +187,8 @@ impl Renewer {
         renewal.run(records.request, me.incarnation, state).await
     }
 
-    /// Uses the stored certificate unless this node has a newer one. Returns the time of its order, if it is readable.
+    /// Uses the stored certificate unless this node has a newer one. Returns the time of its order,
+    /// if it is readable.
     fn receive(
         &self,
         domain: &DomainCertificate,

@@ -1,4 +1,5 @@
-//! One attempt to get a certificate: the account, the order, the challenges and the signing request (RFC 8555 §7.4).
+//! One attempt to get a certificate: the account, the order, the challenges and the signing
+//! request (RFC 8555 §7.4).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -47,8 +48,8 @@ pub(super) struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    /// Orders a certificate for those names that the authority accepts, and returns its chain and its key as PEM.
-    /// `None`: `is_sufficient` has rejected the accepted names.
+    /// Orders a certificate for those names that the authority accepts, and returns its chain and
+    /// its key as PEM. `None`: `is_sufficient` has rejected the accepted names.
     pub(super) async fn run(
         &mut self,
         mut names: BTreeSet<String>,
@@ -102,7 +103,8 @@ impl Attempt<'_> {
                     serde_json::from_str(&stored.credentials.to_string())?;
                 let mut account = builder.from_credentials(credentials).await?;
                 if self.replaces_account_key {
-                    // After a failure it is unknown which key the authority has, so the next attempt creates another account.
+                    // After a failure it is unknown which key the authority has, so the next
+                    // attempt creates another account.
                     self.store
                         .remove_account(directory_url)
                         .await
@@ -117,7 +119,8 @@ impl Attempt<'_> {
                 if stored.email == *email {
                     return Ok(account);
                 }
-                // The certificate matters more than the address. The next attempt repeats the update.
+                // The certificate matters more than the address. The next attempt
+                // repeats the update.
                 if let Err(error) = account.update_contacts(&contact).await {
                     tracing::warn!(
                         error = reason(&error),
@@ -208,7 +211,8 @@ impl Attempt<'_> {
                 .await
                 .map_err(other)?;
             if challenge.status == ChallengeStatus::Pending {
-                // The error is that of the request, or that of a validation that has failed at once.
+                // The error is that of the request, or that of a validation that
+                // has failed at once.
                 errors.extend(challenge.set_ready().await.err().map(|error| (name, error)));
             }
         }
@@ -248,7 +252,8 @@ async fn finalize(order: &mut Order, names: &BTreeSet<String>) -> Result<(String
     Ok((order.poll_certificate(&POLLING).await?, key.serialize_pem()))
 }
 
-/// Whether a problem names this identifier. Authorities use subproblems only if several identifiers are rejected.
+/// Whether a problem names this identifier. Authorities use subproblems only if several
+/// identifiers are rejected.
 fn concerns(problem: &Problem, name: &str) -> bool {
     let identifier = Some(Identifier::Dns(name.to_owned()));
     problem

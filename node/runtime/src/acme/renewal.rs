@@ -1,4 +1,5 @@
-//! Decides when a certificate is ordered and whether it replaces the old one, and records the result.
+//! Decides when a certificate is ordered and whether it replaces the old one, and
+//! records the result.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +24,8 @@ const DNS_INTERVAL: u64 = 15;
 const RENEWAL_DIVISOR: u64 = 3;
 /// In the last thirtieth of its lifetime, a certificate is replaced even by one with fewer names.
 const EMERGENCY_DIVISOR: u64 = 30;
-/// The delay between attempts is at most this fraction of the lifetime, so two attempts fall into that last part.
+/// The delay between attempts is at most this fraction of the lifetime, so two attempts fall
+/// into that last part.
 const DELAY_DIVISOR: u64 = 2 * EMERGENCY_DIVISOR;
 
 /// The renewal of one domain, on the node that is responsible for it.
@@ -84,7 +86,8 @@ impl Renewal<'_> {
         (self.status.names, self.status.account) = (self.names.clone(), account);
         self.status.ordering = Some((incarnation, now()));
         self.save().await?;
-        // The lookup precedes the validation, so that a record that changes in between counts as a change.
+        // The lookup precedes the validation, so that a record that changes in between
+        // counts as a change.
         let answers = self.look_up(self.names.keys()).await;
         self.attempt(&answers).await;
         (self.status.ordering, self.status.handled_request) = (None, request.id);
@@ -140,7 +143,8 @@ impl Renewal<'_> {
         }
     }
 
-    /// Orders a certificate, installs it, and updates the status. `answers` is the result of [`Renewal::look_up`].
+    /// Orders a certificate, installs it, and updates the status. `answers` is the result of
+    /// [`Renewal::look_up`].
     async fn attempt(&mut self, answers: &[(String, String)]) {
         let Renewer {
             settings, store, ..

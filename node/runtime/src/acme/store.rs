@@ -1,4 +1,5 @@
-//! The records of ACME in the store. Private keys are encrypted with a key that is derived from the secret of the server.
+//! The records of ACME in the store. Private keys are encrypted with a key that is derived from the
+//! secret of the server.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use crate::certificates::{Names, RenewalStatus};
 use crate::sealing::SealingKey;
 
 table! {
-    /// The ACME certificate of a domain and the state of its renewal. Two other owners hold the accounts and the challenges.
+    /// The ACME certificate of a domain and the state of its renewal. Two other owners hold the
+    /// accounts and the challenges.
     pub CERTIFICATES: Map<str, Vec<u8>> = "certificates", Codec::BYTES,
     owner: Domain, removal: Keep, moved: No, readers: All, damaged: Skip;
 }
@@ -82,7 +84,8 @@ fn from_json<T: DeserializeOwned>(owner: &str, field: &str, bytes: &[u8]) -> Opt
         .ok()
 }
 
-/// The answer to the challenge with this token (RFC 8555 §8.3), if the challenge is open at any site.
+/// The answer to the challenge with this token (RFC 8555 §8.3), if the challenge
+/// is open at any site.
 pub async fn key_authorization(
     system: &System,
     token: &str,
@@ -119,7 +122,8 @@ pub async fn request_renewal(
         .await
 }
 
-/// Reseals the accounts, and the certificates of the configured domains. Returns the number of outdated records.
+/// Reseals the accounts, and the certificates of the configured domains. Returns the number
+/// of outdated records.
 pub async fn reseal(system: &System) -> Result<usize, StoreError> {
     let (
         Store {

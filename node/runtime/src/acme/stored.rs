@@ -1,4 +1,5 @@
-//! ACME for the domains that were added at run time. Their records hold the certificates, so no node polls for them.
+//! ACME for the domains that were added at run time. Their records hold the certificates, so no
+//! node polls for them.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

@@ -25,7 +25,8 @@ pub enum Source {
     Acme {
         /// The URL of its directory.
         directory_url: String,
-        /// The time of the order, in seconds since 1970. It rises with each certificate of a domain.
+        /// The time of the order, in seconds since 1970. It rises with each
+        /// certificate of a domain.
         issued: u64,
     },
     /// The node has signed it, and uses it until the authority issues the first one.
@@ -115,7 +116,8 @@ impl Certificate {
         params
             .distinguished_name
             .push(DnType::CommonName, "Temporary certificate of Muster");
-        // Browsers refuse two certificates with one issuer and one serial number. rcgen derives the number from the key.
+        // Browsers refuse two certificates with one issuer and one serial number. rcgen derives the
+        // number from the key.
         let (today, day) = (
             std::time::SystemTime::now(),
             std::time::Duration::from_secs(DAY),
@@ -131,7 +133,8 @@ impl Certificate {
         .ok()
     }
 
-    /// A certificate of an authority as text: a comment with its source, the chain, and the key. `None` for other sources.
+    /// A certificate of an authority as text: a comment with its source, the chain, and the key.
+    /// `None` for other sources.
     pub(crate) fn to_record(&self) -> Option<Vec<u8>> {
         let Source::Acme {
             directory_url,

@@ -1,7 +1,8 @@
-//! The certificates that a node presents to clients, browsers and other servers, and their selection by name.
+//! The certificates that a node presents to clients, browsers and other servers, and their
+//! selection by name.
 //!
-//! A domain has a file of its own, or a certificate from an authority ([`super::acme`]), or else the file of `[tls]`.
-//! A replaced certificate applies to the next connection of every listener.
+//! A domain has a file of its own, or a certificate from an authority ([`super::acme`]), or else
+//! the file of `[tls]`. A replaced certificate applies to the next connection of every listener.
 
 mod certificate;
 mod names;
@@ -57,8 +58,8 @@ pub struct DomainCertificate {
     /// Whether the certificate comes from an authority.
     pub is_acme: bool,
     files: Option<CertificateFiles>,
-    /// The file with the last certificate from the authority. The node starts with it, also without the store.
-    /// `None`: the domain was added at run time, so its record has the certificate.
+    /// The file with the last certificate from the authority. The node starts with it, also without
+    /// the store. `None`: the domain was added at run time, so its record has the certificate.
     local_copy: Option<PathBuf>,
     current: ArcSwapOption<Certificate>,
     temporary: OnceLock<Option<Arc<Certificate>>>,
@@ -139,7 +140,8 @@ impl Certificates {
             .for_each(|(domain, names)| domain.names.store(Arc::new(names)));
     }
 
-    /// Reads the files of the operator again. A file with an error leaves its old certificate in use.
+    /// Reads the files of the operator again. A file with an error leaves its old
+    /// certificate in use.
     pub fn reload_files(&self) -> Vec<TlsError> {
         let of_domains = self
             .domains

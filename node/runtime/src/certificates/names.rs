@@ -7,7 +7,8 @@ use url::Url;
 
 use muster_config::{Config, Kind, Listener, ListenerTls, Service, Store};
 
-/// Names in ASCII. The value says whether the name is required: whether a service fails if the certificate lacks it.
+/// Names in ASCII. The value says whether the name is required: whether a service fails if the
+/// certificate lacks it.
 pub(crate) type Names = BTreeMap<String, bool>;
 
 fn ascii(name: &str) -> String {
@@ -28,7 +29,8 @@ pub(super) fn of_domain(config: &Config, domain: &Domain) -> Names {
         .map(|(name, _)| (ascii(name), config.federation.dns))
         .collect();
     names.insert(ascii(&domain.name), true);
-    // The node that orders the certificate of a stored domain need not be one with an HTTP listener.
+    // The node that orders the certificate of a stored domain need not be one
+    // with an HTTP listener.
     let is_served = |host: &String| match domain.is_stored {
         true => domain.web_hosts.contains(host),
         false => encrypted(config, Kind::Http).next().is_some(),
@@ -79,7 +81,8 @@ pub(super) fn of_domains(config: &Config) -> Vec<Names> {
     all
 }
 
-/// The domain whose certificate gets a further name: its nearest parent, or else the first domain without a file.
+/// The domain whose certificate gets a further name: its nearest parent, or else the first
+/// domain without a file.
 fn owner(config: &Config, name: &str) -> usize {
     let domains = config
         .options

@@ -1,10 +1,12 @@
-//! The problems of the certificates, each with its fix. The log, `muster check` and the health page show them.
+//! The problems of the certificates, each with its fix. The log, `muster check` and the
+//! health page show them.
 
 use std::sync::Arc;
 
 use super::{Certificate, Certificates, DAY, DomainCertificate, Source, now};
 
-/// The time before the expiry of a certificate at which warnings begin. A short-lived one warns in its last quarter.
+/// The time before the expiry of a certificate at which warnings begin. A short-lived one warns
+/// in its last quarter.
 const WARN_SECONDS: u64 = 14 * DAY;
 
 /// The number of domains that were added at run time whose problems are listed.

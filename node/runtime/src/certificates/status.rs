@@ -1,4 +1,5 @@
-//! The state of a domain's renewal, and the schedule of attempts. All times are in seconds since 1970.
+//! The state of a domain's renewal, and the schedule of attempts. All times are in
+//! seconds since 1970.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +16,11 @@ const VALIDATION_DELAY: u64 = 120;
 const VALIDATION_DELAY_MAX: u64 = 12 * HOUR;
 /// The delay after the first other error, such as an unreachable authority.
 const ERROR_DELAY: u64 = 10;
-/// Let's Encrypt allows five failed validations of a name in an hour, and then one every twelve minutes.
+/// Let's Encrypt allows five failed validations of a name in an hour, and then one
+/// every twelve minutes.
 const VALIDATIONS_PER_HOUR_MAX: usize = 5;
-/// The number of different DNS answers that cause an early attempt. Some name servers answer differently each time.
+/// The number of different DNS answers that cause an early attempt. Some name servers answer
+/// differently each time.
 const DNS_ANSWERS_MAX: usize = 8;
 const HOUR: u64 = 3_600;
 
@@ -98,7 +101,8 @@ impl RenewalStatus {
         self.next_attempt = (now + delay).max(self.rate_limited_until());
     }
 
-    /// Whether the next attempt must wait. A failure that lies far in the future comes from a wrong clock, and delays nothing.
+    /// Whether the next attempt must wait. A failure that lies far in the future comes from a wrong
+    /// clock, and delays nothing.
     pub(crate) fn is_in_backoff(&self, now: u64) -> bool {
         now < self.next_attempt && self.failed_at <= now + HOUR
     }

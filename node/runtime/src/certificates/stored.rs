@@ -1,4 +1,5 @@
-//! The certificates of the domains that were added at run time. Each is presented only for the names of its domain.
+//! The certificates of the domains that were added at run time. Each is presented only for the
+//! names of its domain.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -13,7 +14,8 @@ use muster_config::{Config, is_public_name};
 pub(super) type ByName = HashMap<String, Arc<DomainCertificate>>;
 
 impl Certificates {
-    /// The entry of the stored domain that has this name in ASCII, or a service or web host of this name.
+    /// The entry of the stored domain that has this name in ASCII, or a service or web
+    /// host of this name.
     pub fn stored_at(&self, name: &str) -> Option<Arc<DomainCertificate>> {
         self.stored.read().get(name).cloned()
     }
@@ -28,7 +30,8 @@ impl Certificates {
         entries
     }
 
-    /// The entry of a stored domain. It is new, without a certificate, unless its names and its source are unchanged.
+    /// The entry of a stored domain. It is new, without a certificate, unless its names and its
+    /// source are unchanged.
     pub(crate) fn set_stored(
         &self,
         config: &Config,

@@ -1,12 +1,16 @@
-//! The keys of TLS session tickets (RFC 8446 §4.6.1). The nodes of a cluster share them, so a client resumes at any node.
+//! The keys of TLS session tickets (RFC 8446 §4.6.1). The nodes of a cluster share them, so a
+//! client resumes at any node.
 //!
-//! A node issues tickets with the newest key that it knows. If that key is a day old, the node creates one and sends it to all others.
-//! Keys are random, and stay out of the store, whose backups would keep them. Each node erases a key after a week.
+//! A node issues tickets with the newest key that it knows. If that key is a day old, the node
+//! creates one and sends it to all others. Keys are random, and stay out of the store, whose
+//! backups would keep them. Each node erases a key after a week.
 //!
-//! A ticket is encrypted with a key that is derived from such a random key and the server secret. So a rotation of the server secret
-//! replaces all keys, and a node refuses the old tickets when it stops accepting the old secret.
+//! A ticket is encrypted with a key that is derived from such a random key and the server secret.
+//! So a rotation of the server secret replaces all keys, and a node refuses the old tickets when it
+//! stops accepting the old secret.
 //!
-//! A resumption in TLS 1.3 has its own key exchange, and early data is off. So a stolen key decrypts no recorded traffic.
+//! A resumption in TLS 1.3 has its own key exchange, and early data is off. So a stolen key
+//! decrypts no recorded traffic.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,13 +35,16 @@ use super::DAY;
 
 // queue: Exchanges of the keys of TLS tickets | one | – | {RETRY} | –
 
-/// How long a ticket is valid. A client gets it when it connects, and needs it when that connection ends, often days later.
+/// How long a ticket is valid. A client gets it when it connects, and needs it when that connection
+/// ends, often days later.
 const TICKET_LIFETIME: Duration = Duration::from_secs(6 * DAY);
 /// How long a key is accepted. It issues tickets only as long as it outlives them.
 const KEY_LIFETIME: Duration = Duration::from_secs(7 * DAY);
-/// The number of keys that a node keeps. Above it, the oldest key is erased, and its clients need a full handshake.
+/// The number of keys that a node keeps. Above it, the oldest key is erased, and its clients
+/// need a full handshake.
 const KEYS_MAX: usize = 256;
-/// The interval of exchanges without a new key. They repair a node that was cut off, and erase expired keys.
+/// The interval of exchanges without a new key. They repair a node that was cut off, and
+/// erase expired keys.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(300);
 /// The pauses after exchanges that some node has not answered.
 const RETRY: Backoff = Backoff::millis(1_000, 300_000);
@@ -50,7 +57,8 @@ pub struct TicketKeys {
     server_secret: LiveSecret<Vec<u8>>,
 }
 
-/// All keys of a node, each with its remaining lifetime. The response has the keys of the other node.
+/// All keys of a node, each with its remaining lifetime. The response has the keys
+/// of the other node.
 #[derive(Serialize, Deserialize)]
 struct KeyExchange(Vec<(KeyName, KeySecret, Duration)>);
 
@@ -94,7 +102,8 @@ impl TicketKeys {
                     failures = 0;
                     return Ok(Next::Interval);
                 }
-                // A node that starts or has just died does not answer, so this is no failure of the task.
+                // A node that starts or has just died does not answer, so this is no
+                // failure of the task.
                 failures = failures.saturating_add(1);
                 Ok(Next::After(RETRY.pause(failures - 1, simulation::random())))
             },
@@ -119,7 +128,8 @@ impl TicketKeys {
         )
     }
 
-    /// Adds the unknown keys, and erases the expired ones. A known key keeps its expiry, so exchanges do not prolong it.
+    /// Adds the unknown keys, and erases the expired ones. A known key keeps its expiry, so
+    /// exchanges do not prolong it.
     fn merge(&self, other: KeyExchange, now: Instant) {
         let mut keys = self.keys.lock();
         for (name, secret, lifetime) in other.0.into_iter().take(KEYS_MAX) {
@@ -154,7 +164,8 @@ impl TicketKeys {
     }
 }
 
-/// Converts the name of a random key to its name in tickets, or back. Each server secret gives other names.
+/// Converts the name of a random key to its name in tickets, or back. Each server secret
+/// gives other names.
 fn masked_name(name: &KeyName, server_secret: &[u8]) -> KeyName {
     let mask = derive(server_secret, "ticket name");
     std::array::from_fn(|index| name[index] ^ mask[index])
@@ -168,8 +179,9 @@ fn derived_key(random_key: &KeySecret, server_secret: &[u8]) -> KeySecret {
 
 impl Tickets for TicketKeys {
     fn issuing_key(&self, ssl: &SslRef) -> (KeyName, KeySecret) {
-        // A ticket of TLS 1.2 contains the secret of its connection. A ticket with a client's certificate would outlast its
-        // expiry and the removal of its authority. Both get a key that no node keeps, because OpenSSL has announced a ticket.
+        // A ticket of TLS 1.2 contains the secret of its connection. A ticket with a client's
+        // certificate would outlast its expiry and the removal of its authority. Both get a key
+        // that no node keeps, because OpenSSL has announced a ticket.
         let may_resume =
             ssl.version2() == Some(SslVersion::TLS1_3) && ssl.peer_certificate().is_none();
         if !may_resume {
@@ -218,7 +230,8 @@ mod tests {
         Arc::new(TicketKeys::new(OLD.to_vec().into()))
     }
 
-    /// Connects to a node with these keys. Returns whether the offered session was resumed, and the next session.
+    /// Connects to a node with these keys. Returns whether the offered session was resumed,
+    /// and the next session.
     async fn connect(keys: &Arc<TicketKeys>, session: Option<&[u8]>) -> (bool, Vec<u8>) {
         let [mut server, client] = [(); 2].map(|()| SslContext::builder(SslMethod::tls()).unwrap());
         keys.install(&mut server).unwrap();

@@ -1,7 +1,9 @@
-//! Reads a certificate that an administrator of a domain has uploaded, or that an ACME server has sent.
+//! Reads a certificate that an administrator of a domain has uploaded, or that an
+//! ACME server has sent.
 //!
-//! Handshakes run on the threads that serve all domains, so the key must be cheap to use. OpenSSL already computes while
-//! it reads a DSA key or an encrypted key. Therefore OpenSSL gets only blocks whose type and size are known.
+//! Handshakes run on the threads that serve all domains, so the key must be cheap to use. OpenSSL
+//! already computes while it reads a DSA key or an encrypted key. Therefore OpenSSL gets only
+//! blocks whose type and size are known.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -166,7 +168,8 @@ fn is_ordinary(key: &Rsa<Private>) -> Option<bool> {
         Rsa::from_private_components(n, e, d, p?, q?, dp?, dq?, inverse?).ok()
     };
     let with_two_primes = with_exponent(within(key.d(), RSA_BITS_MAX)?)?;
-    // With wrong primes, OpenSSL repeats each signature slowly with the private exponent. This copy cannot do that.
+    // With wrong primes, OpenSSL repeats each signature slowly with the private exponent. This
+    // copy cannot do that.
     let only_primes = with_exponent(BigNum::from_u32(1).ok()?)?;
     let [mut signature, mut text] = [(); 2].map(|()| vec![0; key.size() as usize]);
     only_primes

@@ -64,7 +64,8 @@ pub fn new_key() -> Result<PKey<Private>, ErrorStack> {
 }
 
 impl Authority {
-    /// A new certificate authority. Its name is unique, because a node trusts two of them during a rotation.
+    /// A new certificate authority. Its name is unique, because a node trusts two of them
+    /// during a rotation.
     pub fn generate() -> Result<Self, ErrorStack> {
         let key = new_key()?;
         let subject = name(&format!(
@@ -85,7 +86,8 @@ impl Authority {
         })
     }
 
-    /// The certificate authority among `certificates` to which the key belongs. Both arguments are PEM.
+    /// The certificate authority among `certificates` to which the key belongs. Both
+    /// arguments are PEM.
     pub fn parse(certificates: &[u8], key: &[u8]) -> Result<Self, CredentialError> {
         let key = PKey::private_key_from_pem(key)?;
         let has_key = |certificate: &X509| {
@@ -112,7 +114,8 @@ impl Authority {
         self.complete(builder(&name(node)?, key, NODE_DAYS)?, node)
     }
 
-    /// The certificate of a site. It is valid as long as this certificate authority, so that it outlasts every cut.
+    /// The certificate of a site. It is valid as long as this certificate authority, so that it
+    /// outlasts every cut.
     pub fn sign_site(
         &self,
         site: &str,

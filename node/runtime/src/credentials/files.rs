@@ -1,4 +1,5 @@
-//! Replaces the files of credentials atomically, so that neither a reader nor a restart finds half of a file.
+//! Replaces the files of credentials atomically, so that neither a reader nor a restart
+//! finds half of a file.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -60,7 +61,8 @@ fn unwritable(path: &Path) -> impl Fn(io::Error) -> CredentialError {
     |error| CredentialError::Unwritable(path.to_path_buf(), error)
 }
 
-/// Replaces files, each given by its path, content and mode. No file is replaced before all are written.
+/// Replaces files, each given by its path, content and mode. No file is replaced
+/// before all are written.
 pub fn replace(files: &[(&Path, &[u8], u32)]) -> Result<(), CredentialError> {
     let written = files
         .iter()
@@ -71,7 +73,8 @@ pub fn replace(files: &[(&Path, &[u8], u32)]) -> Result<(), CredentialError> {
         .try_for_each(|file| file.commit().map_err(unwritable(&file.target)))
 }
 
-/// Replaces a secret file whose readers ignore final line ends. In a read-only directory, one write changes the file in place.
+/// Replaces a secret file whose readers ignore final line ends. In a read-only directory, one write
+/// changes the file in place.
 pub(crate) fn overwrite(path: &Path, mut content: Vec<u8>) -> Result<(), CredentialError> {
     if check_writable(path).is_ok() {
         return replace(&[(path, &content, SECRET)]);
@@ -124,7 +127,8 @@ pub fn read(path: &Path) -> Result<Vec<u8>, CredentialError> {
     fs::read(path).map_err(|error| CredentialError::Unreadable(path.to_path_buf(), error))
 }
 
-/// The path of a key of `[cluster]`. A node with a link listener has all of them, except perhaps `ca_key`.
+/// The path of a key of `[cluster]`. A node with a link listener has all of them,
+/// except perhaps `ca_key`.
 pub fn required(path: &Option<PathBuf>) -> Result<&Path, CredentialError> {
     path.as_deref().ok_or(CredentialError::NoAuthority)
 }

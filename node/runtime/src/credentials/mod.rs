@@ -1,6 +1,8 @@
-//! The credentials with which a node takes part in its cluster: the cluster key and the certificate of its links.
+//! The credentials with which a node takes part in its cluster: the cluster key and the
+//! certificate of its links.
 //!
-//! The files of `[cluster]` are the only copy. Renewals and rotations replace these files, and the node reloads them.
+//! The files of `[cluster]` are the only copy. Renewals and rotations replace these files, and the
+//! node reloads them.
 
 pub mod authority;
 pub mod files;
@@ -79,7 +81,8 @@ impl Credentials {
         }
     }
 
-    /// Reloads the keys, and renews the certificate if it is due. Returns a description of each failure, which it also logs.
+    /// Reloads the keys, and renews the certificate if it is due. Returns a description of each
+    /// failure, which it also logs.
     pub fn maintain(&self) -> Vec<String> {
         let mut failures = Vec::new();
         if let Err(error) = self.reload_keys() {
@@ -133,7 +136,8 @@ fn authority(config: &Config) -> Result<Authority, CredentialError> {
     Authority::parse(&read(&config.cluster.ca)?, &read(&config.cluster.ca_key)?)
 }
 
-/// Renews the certificate of a node with `cluster.ca_key`, if it expires soon or has another issuer.
+/// Renews the certificate of a node with `cluster.ca_key`, if it expires soon or
+/// has another issuer.
 ///
 /// # Errors
 /// A file cannot be read, used or replaced. The error is also logged.

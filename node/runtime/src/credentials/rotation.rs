@@ -1,5 +1,6 @@
-//! The steps of a rotation on one node. All nodes finish a step before any begins the next, so each pair of nodes always has
-//! a common key and a common certificate authority. A rotation can stop after any step, and another can start from there.
+//! The steps of a rotation on one node. All nodes finish a step before any begins the next, so each
+//! pair of nodes always has a common key and a common certificate authority. A rotation can stop
+//! after any step, and another can start from there.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -21,7 +22,8 @@ pub enum Step {
     Install,
     /// The node encrypts with the new key, and gets a certificate of the new certificate authority.
     Switch,
-    /// The node confirms that it uses the new server secret. The coordinator then seals the stored records again.
+    /// The node confirms that it uses the new server secret. The coordinator then seals the
+    /// stored records again.
     Reseal,
     /// The node accepts only the new key and the new certificate authority.
     Retire,
@@ -47,7 +49,8 @@ pub enum Subject {
     ClusterKey(Option<PemPair>),
     /// The server secret. The nodes have this login key afterwards.
     ServerSecret([u8; 32]),
-    /// The credentials of the site after the step. The store has them already, and the rotation has no key.
+    /// The credentials of the site after the step. The store has them already, and the
+    /// rotation has no key.
     Site {
         /// The trusted certificates, as PEM.
         authorities: String,
@@ -57,7 +60,8 @@ pub enum Subject {
 }
 
 impl Rotation {
-    /// A key ring after this step. The key in use comes first. `latest` is the highest number that the node has seen.
+    /// A key ring after this step. The key in use comes first. `latest` is the highest number that
+    /// the node has seen.
     fn advance(
         &self,
         mut keys: Vec<Secret>,
@@ -103,7 +107,8 @@ impl Rotation {
 }
 
 impl Credentials {
-    /// Executes a step for the cluster key: writes the files, and uses the keys. The caller reloads the certificates.
+    /// Executes a step for the cluster key: writes the files, and uses the keys. The caller
+    /// reloads the certificates.
     pub fn rotate(&self, rotation: &Rotation) -> Result<(), CredentialError> {
         let mut file = self.key_file()?;
         if rotation.step == Step::Check {

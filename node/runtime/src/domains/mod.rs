@@ -1,7 +1,8 @@
 //! The domains that were added at run time. The store has them, and each node keeps a copy.
 //!
-//! A change holds a lock in the store, so two domains cannot take one name. Each node reads the changes when it is told, and
-//! every two seconds. It then updates the table of domains, the providers of accounts and the certificates.
+//! A change holds a lock in the store, so two domains cannot take one name. Each node reads the
+//! changes when it is told, and every two seconds. It then updates the table of domains, the
+//! providers of accounts and the certificates.
 
 mod record;
 mod revisions;
@@ -34,7 +35,8 @@ pub use secrets::{CERTIFICATE, read_sources};
 
 /// The interval at which a node reads the log of changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The number of polls after a suspension that end sessions again. A login or a handover can have been in progress.
+/// The number of polls after a suspension that end sessions again. A login or a handover can
+/// have been in progress.
 const CLOSING_POLLS: u8 = 5;
 /// The number of polls between two attempts to load the domains that have a problem.
 const RETRY_POLLS: u64 = 30;
@@ -90,7 +92,8 @@ fn record_metrics(states: &[DomainState], failing: usize) {
     muster_domains_failing().set(failing as f64);
 }
 
-/// Adds the stored domains to `config.options.domains`, for a command that opens the store without a node.
+/// Adds the stored domains to `config.options.domains`, for a command that opens the
+/// store without a node.
 ///
 /// # Errors
 /// The store failed.
@@ -106,7 +109,8 @@ pub async fn load_into(config: &Config, storage: &dyn Storage) -> Result<(), Sto
     Ok(())
 }
 
-/// Suspends or resumes a domain directly in the store. Nodes that run on other machines read the change by themselves.
+/// Suspends or resumes a domain directly in the store. Nodes that run on other machines read the
+/// change by themselves.
 ///
 /// # Errors
 /// The domain cannot be changed here, or the store failed.
@@ -149,7 +153,8 @@ pub async fn set_state_in_store(
     with_lock(host, LOCK, write).await?
 }
 
-/// Adds a domain from a backup directly to the store, in one batch with the `related` writes. Running nodes read it by themselves.
+/// Adds a domain from a backup directly to the store, in one batch with the `related` writes.
+/// Running nodes read it by themselves.
 ///
 /// # Errors
 /// A name of the domain is taken, or the store failed.
@@ -206,7 +211,8 @@ fn inactive(state: DomainState) -> DomainState {
     }
 }
 
-/// The options of a domain whose settings cannot be read. It keeps the names of its services, which an erasure needs.
+/// The options of a domain whose settings cannot be read. It keeps the names of its services,
+/// which an erasure needs.
 fn closed(config: &Config, name: &str, record: &DomainRecord) -> Domain {
     let mut services = record.settings.clone();
     services.retain(|key, _| ["conference", "pubsub", "upload"].contains(&key.as_str()));
@@ -259,7 +265,8 @@ impl StoredDomains {
         self.known().problems.iter().take(10).map(problem).collect()
     }
 
-    /// The sources of accounts of all domains that have any, also of those in the configuration file.
+    /// The sources of accounts of all domains that have any, also of those in the
+    /// configuration file.
     pub fn account_sources(&self) -> BTreeMap<String, AccountSources> {
         self.known()
             .sources
@@ -269,7 +276,8 @@ impl StoredDomains {
             .collect()
     }
 
-    /// Reads all domains, and waits for a store that fails. A node does this before it enters its cluster.
+    /// Reads all domains, and waits for a store that fails. A node does this before it
+    /// enters its cluster.
     pub async fn open(&self, storage: Arc<dyn Storage>, providers: Arc<AccountProviders>) {
         self.store.get_or_init(|| (storage, providers));
         muster_actors::storage::wait_for_store(|| self.refresh()).await;
@@ -373,7 +381,8 @@ impl StoredDomains {
         Ok(position.insert(changes.position).clone())
     }
 
-    /// Reads the groups of a suspended domain. So no session or room finds them missing when the suspension ends.
+    /// Reads the groups of a suspended domain. So no session or room finds them missing when
+    /// the suspension ends.
     async fn restore_groups(&self, name: &str) {
         let options = &self.config.options;
         if let Some(system) = self
@@ -388,11 +397,12 @@ impl StoredDomains {
         }
     }
 
-    /// Stores the result of `edit`, and applies it on this node. `edit` gets the newest record; `None` means no domain.
-    /// The change of an administrator has the `draft` of a revision.
+    /// Stores the result of `edit`, and applies it on this node. `edit` gets the newest record;
+    /// `None` means no domain. The change of an administrator has the `draft` of a revision.
     ///
     /// # Errors
-    /// The error of `edit`, a lock that stays taken, or an error of the store. After the last, the change may be stored.
+    /// The error of `edit`, a lock that stays taken, or an error of the store. After the last, the
+    /// change may be stored.
     pub async fn change<E: From<AccountError>>(
         &self,
         system: &System,
@@ -495,7 +505,8 @@ impl StoredDomains {
         record_metrics(&states, self.known().problems.len());
     }
 
-    /// Prepares the provider and the certificate of a domain. A domain without its provider serves no user.
+    /// Prepares the provider and the certificate of a domain. A domain without its
+    /// provider serves no user.
     fn load(&self, name: &str, record: Arc<DomainRecord>) -> Domain {
         let old = self.known().records.insert(name.to_owned(), record.clone());
         if old.as_ref().is_some_and(|old| {
@@ -530,7 +541,8 @@ impl StoredDomains {
             .get()
             .map(|(_, providers)| providers.capabilities(name))
             .unwrap_or_default();
-        // A key from ACME was made by a node. It stays in use, so that clients can show the reason of a suspension.
+        // A key from ACME was made by a node. It stays in use, so that clients can show the
+        // reason of a suspension.
         if record.state != DomainState::Active
             && (record.uploaded.is_some() || record.issued.is_none())
         {

@@ -1,6 +1,7 @@
 //! The stored form of the domains that were added at run time, and the log of their changes.
 //!
-//! Each change writes the record and one entry of the log in one batch. So one query tells a node whether it is up to date.
+//! Each change writes the record and one entry of the log in one batch. So one query tells a node
+//! whether it is up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,8 @@ const PAGE_SIZE: usize = 512;
 /// A domain in the store. Secrets are encrypted, and then encoded in base64.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DomainRecord {
-    /// When the domain was added, in milliseconds since 1970. A later domain with this name has another time.
+    /// When the domain was added, in milliseconds since 1970. A later domain with this
+    /// name has another time.
     pub created: u64,
     /// Whether the domain is served.
     pub state: DomainState,
@@ -46,7 +48,8 @@ pub struct DomainRecord {
     pub is_damaged: bool,
 }
 
-/// The last entry of the log that a node has read. Its value has a random number, so a rewritten log does not match it.
+/// The last entry of the log that a node has read. Its value has a random number, so a rewritten
+/// log does not match it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Position(Option<(u64, Vec<u8>)>);
 
@@ -63,7 +66,8 @@ impl Position {
     /// The writes of the next change. The caller holds the lock of the domains.
     ///
     /// # Errors
-    /// The record is damaged, and the change is no removal. It would replace the settings with defaults.
+    /// The record is damaged, and the change is no removal. It would replace the
+    /// settings with defaults.
     pub(super) fn writes(
         &self,
         name: &str,

@@ -1,4 +1,5 @@
-//! The record of a hosted domain in the history of settings. Certificates from ACME are no settings.
+//! The record of a hosted domain in the history of settings. Certificates from
+//! ACME are no settings.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,8 @@ const STATE: &str = "state";
 const REASON: &str = "reason";
 
 impl DomainRecord {
-    /// A table and its secrets are one value. So an undo never sends a secret to an address of another revision.
+    /// A table and its secrets are one value. So an undo never sends a secret to an address
+    /// of another revision.
     fn snapshot(&self) -> Snapshot {
         let setting = |(key, value): (&String, &Value)| {
             let mut secrets = self.secrets.clone();

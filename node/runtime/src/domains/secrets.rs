@@ -1,4 +1,5 @@
-//! The secrets of stored domains: passwords of their sources of accounts, keys of push services, and certificates.
+//! The secrets of stored domains: passwords of their sources of accounts, keys of push
+//! services, and certificates.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use muster_config::{AccountSources, Config, FILE_SUFFIX, push_from_json, sources
 /// The purpose of an uploaded certificate, and of one from ACME.
 pub const CERTIFICATE: &str = "certificate";
 
-/// The sources of accounts of a stored domain, for a command that runs beside a node or without one.
+/// The sources of accounts of a stored domain, for a command that runs beside a
+/// node or without one.
 ///
 /// # Errors
 /// The store failed, or the secrets of the domain cannot be used.
@@ -63,7 +65,8 @@ impl StoredDomains {
             .collect()
     }
 
-    /// Reseals all domains, and returns the number of outdated ones. Other sites copy the records of the primary site.
+    /// Reseals all domains, and returns the number of outdated ones. Other sites copy the records
+    /// of the primary site.
     pub async fn reseal(&self, system: &System) -> Result<usize, AccountError> {
         let (is_primary, mut outdated) = (system.options().sites.is_primary(), 0);
         match is_primary {

@@ -1,4 +1,5 @@
-//! The lengths of the queues of events. For each receiver, one node counts them and finds the full shares. All nodes read the result.
+//! The lengths of the queues of events. For each receiver, one node counts them and finds the full
+//! shares. All nodes read the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,11 +28,13 @@ const TASK: Singleton = Singleton {
     interval: INTERVAL,
     takes_turns: false,
 };
-/// A count reads the whole queue, so the pause after it grows by a second for this number of records.
+/// A count reads the whole queue, so the pause after it grows by a second for this
+/// number of records.
 const RECORDS_PER_SECOND: u64 = 100_000;
 /// The number of names in one read.
 const PAGE: usize = 2_000;
-/// The records that any sender may have, unless the queue is tiny. They can wait behind a flood in the same chain.
+/// The records that any sender may have, unless the queue is tiny. They can wait behind a flood
+/// in the same chain.
 const SENDER_RECORDS_MIN: usize = 256;
 /// The number of busy inner shares that fill the share around them.
 const PARTS: usize = 8;
@@ -99,8 +102,8 @@ impl Usage {
             .for_each(|it| it.count_by_author(counts));
     }
 
-    /// A share at its limit refuses its busy inner shares. Each counts for one part, so only many fill the whole share.
-    /// An inner share may use what the others leave.
+    /// A share at its limit refuses its busy inner shares. Each counts for one part, so only many
+    /// fill the whole share. An inner share may use what the others leave.
     fn find_full(
         &self,
         name: &str,
@@ -161,9 +164,10 @@ async fn measure(
     })
 }
 
-/// A share can overflow between two counts. That excess counts against no other domain.
-/// It counts against the other accounts of its domain only above [`QUEUE_MAX`] records.
-/// Only a journal refuses a whole domain, because the outage of another receiver must not stop all messages and logins.
+/// A share can overflow between two counts. That excess counts against no other domain. It
+/// counts against the other accounts of its domain only above [`QUEUE_MAX`] records. Only a
+/// journal refuses a whole domain, because the outage of another receiver must not stop all
+/// messages and logins.
 fn full_shares(senders: &Usage, max: usize, is_journal: bool) -> BTreeMap<String, FullShares> {
     let usages = || {
         senders.inner.iter().flat_map(|(domain, accounts)| {

@@ -1,4 +1,5 @@
-//! The sealed facts that the verification of a journal needs: the times without recording, and the keys of earlier server secrets.
+//! The sealed facts that the verification of a journal needs: the times without recording, and the
+//! keys of earlier server secrets.
 
 use std::collections::BTreeMap;
 
@@ -121,7 +122,8 @@ async fn update<T: Serialize + DeserializeOwned + Default + Clone + PartialEq>(
     JOURNAL_FACTS.update(storage, owner, update).await.map(drop)
 }
 
-/// Records the journals that this node uses. So a pause also shows if somebody has edited the settings in the store.
+/// Records the journals that this node uses. So a pause also shows if somebody has edited the
+/// settings in the store.
 pub(crate) async fn record(storage: &dyn Storage, config: &Config) -> Result<(), StoreError> {
     let (mut journals, now) = (
         muster_config::receivers(&config.webhooks, &[]),
@@ -179,7 +181,8 @@ pub async fn read(
     Ok((all.remove(journal), keys))
 }
 
-/// Keeps the keys through a rotation of the server secret. Returns the number of records that had an old seal.
+/// Keeps the keys through a rotation of the server secret. Returns the number of records
+/// that had an old seal.
 pub async fn reseal(storage: &dyn Storage, options: &Options) -> Result<usize, StoreError> {
     // The key in use comes first, so each rotation changes the list and seals it again.
     update(storage, options, KEYS, |keys| {

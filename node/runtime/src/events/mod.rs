@@ -1,7 +1,8 @@
 //! Sends events to programs: to webhooks, and to streams of Redis.
 //!
-//! Each queue has one sender in the cluster, and the nodes share a receiver's queues evenly. After a death another node
-//! continues. An event is removed after the receiver has accepted it, so it can be sent twice, with the same id.
+//! Each queue has one sender in the cluster, and the nodes share a receiver's queues evenly. After
+//! a death another node continues. An event is removed after the receiver has accepted it, so it
+//! can be sent twice, with the same id.
 
 mod backlog;
 pub mod coverage;
@@ -37,9 +38,11 @@ const TASK: Singleton = Singleton {
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(15);
 /// The number of events in one read.
 const PAGE: usize = 100;
-/// The time after which an event is dropped, unless it waits for a journal, in milliseconds: one day.
+/// The time after which an event is dropped, unless it waits for a journal, in
+/// milliseconds: one day.
 const AGE_MAX: u64 = 24 * 60 * 60 * 1_000;
-/// The size of a batch, and of each request to a journal, in bytes. Many HTTP servers refuse more than 1 MiB.
+/// The size of a batch, and of each request to a journal, in bytes. Many HTTP servers
+/// refuse more than 1 MiB.
 const BATCH_BYTES_MAX: usize = 1_000_000;
 
 muster_metrics::declare! {
@@ -66,7 +69,8 @@ struct Event {
     json: Vec<u8>,
 }
 
-/// Follows the address in the field of a rejected event, together with the id. No address has this character.
+/// Follows the address in the field of a rejected event, together with the id. No address
+/// has this character.
 const ASIDE_MARK: char = '"';
 
 /// Whether the event in this field was rejected, and delays no other event.
@@ -75,7 +79,8 @@ fn is_set_aside(field: &str) -> bool {
 }
 
 impl Event {
-    /// The name of its field after it is set aside. The domain has the mark too, so these events get turns of their own.
+    /// The name of its field after it is set aside. The domain has the mark too, so these events
+    /// get turns of their own.
     fn field_aside(&self) -> String {
         let (start, id) = self.field.rsplit_once(' ').unwrap_or_default();
         let start = start.replacen(' ', &format!("{ASIDE_MARK} "), 1);
@@ -144,7 +149,8 @@ impl Receiver {
         }
     }
 
-    /// Sends events and waits until they are accepted. With `may_probe`, further requests find the cause of a failure.
+    /// Sends events and waits until they are accepted. With `may_probe`, further requests find the
+    /// cause of a failure.
     async fn send(&self, events: &[Event], may_probe: bool) -> Result<(), SendError> {
         match self {
             Self::RedisStream(stream) => Ok(stream.send(events).await?),

@@ -1,4 +1,5 @@
-//! Keeps the accepted events of webhooks for a day, and puts those of a period back into their queues.
+//! Keeps the accepted events of webhooks for a day, and puts those of a period back
+//! into their queues.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -13,7 +14,8 @@ use muster_proto::store::{Store, StoreError, Write, table};
 use super::{AGE_MAX, Event, PAGE};
 
 table! {
-    /// The accepted events, by the number of their queue. A field has the time, the receiver, and the field in the queue.
+    /// The accepted events, by the number of their queue. A field has the time, the receiver, and
+    /// the field in the queue.
     SENT_EVENTS: Map<str, Vec<u8>> = "sent-events", Codec::BYTES,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false, flags: [Paged];
 }
@@ -85,7 +87,8 @@ pub(super) fn start(system: System) {
         });
 }
 
-/// Queues the kept events of a period again, and returns their number. `None`: they exceed [`REPLAY_MAX`], and none is queued.
+/// Queues the kept events of a period again, and returns their number. `None`: they exceed
+/// [`REPLAY_MAX`], and none is queued.
 pub async fn replay(
     store: &impl Store,
     receiver: &str,

@@ -1,9 +1,11 @@
 //! Sends the events of one queue.
 //!
-//! A scan divides the queue into *sequences*, which are sent concurrently. An address is in at most one open sequence, so its
-//! events keep their order. The scan skips such addresses, so a slow request delays only its own sequence.
-//! The domains take turns, and the events of a suspended domain wait. The records of a journal neither wait for that nor expire.
-//! An event that a working receiver rejects is *set aside*: it stays in the queue, as the only event of an address of its own.
+//! A scan divides the queue into *sequences*, which are sent concurrently. An address is in at
+//! most one open sequence, so its events keep their order. The scan skips such addresses, so a
+//! slow request delays only its own sequence. The domains take turns, and the events of a
+//! suspended domain wait. The records of a journal neither wait for that nor expire. An event that
+//! a working receiver rejects is *set aside*: it stays in the queue, as the only event of an
+//! address of its own.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
@@ -37,11 +39,14 @@ use super::{
 
 /// The pauses between the attempts of an address.
 const RETRY: Backoff = Backoff::millis(1_000, 300_000);
-/// A scan pauses this long for each event that waits for its next attempt. So the load on the store does not grow with the queue.
+/// A scan pauses this long for each event that waits for its next attempt. So the load on the store
+/// does not grow with the queue.
 const SKIP_TIME: Duration = Duration::from_millis(1);
-/// The number of failed attempts of an address after which the sender probes whether the receiver works.
+/// The number of failed attempts of an address after which the sender probes whether
+/// the receiver works.
 const ATTEMPTS_BEFORE_PROBE: u32 = 3;
-/// For this time after a rejection the sender probes at once, so that a series of such events causes no pauses.
+/// For this time after a rejection the sender probes at once, so that a series of such
+/// events causes no pauses.
 const PROBE_TIME: Duration = Duration::from_secs(300);
 /// The shortest time between two stored errors.
 const ERROR_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,7 +70,8 @@ pub(super) struct Sender {
     busy: RefCell<HashSet<String>>,
     /// Signals that `busy` has become empty.
     idle: Notify,
-    /// For each address with a refused event: the number of attempts, and the time of the next attempt.
+    /// For each address with a refused event: the number of attempts, and the time
+    /// of the next attempt.
     backoffs: RefCell<HashMap<String, (u32, Instant)>>,
     /// The error of a sequence in this run.
     error: RefCell<Option<StoreError>>,
@@ -105,7 +111,8 @@ impl Sender {
         }
     }
 
-    /// Sends events until no sequence is open. It cancels no request, which could then arrive after a later event.
+    /// Sends events until no sequence is open. It cancels no request, which could then arrive
+    /// after a later event.
     pub(super) async fn run(&self) -> Result<Next, StoreError> {
         // A panic leaves addresses behind.
         self.busy.borrow_mut().clear();
@@ -200,7 +207,8 @@ impl Sender {
         Ok(next)
     }
 
-    /// Opens the sequences of a domain's next page with due or refused events. Returns the position of its next turn, if it needs one.
+    /// Opens the sequences of a domain's next page with due or refused events. Returns the position
+    /// of its next turn, if it needs one.
     async fn scan_turn(
         &self,
         mut range: FieldRange,
@@ -210,7 +218,8 @@ impl Sender {
         loop {
             let mut fields = self.fields(&range).await?;
             report_progress();
-            // The next page begins with the next address, because a sequence must begin with the oldest event.
+            // The next page begins with the next address, because a sequence must begin
+            // with the oldest event.
             let last = fields.get(PAGE - 1).and_then(|last| last.rsplit_once(' '));
             let position = last.map(|(address, _)| format!("{address}!"));
             let skipped = fields
@@ -402,7 +411,8 @@ impl Sender {
             .collect()
     }
 
-    /// Sets a rejected event aside. Other events wait for their next attempt, unless they are too old.
+    /// Sets a rejected event aside. Other events wait for their next attempt,
+    /// unless they are too old.
     fn on_failure(
         &self,
         events: &[Event],

@@ -23,8 +23,8 @@ const TASK: Singleton = Singleton {
     interval: Duration::from_secs(10),
     takes_turns: false,
 };
-/// A sender repeats a refused event several times within this time. After an older error, events wait for another reason, such
-/// as the suspension of their domain.
+/// A sender repeats a refused event several times within this time. After an older error, events
+/// wait for another reason, such as the suspension of their domain.
 const ERROR_AGE_MAX: Duration = Duration::from_secs(900);
 
 /// A failed request to a webhook.
@@ -39,7 +39,8 @@ pub(super) struct DeliveryError {
 /// The state of a webhook's queues.
 #[derive(Default, Serialize, ToSchema)]
 pub struct DeliveryStatus {
-    /// `ok`; `failing`: events from before the last error still wait; `rejecting`: only rejected events have failed.
+    /// `ok`; `failing`: events from before the last error still wait; `rejecting`: only rejected
+    /// events have failed.
     state: &'static str,
     /// The number of events that the receiver has not accepted yet.
     pub waiting: u64,
@@ -51,7 +52,8 @@ pub struct DeliveryStatus {
     error: Option<DeliveryError>,
 }
 
-/// Reports each failing receiver to the supervisor. The senders cannot do that, because their steps last while requests are open.
+/// Reports each failing receiver to the supervisor. The senders cannot do that, because their steps
+/// last while requests are open.
 pub(super) fn watch(system: &System) {
     let names = |system: &System| {
         system

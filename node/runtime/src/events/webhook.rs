@@ -67,7 +67,8 @@ pub async fn test(config: &Config, webhook: &config::Webhook) -> Result<(), Stri
     webhook.probe().await.map_err(|error| error.text)
 }
 
-/// Sends an event with a secret once, from this node. The store never has it. `event` is an object without `event_id`.
+/// Sends an event with a secret once, from this node. The store never has it. `event` is an object
+/// without `event_id`.
 ///
 /// # Errors
 /// The reason why the webhook has not accepted the event. The webhook may have received it.
@@ -113,7 +114,8 @@ impl Webhook {
 
     /// Sends events, and waits until they are accepted. The same events always have the same id.
     ///
-    /// Few statuses show whether the receiver or the event is at fault. A failure directly after an accepted probe shows it.
+    /// Few statuses show whether the receiver or the event is at fault. A failure directly after an
+    /// accepted probe shows it.
     pub(super) async fn send(&self, events: &[Event], may_probe: bool) -> Result<(), SendError> {
         let id = event_id(
             &self.name,

@@ -1,7 +1,8 @@
-//! Files in a directory that all nodes of a machine share. It has a directory for each day, with one file for each upload.
+//! Files in a directory that all nodes of a machine share. It has a directory for each day, with
+//! one file for each upload.
 //!
-//! An upload is written to another place and moved when it is complete and on the disk, so no client sees a part of a
-//! file.
+//! An upload is written to another place and moved when it is complete and on the disk, so no
+//! client sees a part of a file.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -66,7 +67,8 @@ impl FileDirectory {
         }
     }
 
-    /// The marker of a revoked slot: an empty directory among the incomplete uploads. It is removed after a day.
+    /// The marker of a revoked slot: an empty directory among the incomplete uploads. It is
+    /// removed after a day.
     fn revocation_of(&self, location: &FileLocation) -> PathBuf {
         self.path
             .join(INCOMING)
@@ -125,14 +127,15 @@ impl FileDirectory {
         Ok((incoming, file))
     }
 
-    /// Visits each complete upload, and returns the number of other entries. Symbolic links to files are such entries.
-    /// `failed` converts the error of a directory that cannot be read.
+    /// Visits each complete upload, and returns the number of other entries. Symbolic links to
+    /// files are such entries. `failed` converts the error of a directory that cannot be read.
     pub fn for_each<E>(
         &self,
         mut visit: impl FnMut(&FileLocation) -> Result<(), E>,
         failed: impl Fn(io::Error) -> E,
     ) -> Result<u64, E> {
-        // No node may have created the directory yet, and a node may remove the directory of a day at any time.
+        // No node may have created the directory yet, and a node may remove the directory of
+        // a day at any time.
         let entries = |path: &Path| match fs::read_dir(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None.into_iter().flatten()),
             entries => entries
@@ -162,10 +165,12 @@ impl FileDirectory {
         Ok(others)
     }
 
-    /// Removes expired files, and the remains of interrupted uploads. Another node may do the same at this time.
+    /// Removes expired files, and the remains of interrupted uploads. Another node may do the
+    /// same at this time.
     ///
     /// # Errors
-    /// The directory cannot be read, or the files of a day cannot be removed. Those of the other days are removed then.
+    /// The directory cannot be read, or the files of a day cannot be removed. Those of the other
+    /// days are removed then.
     pub(crate) fn sweep(&self, now: Timestamp) -> io::Result<()> {
         let failed = |path: &Path, error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => Ok(()),
@@ -220,8 +225,8 @@ impl PartialUpload {
         let directory = self.target.parent().unwrap_or(Path::new("."));
         fs::create_dir_all(directory)?;
         file.sync_all()?;
-        // A client that did not get the answer uploads the file again. The existing file stays, because others may have
-        // seen it.
+        // A client that did not get the answer uploads the file again. The existing file stays,
+        // because others may have seen it.
         if self.target.exists() {
             return Ok(());
         }

@@ -1,4 +1,5 @@
-//! The built-in receiver of a journal. It keeps each batch as one file, in a directory or in a bucket.
+//! The built-in receiver of a journal. It keeps each batch as one file, in a
+//! directory or in a bucket.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -34,7 +35,8 @@ pub struct JournalFiles {
 }
 
 impl JournalFiles {
-    /// The place that a URL names: `files:`, or `s3:` and the URL of a bucket. `None`: the URL has another form.
+    /// The place that a URL names: `files:`, or `s3:` and the URL of a bucket. `None`: the
+    /// URL has another form.
     pub fn new(config: &Config, name: &str, url: &str) -> Option<Self> {
         let uploads = config
             .options

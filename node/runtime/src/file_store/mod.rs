@@ -1,4 +1,5 @@
-//! The store of uploaded files: a directory or a bucket. This file deletes the files of removed accounts from either.
+//! The store of uploaded files: a directory or a bucket. This file deletes the files of removed
+//! accounts from either.
 
 mod directory;
 mod journal;
@@ -25,7 +26,8 @@ const REQUESTS_MAX: usize = 64;
 /// How often expired files are removed.
 const SWEEP_EVERY: Duration = Duration::from_secs(3_600);
 
-/// Removes expired files from the directory as long as the node runs, except during a legal hold. A bucket has its own rule.
+/// Removes expired files from the directory as long as the node runs, except during a legal hold. A
+/// bucket has its own rule.
 pub fn expire(system: System, config: &Config, upload: &Upload) {
     if upload.bucket.is_some() {
         return;

@@ -1,7 +1,9 @@
-//! The client for all outgoing HTTP requests. It limits each answer, follows no redirect, and decompresses nothing.
+//! The client for all outgoing HTTP requests. It limits each answer, follows no redirect, and
+//! decompresses nothing.
 //!
-//! A client belongs to one service, whose host and port the operator has chosen. Any other host or port comes from an answer of that service.
-//! The client connects to such a host only at addresses that the rules of federation allow.
+//! A client belongs to one service, whose host and port the operator has chosen. Any other host or
+//! port comes from an answer of that service. The client connects to such a host only at addresses
+//! that the rules of federation allow.
 
 mod overhead;
 mod signature;
@@ -38,7 +40,8 @@ const HEAD_BYTES_MAX: usize = 32 * 1024;
 /// Parsed JSON may need this multiple of [`Limits::body_bytes_max`].
 const JSON_EXPANSION_MAX: usize = 8;
 
-/// A response whose body is not read yet. The time limit also applies to the body, and the caller limits its size.
+/// A response whose body is not read yet. The time limit also applies to the body, and the
+/// caller limits its size.
 pub type Streamed = Response<Box<dyn Read>>;
 
 /// The limits of one service.
@@ -65,8 +68,8 @@ pub struct HttpClient {
 }
 
 impl HttpClient {
-    /// A client for the host of `url`. It trusts the certificate authorities in `ca`, or else those of the system.
-    /// With an empty `url` it reaches only [other hosts](Self::with_other_hosts).
+    /// A client for the host of `url`. It trusts the certificate authorities in `ca`, or else those
+    /// of the system. With an empty `url` it reaches only [other hosts](Self::with_other_hosts).
     pub(crate) fn new(url: &str, ca: Option<&Path>, limits: Limits) -> Self {
         Self::trusting(
             url,
@@ -126,9 +129,11 @@ impl HttpClient {
         }
     }
 
-    /// Sends a request that is safe to repeat, and reads its whole response. It waits for a thread as [`Self::spawn`] does.
+    /// Sends a request that is safe to repeat, and reads its whole response. It waits for a thread
+    /// as [`Self::spawn`] does.
     ///
-    /// The request is repeated once if the service closes the connection, which it can do to an idle connection at any time.
+    /// The request is repeated once if the service closes the connection, which it can do to an
+    /// idle connection at any time.
     pub(crate) async fn exchange(
         &self,
         request: Builder,
@@ -161,8 +166,9 @@ impl HttpClient {
         .await
     }
 
-    /// Runs blocking requests for an asynchronous caller. The wait for a free thread has a time limit of its own, of the same length.
-    /// With one limit for both, each request in a long queue would begin too late for its answer.
+    /// Runs blocking requests for an asynchronous caller. The wait for a free thread has a time
+    /// limit of its own, of the same length. With one limit for both, each request in a long queue
+    /// would begin too late for its answer.
     pub(crate) async fn spawn<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
@@ -181,7 +187,8 @@ impl HttpClient {
         let permit = permit.map_err(|_| io::Error::other("too many requests wait"))?;
 
         let (client, (sender, result)) = (self.clone(), oneshot::channel());
-        // A thread of its own neither delays the end of the node, nor takes a blocking thread of the runtime.
+        // A thread of its own neither delays the end of the node, nor takes a blocking
+        // thread of the runtime.
         let thread = std::thread::Builder::new().name("http-client".into());
         thread.spawn(move || drop((sender.send(work(&client)), permit)))?;
         let late = |_| io::Error::other(format!("no answer within {} s", time_max.as_secs_f32()));
@@ -191,7 +198,8 @@ impl HttpClient {
             .map_err(io::Error::other)?
     }
 
-    /// Runs blocking requests on a shared thread. It fails at once if [`Limits::requests_max`] threads wait already.
+    /// Runs blocking requests on a shared thread. It fails at once if [`Limits::requests_max`]
+    /// threads wait already.
     pub(crate) fn try_run<T>(&self, work: impl FnOnce(&Self) -> io::Result<T>) -> io::Result<T> {
         let permit = self.permits.try_acquire(ShareKey::default());
         let _permit = permit.ok_or_else(|| io::Error::other("too many requests are open"))?;
@@ -292,7 +300,8 @@ fn tls(ca: Option<&[u8]>) -> TlsConfig {
         .build()
 }
 
-/// A resolver that returns only allowed addresses. The agent connects to exactly these, so a second lookup cannot change them.
+/// A resolver that returns only allowed addresses. The agent connects to exactly these, so a second
+/// lookup cannot change them.
 #[derive(Debug)]
 struct AllowedAddresses(Federation);
 

@@ -1,6 +1,8 @@
-//! Limits the bytes of an answer that are not content: interim responses, chunk headers and trailers.
+//! Limits the bytes of an answer that are not content: interim responses, chunk
+//! headers and trailers.
 //!
-//! `ureq` skips these bytes without returning to its caller, so the transport counts them. One thread reads a whole answer.
+//! `ureq` skips these bytes without returning to its caller, so the transport counts them. One
+//! thread reads a whole answer.
 
 use std::cell::Cell;
 use std::io::{self, Read};
@@ -10,7 +12,8 @@ use ureq::unversioned::transport::{Buffers, ConnectionDetails, Connector, NextTi
 
 /// The number of bytes that may arrive without content. It is several times the input buffer.
 const OVERHEAD_BYTES_MAX: usize = 1 << 20;
-/// Each byte of content allows so many received bytes. A chunk of one byte needs six, and a proxy's tunnel counts them twice.
+/// Each byte of content allows so many received bytes. A chunk of one byte needs six, and a proxy's
+/// tunnel counts them twice.
 const BYTES_PER_CONTENT_BYTE: usize = 16;
 
 thread_local! {

@@ -4,7 +4,8 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use http1::request::Builder;
 use muster_proto::sasl::Hash;
 
-/// The head of a POST request with this JSON body, signed with `key` and the present date. A repeated request has the same `id`.
+/// The head of a POST request with this JSON body, signed with `key` and the present date. A
+/// repeated request has the same `id`.
 pub(crate) fn signed_post(url: &str, key: &[u8], id: &str, json: &[u8]) -> Builder {
     let seconds = muster_actors::now().0 / 1_000;
     let signature = Hash::Sha256.hmac(key, &[format!("{id}.{seconds}.").as_bytes(), json].concat());

@@ -16,7 +16,8 @@ const URLS: [&str; 2] = [
     "https://api.push.apple.com",
     "https://api.sandbox.push.apple.com",
 ];
-/// Apple refuses a token after 60 minutes, and a new one within 20 minutes. So an error does not renew the token.
+/// Apple refuses a token after 60 minutes, and a new one within 20 minutes. So an error does
+/// not renew the token.
 const TOKEN_SECONDS: u64 = 30 * 60;
 
 #[derive(Default)]
@@ -105,7 +106,8 @@ impl Apns {
         if response.status().is_success() {
             return Ok(());
         }
-        // `BadDeviceToken` and `DeviceTokenNotForTopic` also result from wrong settings, so they end no registration.
+        // `BadDeviceToken` and `DeviceTokenNotForTopic` also result from wrong settings, so they
+        // end no registration.
         let body = json_body(&response);
         let is_gone = response.status() == 410 && body["reason"].is_string();
         let mut failure = Failure::of(&response, &body["reason"], is_gone);
@@ -125,7 +127,8 @@ impl Apns {
     }
 }
 
-/// The data, and the member `aps` for iOS. `mutable-content` lets an extension of the app replace the texts.
+/// The data, and the member `aps` for iOS. `mutable-content` lets an extension of the app
+/// replace the texts.
 fn payload(push: &DirectPush) -> Value {
     let mut payload = push.data.clone();
     if push.urgency == Urgency::Background {

@@ -1,4 +1,5 @@
-//! Firebase Cloud Messaging, HTTP v1. Each notification is a data message, which the app shows itself.
+//! Firebase Cloud Messaging, HTTP v1. Each notification is a data message, which
+//! the app shows itself.
 //!
 //! Messages have no collapse key, because FCM would deliver only one of them in three minutes.
 
@@ -130,7 +131,8 @@ fn entries(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// Whether a detail of an error says that the device token is invalid. Status 400 or 404 alone can concern the payload or the project.
+/// Whether a detail of an error says that the device token is invalid. Status 400 or 404 alone can
+/// concern the payload or the project.
 fn is_about_device(detail: &Value) -> bool {
     detail["errorCode"] == "UNREGISTERED"
         || entries(&detail["fieldViolations"])

@@ -47,7 +47,8 @@ struct Connection {
 }
 
 impl Connection {
-    /// A timeout closes the connection only if no response has come meanwhile. Closing it makes all open requests fail and repeat.
+    /// A timeout closes the connection only if no response has come meanwhile. Closing it makes all
+    /// open requests fail and repeat.
     async fn exchange(self, request: Request<String>) -> io::Result<Response<Vec<u8>>> {
         let before = self.responses.load(Ordering::Relaxed);
         let response = timeout(RESPONSE_TIME_MAX, send(self.requests, request)).await;
@@ -65,7 +66,8 @@ impl Connection {
 pub(super) struct Http2Client(Mutex<State>);
 
 impl Http2Client {
-    /// Sends a request, and reads its response. `ca` replaces the certificate authorities of the system.
+    /// Sends a request, and reads its response. `ca` replaces the certificate
+    /// authorities of the system.
     pub(super) async fn exchange(
         &self,
         request: Request<String>,

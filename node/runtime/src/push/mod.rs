@@ -1,6 +1,7 @@
 //! Sends notifications to APNs, FCM and Web Push, on the thread of the account.
 //!
-//! The node makes one attempt and reports its outcome. The account repeats a failed notification, and ends registrations.
+//! The node makes one attempt and reports its outcome. The account repeats a failed notification,
+//! and ends registrations.
 
 mod apns;
 mod fcm;
@@ -34,13 +35,15 @@ use super::http_client::Limits;
 
 // queue: Requests to APNs, FCM and Web Push | {PENDING_MAX} for each domain and service, in shares; {WAIT_MAX} of waiting | FIFO for each device | no connection for {FAILURE_PAUSE} after a failed one | The account repeats its notification.
 
-/// The limits of an attempt. `requests_max` also limits the HTTP/1 requests of the whole node, because each takes a thread.
+/// The limits of an attempt. `requests_max` also limits the HTTP/1 requests of the whole node,
+/// because each takes a thread.
 const LIMITS: Limits = Limits {
     time_max: Duration::from_secs(10),
     body_bytes_max: 16 * 1024,
     requests_max: 512,
 };
-/// The HTTP/1 requests of one domain to one host. So a host that does not answer leaves threads for the others.
+/// The HTTP/1 requests of one domain to one host. So a host that does not answer leaves
+/// threads for the others.
 const HOST_REQUESTS_MAX: usize = 128;
 /// The notifications of one domain for one service that wait or are being sent.
 const PENDING_MAX: usize = 10_000;
@@ -64,7 +67,8 @@ impl Failure {
         }
     }
 
-    /// The failure for an HTTP error. `code` is the service's name of the error, and `is_gone` ends the registration.
+    /// The failure for an HTTP error. `code` is the service's name of the error, and `is_gone`
+    /// ends the registration.
     fn of(response: &Response<Vec<u8>>, code: &Value, is_gone: bool) -> Self {
         let status = response.status().as_u16();
         let reason = match status {
@@ -114,7 +118,8 @@ struct Sender {
 
 /// The senders of a node.
 struct Senders {
-    /// Only the registries and the rules of federation are read, which all revisions of the options share.
+    /// Only the registries and the rules of federation are read, which all revisions of
+    /// the options share.
     options: Options,
     by_domain: Mutex<HashMap<(String, Service), Arc<Sender>>>,
     /// A device has one open request, and one for calls. This keeps the order.
@@ -265,7 +270,8 @@ impl Sender {
     }
 }
 
-/// The time that a service keeps a notification for a device that is offline. 0: it delivers at once or never.
+/// The time that a service keeps a notification for a device that is offline. 0: it
+/// delivers at once or never.
 fn lifetime_seconds(urgency: Urgency) -> u64 {
     if urgency == Urgency::Call {
         0

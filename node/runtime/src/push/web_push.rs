@@ -95,7 +95,8 @@ fn decode(text: &str) -> Vec<u8> {
     URL_SAFE_NO_PAD.decode(text).unwrap_or_default()
 }
 
-/// The body of a request (RFC 8291 §3.4, §4). `own` and `salt` must be new. It fails if `receiver` is not a point of the curve.
+/// The body of a request (RFC 8291 §3.4, §4). `own` and `salt` must be new. It fails if `receiver`
+/// is not a point of the curve.
 fn encrypt(
     content: &[u8],
     receiver: &[u8],

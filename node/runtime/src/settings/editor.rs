@@ -1,4 +1,5 @@
-//! Changes the stored settings by compare-and-set. Nodes and commands without a node use the same code.
+//! Changes the stored settings by compare-and-set. Nodes and commands without a node
+//! use the same code.
 
 use std::collections::BTreeSet;
 
@@ -43,14 +44,16 @@ pub enum SettingsError {
 #[derive(Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct SettingsPatch {
-    /// Values or tables by key. Each value can be text, such as `50MB`. Null unsets a key, or all keys of an entry.
+    /// Values or tables by key. Each value can be text, such as `50MB`. Null unsets a key, or
+    /// all keys of an entry.
     #[schema(value_type = Object)]
     pub changes: Values,
     /// The revision that the caller has seen. The change is refused if there is a later one.
     pub revision: Option<u64>,
     /// Whether to only check and list the changes.
     pub dry_run: bool,
-    /// The name of the file that has these keys. The other keys that this file has set earlier are unset.
+    /// The name of the file that has these keys. The other keys that this file has set
+    /// earlier are unset.
     pub file: Option<String>,
 }
 
@@ -241,7 +244,8 @@ impl<'a> Editor<'a> {
     ) -> Result<SettingsDocument, SettingsError> {
         let (before, mut new, mut revision) = (self.effective(old), old.clone(), draft.clone());
         let (changes, stored) = (self.changes(old, &before, edit)?, old.values(&self.sealing));
-        // The first stored key of a group overrides the others in the file, so they are stored with it.
+        // The first stored key of a group overrides the others in the file, so they
+        // are stored with it.
         let (groups, mut all) = (
             BTreeSet::from_iter(changes.keys().map(|key| cluster_keys::group(key))),
             Values::new(),
@@ -503,7 +507,8 @@ fn unset(prefix: &str, values: &Values) -> Values {
     keys.map(|key| (key.clone(), Value::Null)).collect()
 }
 
-/// Refuses to send a secret among the `kept` keys to a server that a `changed` key chooses. The caller could read it there.
+/// Refuses to send a secret among the `kept` keys to a server that a `changed` key chooses. The
+/// caller could read it there.
 pub fn check_destinations<'a>(
     changed: impl Iterator<Item = &'a String>,
     kept: &(impl Iterator<Item = &'a String> + Clone),

@@ -1,7 +1,8 @@
 //! The settings of the cluster. The store has one copy, and each node follows it.
 //!
-//! A node reads the settings before it enters its cluster, when it is told of a change, and every five seconds.
-//! It then replaces its configuration, the options of its actors, and the providers of accounts that have changed.
+//! A node reads the settings before it enters its cluster, when it is told of a change, and every
+//! five seconds. It then replaces its configuration, the options of its actors, and the providers
+//! of accounts that have changed.
 
 mod document;
 mod editor;
@@ -116,7 +117,8 @@ impl StoredSettings {
         self.status.load_full()
     }
 
-    /// The TLS settings of connections to other servers. The certificate authorities are loaded when federation begins.
+    /// The TLS settings of connections to other servers. The certificate authorities are loaded
+    /// when federation begins.
     pub fn federation(&self, config: &Config) -> Result<Federation, TlsError> {
         let [starttls, direct] = self.outgoing.clone();
         if config.federates() && direct.context().is_none() {

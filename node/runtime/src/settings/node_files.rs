@@ -1,6 +1,8 @@
-//! The keys of the cluster in the file of a node. They apply to that node, and its start never stores them.
+//! The keys of the cluster in the file of a node. They apply to that node, and its start
+//! never stores them.
 //!
-//! A stored key overrides its whole [`group`] in the file. So a stored address never gets a secret of the file.
+//! A stored key overrides its whole [`group`] in the file. So a stored address never gets a
+//! secret of the file.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +32,8 @@ impl Editor<'_> {
             .collect()
     }
 
-    /// The configuration with a changed file. A running node refuses new problems, such as a half-written secret.
+    /// The configuration with a changed file. A running node refuses new problems, such as a
+    /// half-written secret.
     pub(super) fn with_file(
         &self,
         document: &SettingsDocument,

@@ -1,4 +1,5 @@
-//! Finds the settings that a node can use. An unusable webhook, or a key of a newer version, leaves all other settings in effect.
+//! Finds the settings that a node can use. An unusable webhook, or a key of a newer version, leaves
+//! all other settings in effect.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -31,7 +32,8 @@ fn prepare(config: &Config, values: &Values) -> Result<Combined, Vec<String>> {
 }
 
 impl Usable {
-    /// Adds the groups of keys to a configuration. It halves each refused list of groups, so few checks find a mistake.
+    /// Adds the groups of keys to a configuration. It halves each refused list of groups, so few
+    /// checks find a mistake.
     pub(super) fn of(config: &Config, values: Values) -> Result<Self, String> {
         let (mut groups, own) = (
             BTreeMap::<_, Values>::new(),
@@ -79,7 +81,8 @@ impl Usable {
         })
     }
 
-    /// Changes the parts that all clones of the configuration share, and returns the new configuration.
+    /// Changes the parts that all clones of the configuration share, and returns the
+    /// new configuration.
     pub fn publish(self) -> Config {
         let Combined {
             config,

@@ -1,4 +1,5 @@
-//! The certificate and the keys of a site. The store keeps them encrypted, so every node, standby and backup has them.
+//! The certificate and the keys of a site. The store keeps them encrypted, so every node, standby
+//! and backup has them.
 
 use muster_actors::System;
 use muster_actors::storage::Batch;

@@ -55,7 +55,8 @@ impl SiteRuntime {
         *self.standby_lag_seconds.lock()
     }
 
-    /// Loads the certificate that the table demands, and binds the listener. Repeats both after a failure.
+    /// Loads the certificate that the table demands, and binds the listener. Repeats
+    /// both after a failure.
     fn follow_table(self: Arc<Self>, system: System, listen: SocketAddr) {
         let (mut tables, mut loaded) = (system.site().links.watch_site_table(), None);
         system.tasks().clone().every("site-certificate", RETRY_INTERVAL, async move || {
@@ -102,7 +103,8 @@ impl SiteRuntime {
             if standbys.is_some_and(|standbys| !standbys.is_one_missing) {
                 complete_at = Instant::now();
             }
-            // PostgreSQL reports nothing about a standby that is cut off, and its lag grows with the cut.
+            // PostgreSQL reports nothing about a standby that is cut off, and its lag
+            // grows with the cut.
             let lag = standbys.and_then(|standbys| match standbys.is_one_missing {
                 true => Some(
                     complete_at
@@ -124,7 +126,8 @@ impl SiteRuntime {
     }
 }
 
-/// Closes the port while the node does not serve other sites. A load balancer tries another node only after a refusal.
+/// Closes the port while the node does not serve other sites. A load balancer tries another node
+/// only after a refusal.
 struct SitePolicy(System);
 
 impl AdmissionPolicy for SitePolicy {

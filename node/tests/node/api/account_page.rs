@@ -1,4 +1,5 @@
-//! The pages for users: their language, and the change of the password and the export on the account page.
+//! The pages for users: their language, and the change of the password and the export
+//! on the account page.
 
 use muster_admin::own_account;
 use muster_admin::users::Users;

@@ -100,7 +100,8 @@ fn a_billing_token_takes_no_name_that_is_in_use() {
         .0
     };
 
-    // The entry of the peer includes its subdomains. Only this attempt to connect makes the name known.
+    // The entry of the peer includes its subdomains. Only this attempt to connect
+    // makes the name known.
     let message = json!({ "from": USER, "to": "hall@conference.inn.mantua.lit", "body": "Hist!" });
     api.send(&api.operator(), &format!("POST /messages {message}"));
     eventually(|| {

@@ -38,7 +38,8 @@ fn answer(to: &str, name: &str, namespace: &str, id: &str) -> String {
     format!("<message type='chat' to='{to}'><{name} xmlns='{namespace}' id='{id}'/></message>")
 }
 
-/// Each message of a page in one line: its sender, id, state, queue and error, and the owners of its archives.
+/// Each message of a page in one line: its sender, id, state, queue and error, and the
+/// owners of its archives.
 fn lines(page: &Value) -> Vec<String> {
     let line = |message: &Value| {
         let members = ["from", "id", "state", "queue", "error"].map(|name| &message[name]);
@@ -334,7 +335,8 @@ fn without_archives_only_the_queues_know_a_message() {
     );
 
     juliet.say(&format!("<a xmlns='{}' h='1'/>", ns::SM));
-    // Romeo stays connected. The message would wait again if he left before his connection has reported it as written.
+    // Romeo stays connected. The message would wait again if he left before his connection has
+    // reported it as written.
     let mut romeo = api.bind(ROMEO, "orchard");
     romeo.ask("<presence/>", &["id='a'"]);
     api.expect_status(JULIET, ROMEO, &[]);

@@ -32,7 +32,8 @@ resources_max = 2
 failures_per_account_max = 3
 "#;
 
-/// The files that the nodes of a cluster share, their addresses for gossip, and their Redis if they use no SQLite.
+/// The files that the nodes of a cluster share, their addresses for gossip, and their Redis if
+/// they use no SQLite.
 pub(super) struct Cluster(tempfile::TempDir, [SocketAddr; 3], Option<SocketAddr>);
 
 impl Cluster {

@@ -1,4 +1,5 @@
-//! Domains that are added at run time, with real clients: on three nodes, through a crash and a restart, and with quotas.
+//! Domains that are added at run time, with real clients: on three nodes, through a crash and a
+//! restart, and with quotas.
 
 use muster_config::Kind;
 use muster_proto::domains::{DOMAIN_CHANGES, DOMAINS};

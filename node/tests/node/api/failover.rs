@@ -102,7 +102,8 @@ impl Server {
         client
     }
 
-    /// Creates an account, and starts a session with stream management. Returns the id that resumes the session.
+    /// Creates an account, and starts a session with stream management. Returns the id that
+    /// resumes the session.
     fn start_session(&self, user: usize) -> (Client, String) {
         let account = json!({ "jid": format!("user{user}@capulet.lit"), "password": PASSWORD });
         self.call("POST", "/accounts", &account.to_string());

@@ -343,7 +343,8 @@ fn answer(service: &mut Client, expected: &str, content: &str) {
     );
 }
 
-/// Accepts a subscription. An earlier one can have failed before the service connected. Its fetch is refused, so the server begins again.
+/// Accepts a subscription. An earlier one can have failed before the service connected. Its fetch
+/// is refused, so the server begins again.
 fn accept_subscription(service: &mut Client) {
     let request = next_request(service);
     if !request.contains("<subscribe") {

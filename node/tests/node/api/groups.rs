@@ -1,4 +1,5 @@
-//! Shared groups through the API: settings, members, pages, invitations, and the rights that a change needs.
+//! Shared groups through the API: settings, members, pages, invitations, and the rights
+//! that a change needs.
 
 use super::*;
 

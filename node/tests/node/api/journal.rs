@@ -348,7 +348,8 @@ fn wait_for(api: &Api, member: &str, value: Value) -> Value {
     read()
 }
 
-/// Answers requests like a program with a size limit and a bug, until it has accepted the text `last`.
+/// Answers requests like a program with a size limit and a bug, until it has
+/// accepted the text `last`.
 fn receive_choosily(listener: &TcpListener) -> Vec<Value> {
     use std::io::{BufRead, BufReader, Read, Write};
     let mut events: Vec<Value> = vec![];

@@ -1,4 +1,5 @@
-//! The routes that show and change connected clients: online accounts, occupants of rooms, and components.
+//! The routes that show and change connected clients: online accounts, occupants of
+//! rooms, and components.
 
 use std::io::Write;
 

@@ -1,4 +1,5 @@
-//! The HTTP API of a node: every answer is as `openapi.json` describes, and only authorised requests get one.
+//! The HTTP API of a node: every answer is as `openapi.json` describes, and only
+//! authorised requests get one.
 
 mod account_page;
 mod billing;
@@ -145,7 +146,8 @@ impl Api {
         answer
     }
 
-    /// As much of JSON Schema as the description uses. Fields that it does not name are faults, too.
+    /// As much of JSON Schema as the description uses. Fields that it does not
+    /// name are faults, too.
     fn fits(&self, value: &Value, schema: &Value, at: &str) {
         if let Some(name) = schema["$ref"].as_str() {
             let name = name.rsplit('/').next().unwrap();
@@ -499,7 +501,8 @@ fn invitations_are_listed_and_revoked() {
 #[test]
 fn only_those_who_may_get_an_answer() {
     let api = Api::new();
-    // Every operation refuses strangers, and those that change something refuse a token that may only read.
+    // Every operation refuses strangers, and those that change something refuse a token
+    // that may only read.
     for (path, methods) in api.document["paths"].as_object().unwrap() {
         for (method, operation) in methods.as_object().unwrap() {
             let Some(scope) = operation["security"][0]["token"][0].as_str() else {

@@ -1,4 +1,5 @@
-//! One history has the keys of the cluster, the rules, the hosted domains and the settings of ad-hoc commands.
+//! One history has the keys of the cluster, the rules, the hosted domains and the settings
+//! of ad-hoc commands.
 
 use muster_proto::ns;
 use muster_proto::revisions::REVISIONS_MAX;

@@ -6,7 +6,8 @@ use muster_proto::testing::World;
 
 use super::*;
 
-/// The accounts whose names end with 2 do not exist, so permitted operations on them change nothing.
+/// The accounts whose names end with 2 do not exist, so permitted operations on
+/// them change nothing.
 const ROLES: &str = r#"
 [admin]
 tokens_file = "tokens"
@@ -23,7 +24,8 @@ admins = ["montague@montague.lit", "montague2@capulet.lit"]
 iterations = 4096
 "#;
 
-/// The user name is the name of the role. A command has made `appointed` an administrator of capulet.lit.
+/// The user name is the name of the role. A command has made `appointed` an
+/// administrator of capulet.lit.
 const ACCOUNTS: [&str; 5] = [
     "root@montague.lit",
     "capulet@capulet.lit",
@@ -36,7 +38,8 @@ const TOKENS: [&str; 7] = [
     "all", "read", "accounts", "rooms", "messages", "content", "nodes",
 ];
 
-/// Accounts, and the roles that may change them. Here and below, `root` and `all` may do everything.
+/// Accounts, and the roles that may change them. Here and below, `root` and `all`
+/// may do everything.
 const TARGETS: [(&str, &str); 6] = [
     ("user2@capulet.lit", "capulet appointed accounts"),
     ("user2@montague.lit", "montague accounts"),
@@ -79,7 +82,8 @@ const BAN: &str =
 const SEND_TO: &str = r#"POST /messages {"to":"{jid}","body":"a"}"#;
 const SEND_AS: &str = r#"POST /messages {"to":"a@mantua.lit","from":"{jid}","body":"a"}"#;
 
-/// Further requests, each with its target and roles. All routes that no table names concern the cluster.
+/// Further requests, each with its target and roles. All routes that no table names
+/// concern the cluster.
 const OTHERS: &[(&str, &str, &str)] = &[
     ("GET /domains", "", ALL_READERS),
     ("GET /domains/{name}", "", "viewer read"),

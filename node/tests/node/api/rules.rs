@@ -1,4 +1,5 @@
-//! Delivery rules through the API: lists, counters, explanations, and messages in the name of a user.
+//! Delivery rules through the API: lists, counters, explanations, and messages in
+//! the name of a user.
 
 use super::*;
 

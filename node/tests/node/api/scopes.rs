@@ -1,7 +1,8 @@
 //! Each route needs exactly the scopes that the OpenAPI document names.
 //!
-//! The requests are built from that document, so the test also covers new routes. They have all required values and name
-//! existing objects, because a handler can check further rights after it has read them.
+//! The requests are built from that document, so the test also covers new routes. They have
+//! all required values and name existing objects, because a handler can check further rights
+//! after it has read them.
 
 use muster_proto::authorization::Scope;
 
@@ -39,7 +40,8 @@ fn elements(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// A text for a parameter or a member of this name. `account` is the account on which the request acts.
+/// A text for a parameter or a member of this name. `account` is the account on
+/// which the request acts.
 fn sample_text<'a>(path: &str, name: &str, account: &'a str) -> &'a str {
     match name {
         "jid" if path.starts_with("/rooms") => ROOM,
@@ -96,7 +98,8 @@ impl Api {
         vec![("authorization", format!("Bearer {secret}"))]
     }
 
-    /// All routes that need authentication. Those that end the caller's session or the node's service come last.
+    /// All routes that need authentication. Those that end the caller's session or the node's
+    /// service come last.
     pub(super) fn routes(&self) -> Vec<Route<'_>> {
         let mut routes = Vec::new();
         for (path, methods) in self.document["paths"].as_object().unwrap() {
@@ -184,7 +187,8 @@ impl Api {
         format!("http://{}/api/v1{path}?{}", self.address, query.join("&"))
     }
 
-    /// Sends a request of a route that acts on this account, if it acts on one. The response can have any media type.
+    /// Sends a request of a route that acts on this account, if it acts on one. The response can
+    /// have any media type.
     pub(super) fn try_route(
         &self,
         route: &Route<'_>,
@@ -253,7 +257,8 @@ fn each_route_needs_exactly_its_documented_scope() {
 
         for scope in &route.scopes {
             let response = api.try_route(&route, &api.token_with(scope), USER);
-            // A request that lacks a value does not reach the handler, and proves nothing about its checks.
+            // A request that lacks a value does not reach the handler, and proves
+            // nothing about its checks.
             if !response.is_admitted() || response.text.contains("missing field") {
                 faults.push(format!(
                     "{name} refuses {scope}: {} {}",

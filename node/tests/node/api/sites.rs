@@ -7,7 +7,8 @@ use muster_kit::poll_until;
 
 use super::*;
 
-/// A load balancer tries another node only after a refusal. A dropped connection would fail the login of a traveller.
+/// A load balancer tries another node only after a refusal. A dropped connection would fail the
+/// login of a traveller.
 #[test]
 fn a_drained_node_refuses_the_connections_of_other_sites() {
     let address = free_address();

@@ -1,4 +1,5 @@
-//! Disabled accounts and suspended domains on several nodes: push notifications, and who learns the reason.
+//! Disabled accounts and suspended domains on several nodes: push notifications, and who
+//! learns the reason.
 
 use muster_proto::ns;
 
@@ -27,7 +28,8 @@ fn refusal(node: &Api, jid: &str, password: &str) -> String {
 
 /// Whether a message to Juliet causes a notification at the app server.
 fn is_notified(node: &Api, app_server: &mut Client) -> bool {
-    // The API answers when all effects of the message are safe. So a notification precedes the marker.
+    // The API answers when all effects of the message are safe. So a notification
+    // precedes the marker.
     for (to, body) in [(JULIET, "Good morrow"), (APP_SERVER, "marker")] {
         node.does(
             "POST",

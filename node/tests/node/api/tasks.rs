@@ -43,7 +43,8 @@ fn wait_for(api: &Api, route: &str, path: &str, is_met: impl Fn(&Value) -> bool)
     });
 }
 
-/// Restarts the node with a certificate authority that is down, and a name server that knows no name.
+/// Restarts the node with a certificate authority that is down, and a name server
+/// that knows no name.
 fn enable_acme(api: &mut Api) {
     let (socket, mut query) = (UdpSocket::bind("127.0.0.1:0").unwrap(), [0; 512]);
     let federation = &api.config.options.federation;
@@ -222,7 +223,8 @@ fn send_page(socket: &mut TcpStream, id: &[u8]) {
         .unwrap();
 }
 
-/// Adds a domain with an empty directory. `listings` takes over each connection that asks for a page, with the id of that request.
+/// Adds a domain with an empty directory. `listings` takes over each connection that asks for a
+/// page, with the id of that request.
 fn add_directory(api: &Api, name: &str, listings: Option<mpsc::Sender<(TcpStream, Vec<u8>)>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("ldap://{}", listener.local_addr().unwrap());

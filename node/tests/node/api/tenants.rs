@@ -29,7 +29,8 @@ const GROUP: &str = "PATCH /groups/{domain}/{id}";
 const MEMBERS: &str = "POST /groups/{domain}/{id}/members";
 const AFFILIATION: &str = "POST /rooms/{jid}/affiliations";
 
-/// A route or an ad-hoc command, a maximum, a part of the refusal above it, and the request of a given size.
+/// A route or an ad-hoc command, a maximum, a part of the refusal above it, and the
+/// request of a given size.
 type Limit = (
     &'static str,
     usize,

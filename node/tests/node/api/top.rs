@@ -16,7 +16,8 @@ impl Api {
     }
 }
 
-/// Sends stanzas and one request, and waits for its answer. The node has then read and handled all of them.
+/// Sends stanzas and one request, and waits for its answer. The node has then read and
+/// handled all of them.
 pub(super) fn send_all(client: &mut Client, stanzas: &str) {
     client.say(stanzas);
     client.request("", "<query xmlns='urn:example:unknown'/>");

@@ -1,4 +1,5 @@
-//! The usage of domains for invoices: its counts through restarts, crashes and removals, its samples, and its expiry.
+//! The usage of domains for invoices: its counts through restarts, crashes and removals, its
+//! samples, and its expiry.
 
 use muster_actors::storage::Batch;
 use muster_kit::{poll_until, wait_until};
@@ -310,7 +311,8 @@ fn a_sample_has_the_bytes_of_all_archives_and_files() {
     }
 
     let entry = |table, owner: &str, id| Write::Append(Key::new(table, owner), id, vec![b'x'; 10]);
-    // One archive needs two queries. The stored size of another covers its first two entries, and that of a third is outdated.
+    // One archive needs two queries. The stored size of another covers its first two entries, and
+    // that of a third is outdated.
     api.write_to_store(
         (1..=5_000)
             .map(|id| entry("archive", "user99@capulet.lit", id))

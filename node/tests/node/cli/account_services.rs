@@ -1,4 +1,5 @@
-//! Logins with a JWT and at the manual's example of an account service, and device passwords from the account page.
+//! Logins with a JWT and at the manual's example of an account service, and device passwords
+//! from the account page.
 
 mod suspension;
 

@@ -7,7 +7,8 @@ use muster_kit::eventually;
 
 use super::Scene;
 
-/// Prometheus computes no increase for the first value of a series, so an alert would miss the first event.
+/// Prometheus computes no increase for the first value of a series, so an alert would
+/// miss the first event.
 #[test]
 #[ignore = "slow: make test-all"]
 fn every_documented_counter_exists_from_the_start() {

@@ -1,4 +1,5 @@
-//! Commands that are derived from the API: their arguments, tables, JSON, confirmations and partial results.
+//! Commands that are derived from the API: their arguments, tables, JSON, confirmations
+//! and partial results.
 
 use serde_json::Value;
 

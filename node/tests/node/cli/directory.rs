@@ -1,4 +1,5 @@
-//! Logins at a node whose domain has two replicated OpenLDAP servers, and the commands that examine them.
+//! Logins at a node whose domain has two replicated OpenLDAP servers, and the commands
+//! that examine them.
 
 mod link;
 mod synchronisation;
@@ -22,7 +23,8 @@ const BIND: &str =
     "<bind xmlns='urn:xmpp:bind:0'><enable xmlns='urn:xmpp:sm:3' resume='true'/></bind>";
 const SALT: &[u8] = b"salt of juliet";
 
-/// A node with the local account `nurse`, and a directory that has romeo, juliet, a disabled tybalt and another nurse.
+/// A node with the local account `nurse`, and a directory that has romeo, juliet, a disabled tybalt
+/// and another nurse.
 struct Company {
     node: Running,
     servers: Vec<Process>,

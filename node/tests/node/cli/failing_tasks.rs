@@ -59,7 +59,8 @@ impl Scene {
     }
 }
 
-/// Runs a test on a virtual clock. The tasks that it starts run on the same thread, so they have that clock too.
+/// Runs a test on a virtual clock. The tasks that it starts run on the same thread, so they
+/// have that clock too.
 fn on_virtual_clock(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()

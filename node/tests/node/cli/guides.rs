@@ -1,7 +1,9 @@
-//! Follows the main guides with the commands and files that they show, from one server to a restored cluster.
+//! Follows the main guides with the commands and files that they show, from one server to
+//! a restored cluster.
 //!
-//! Each machine is a directory. The test replaces only paths, addresses, `sudo`, `apt` and systemd.
-//! It skips `muster doctor`, which needs DNS. `tests/package` follows the installation with the real package.
+//! Each machine is a directory. The test replaces only paths, addresses, `sudo`, `apt` and
+//! systemd. It skips `muster doctor`, which needs DNS. `tests/package` follows the installation
+//! with the real package.
 
 mod provider;
 

@@ -41,7 +41,8 @@ const MESSAGES: u64 = 5;
 /// The text of the error for an address in maintenance.
 const OUT_OF_SERVICE: &str = "being imported or restored";
 
-/// The password as ejabberd exports it. With plain passwords, the import would derive three keys for each account.
+/// The password as ejabberd exports it. With plain passwords, the import would derive three
+/// keys for each account.
 static KEYS: LazyLock<String> = LazyLock::new(|| {
     let keys = Credentials::derive(PASSWORD, [7; 32], 4_096)
         .unwrap()
@@ -167,9 +168,11 @@ impl Server {
         self.with_store(async |store| Store::write(store, vec![write]).await.unwrap());
     }
 
-    /// Starts an import of [`USERS`] accounts, and stops it in the middle: the first accounts have credentials, and nothing else.
+    /// Starts an import of [`USERS`] accounts, and stops it in the middle: the first accounts have
+    /// credentials, and nothing else.
     ///
-    /// The import waits for the lock of the last name, as it would for a registration. [`Server::release_name`] ends that.
+    /// The import waits for the lock of the last name, as it would for a registration.
+    /// [`Server::release_name`] ends that.
     fn begin_import(&self) -> Process {
         let expiry = Timestamp(muster_actors::now().0 + 60_000);
         self.write(LOCK.put(address(USERS - 1), &(expiry, ClusterTime::default(), 1)));
@@ -341,7 +344,8 @@ fn refusal(client: &mut Client, to: &str) -> String {
     client.until("</message>")
 }
 
-/// Lets two users chat until `has_ended` is set. Each message must arrive once and in order. Returns their number.
+/// Lets two users chat until `has_ended` is set. Each message must arrive once and in order.
+/// Returns their number.
 fn chat(server: &Server, pair: usize, has_ended: &AtomicBool) -> usize {
     let users = ["sender", "receiver"].map(|role| format!("{role}{pair}@capulet.lit"));
     let [mut sender, mut receiver] = users.each_ref().map(|user| server.enter(user));
@@ -408,12 +412,14 @@ fn an_import_survives_the_death_of_a_node_while_other_users_chat() {
         let chats =
             Vec::from_iter((0..PAIRS).map(|pair| scope.spawn(move || chat(b, pair, has_ended))));
 
-        // The command runs on the machine of the node that dies. The next owners of its slots must confirm the remaining names.
+        // The command runs on the machine of the node that dies. The next owners of its slots must
+        // confirm the remaining names.
         let mut import = servers[2].begin_import();
         assert_eq!(b.imports()[0]["state"], "running");
         process_c.kill().unwrap();
 
-        // The command still learns how long users wait. The dead node cannot have given the answer to a new question.
+        // The command still learns how long users wait. The dead node cannot have given the answer
+        // to a new question.
         let is_answered = || {
             matches!(
                 a.read(MAINTENANCE_REQUESTS.get(CLUSTER, DELAY_FIELD)),
@@ -581,7 +587,8 @@ fn a_second_run_ends_only_the_sessions_of_changed_accounts() {
     );
     assert_eq!(archived(&mut native), 0);
 
-    // The old server has deleted this account. Its user could have logged in just now, so it keeps its data.
+    // The old server has deleted this account. Its user could have logged in just now, so
+    // it keeps its data.
     assert!(server.read(CREDENTIALS.get(address(3))).unwrap().disabled);
     assert_eq!(server.read(ARCHIVE.count(address(3))), MESSAGES);
 }
@@ -895,7 +902,8 @@ fn an_interrupted_import_keeps_its_names_at_its_site_until_it_is_cancelled() {
             .muster(&["user", "add", account], &format!("{PASSWORD}\n"))
     };
 
-    // The primary site takes a name after the command has marked it, so only the registrar can refuse it.
+    // The primary site takes a name after the command has marked it, so only the
+    // registrar can refuse it.
     let mut import = branch.begin_import();
     assert!(add(&last).status.success());
     let (_, words) = branch
@@ -911,7 +919,8 @@ fn an_interrupted_import_keeps_its_names_at_its_site_until_it_is_cancelled() {
     branch.scene.says(&["import", "--cancel", DOMAIN], "");
     wait_until(|| !branch.read(REMOVALS.contains(DOMAIN, &address(0))));
 
-    // A site releases a name that was unused for ten minutes, so the test moves its last use into the past.
+    // A site releases a name that was unused for ten minutes, so the test moves its last
+    // use into the past.
     let decision = Decision {
         used: Timestamp(0),
         ..branch.read(HOME.get(address(0))).unwrap()

@@ -1,4 +1,5 @@
-//! From a stand-alone server to three nodes: tokens, `muster join`, and the rotation of keys and certificates.
+//! From a stand-alone server to three nodes: tokens, `muster join`, and the rotation of
+//! keys and certificates.
 
 use std::io::Read;
 use std::net::TcpStream;
@@ -12,7 +13,8 @@ use super::*;
 use crate::make_private;
 
 impl Scene {
-    /// A server with a component and uploads, which `muster cluster create` has made the first node of a cluster.
+    /// A server with a component and uploads, which `muster cluster create` has made the first
+    /// node of a cluster.
     fn first_node() -> Self {
         let scene = Self::new(
             "[[component]]\nname = \"irc.capulet.lit\"\nsecret_file = \"irc\"\n\
@@ -84,7 +86,8 @@ impl Scene {
             .address
     }
 
-    /// Whether the link listener accepts a certificate. It answers a refused one with an alert, and garbage by closing.
+    /// Whether the link listener accepts a certificate. It answers a refused one with an alert, and
+    /// garbage by closing.
     fn accepts(&self, certificate: &Path) -> bool {
         let mut connector = SslConnector::builder(SslMethod::tls()).unwrap();
         connector.set_verify(SslVerifyMode::NONE);

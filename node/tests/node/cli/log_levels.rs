@@ -1,4 +1,5 @@
-//! The log of a node through a first start, a join, a death, and outages of a webhook, a directory and the store.
+//! The log of a node through a first start, a join, a death, and outages of a webhook, a
+//! directory and the store.
 
 use std::io::Read;
 

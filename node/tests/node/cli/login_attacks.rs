@@ -15,7 +15,8 @@ use super::account_services::{SECRET, sign};
 use super::directory::{between, request_token, scram, stored_keys};
 use crate::{http_client, make_private};
 
-/// Starts an account service that knows every name, and an OpenID provider with a forged line in a URL.
+/// Starts an account service that knows every name, and an OpenID provider with a
+/// forged line in a URL.
 fn start_service() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -124,7 +125,8 @@ impl Server {
             .call()
     }
 
-    /// Begins a single sign-on for one domain, and returns at the redirect URI of another or the same one.
+    /// Begins a single sign-on for one domain, and returns at the redirect URI of
+    /// another or the same one.
     fn sign_on(&self, domain: &str, responder: &str) -> u16 {
         let [own, other] = [domain, responder].map(|it| {
             self.get(&format!("/sso/login?page=chat&domain={it}"), "")
@@ -293,7 +295,8 @@ fn the_most_verbose_log_has_no_secret() {
     {
         assert!(!log.contains(secret), "{secret}");
     }
-    // The HTTP client would write its requests in rows of 16 bytes, in which no search finds a whole secret.
+    // The HTTP client would write its requests in rows of 16 bytes, in which no search
+    // finds a whole secret.
     let mut verbose = log
         .lines()
         .filter(|line| line.contains("Z TRACE ") || line.contains("Z DEBUG "))

@@ -1,4 +1,5 @@
-//! The manual as a node serves it: the sidebar has all documents, no link is broken, and the search finds the right page.
+//! The manual as a node serves it: the sidebar has all documents, no link is broken, and the search
+//! finds the right page.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Nodes on the wrong store, recovery after a restore, the removal of nodes, and the secret of a single server.
+//! Nodes on the wrong store, recovery after a restore, the removal of nodes, and the secret
+//! of a single server.
 
 use std::os::unix::fs::PermissionsExt;
 

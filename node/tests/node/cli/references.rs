@@ -1,5 +1,6 @@
-//! The command line covers the API, its examples are valid, and the manual has the references of both.
-//! `MUSTER_BLESS=1 cargo test --workspace --test node references` writes the references again.
+//! The command line covers the API, its examples are valid, and the manual has the
+//! references of both. `MUSTER_BLESS=1 cargo test --workspace --test node references` writes
+//! the references again.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -481,7 +481,8 @@ fn contacts_work_again_on_both_sides_unless_they_have_decided_otherwise() {
     let plan = server.restore(JULIET);
     assert!(notes(&plan).contains(PARIS), "{plan}");
 
-    // The session of the nurse has lasted. The other server is asked although Juliet has not logged in.
+    // The session of the nurse has lasted. The other server is asked although Juliet
+    // has not logged in.
     let push = nurse.until("</query>");
     assert!(
         push.contains("name='Friend'") && push.contains("subscription='both'"),

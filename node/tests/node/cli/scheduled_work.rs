@@ -1,4 +1,5 @@
-//! A failure of scheduled work reaches Health, `muster doctor` and the metrics: backups, and the background tasks of a node.
+//! A failure of scheduled work reaches Health, `muster doctor` and the metrics: backups, and the
+//! background tasks of a node.
 
 use muster_actors::storage::{self, Batch};
 use muster_cli::serve::Running;

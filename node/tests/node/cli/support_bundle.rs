@@ -1,4 +1,5 @@
-//! The support bundle of real processes: it has no secret and no message, and it needs neither the store nor all nodes.
+//! The support bundle of real processes: it has no secret and no message, and it needs neither the
+//! store nor all nodes.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -23,7 +24,8 @@ const SECRET: &str = "mandrakemandrakemandrakemandrake";
 /// The error that a node logs for a wrong file.
 const NOT_RELOADED: &str = "the configuration was not reloaded";
 
-/// Settings with each kind of secret. The files `secret`, `p256.pem` and `firebase.json` hold those that need a file.
+/// Settings with each kind of secret. The files `secret`, `p256.pem` and `firebase.json` hold
+/// those that need a file.
 const SETTINGS: &str = r#"
 [domain.accounts.ldap]
 urls = ["ldaps://127.0.0.1:1"]

@@ -311,7 +311,8 @@ impl BoshClient {
 #[ignore = "slow: make test-all"]
 fn bosh_loses_nothing_when_a_held_request_is_closed() {
     let folder = tempfile::tempdir().unwrap();
-    // A thread closes the socket just before it drops the request. A second thread could answer that request in between.
+    // A thread closes the socket just before it drops the request. A second thread could answer
+    // that request in between.
     let (running, clear, _) = node_with_threads(folder.path(), 1);
     let mut sender = BoshClient::login(clear);
     for (is_managed, repeats) in [(false, false), (false, true), (true, false), (true, true)] {

@@ -1,4 +1,5 @@
-//! Listeners behind proxies: each kind reads the address of the client, limits it, and trusts only its proxies.
+//! Listeners behind proxies: each kind reads the address of the client, limits it, and
+//! trusts only its proxies.
 
 use super::*;
 use crate::start_node;

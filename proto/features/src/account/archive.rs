@@ -1,6 +1,8 @@
-//! Message Archive Management (XEP-0313) for accounts, with stable ids (XEP-0359) and preferences (XEP-0441).
+//! Message Archive Management (XEP-0313) for accounts, with stable ids (XEP-0359) and
+//! preferences (XEP-0441).
 //!
-//! The step that delivers a message also writes its archive entry. The entry is stored before the message is acknowledged.
+//! The step that delivers a message also writes its archive entry. The entry is stored before the
+//! message is acknowledged.
 
 mod copies;
 
@@ -147,7 +149,8 @@ fn search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     Ok(IqAnswer::Deferred)
 }
 
-/// A message has arrived, perhaps from the user. It gets its id before it is delivered to any client.
+/// A message has arrived, perhaps from the user. It gets its id before it is
+/// delivered to any client.
 fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     if !matches!(message.kind, Kind::Message(_)) {
         return Verdict::Pass;
@@ -192,14 +195,16 @@ fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
                 .unwrap_or(message),
         );
     } else {
-        // The change replicates the idempotency key of the copy, as the change for a new entry does.
+        // The change replicates the idempotency key of the copy, as the change
+        // for a new entry does.
         cx.commit(Change::Archived(cx.session.last_archive_id));
         cx.delivery.is_later_copy = true;
     }
     Verdict::Pass
 }
 
-/// A client has sent a message. A message to the user's own address is archived when it arrives there.
+/// A client has sent a message. A message to the user's own address is archived
+/// when it arrives there.
 fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Sent(message) = event else { return };
     let is_to_self = message.to.as_ref().is_none_or(|to| cx.session.is_own(to));
@@ -208,7 +213,8 @@ fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         && should_archive(cx, message.to.as_ref())
     {
         let id = archive::next_id(cx.session.last_archive_id, cx.step.date);
-        // Results take their ids from the entries, so an id that the client has added must not be stored.
+        // Results take their ids from the entries, so an id that the client has added
+        // must not be stored.
         let mut message = Stanza::clone(message);
         archive::stamp(&mut message, &cx.session.address, None);
         store(cx, id, &message);

@@ -1,5 +1,6 @@
-//! Avatars: clients publish them as personal events (XEP-0084). Clients that know only vCards (XEP-0153) get the same
-//! picture. The server inserts it into a requested vCard, and its hash into presence (XEP-0398). See [`super::conversion`].
+//! Avatars: clients publish them as personal events (XEP-0084). Clients that know only vCards
+//! (XEP-0153) get the same picture. The server inserts it into a requested vCard, and its hash into
+//! presence (XEP-0398). See [`super::conversion`].
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use data_encoding::HEXLOWER;
@@ -100,7 +101,8 @@ fn has_data(cx: &Cx<'_, '_>, avatar: &Avatar) -> bool {
     })
 }
 
-/// The hash in a presence. It is empty if the presence says that there is no avatar (XEP-0153 §4.1).
+/// The hash in a presence. It is empty if the presence says that there is no
+/// avatar (XEP-0153 §4.1).
 fn hash_in(presence: &Stanza) -> Option<String> {
     Some(
         presence
@@ -122,8 +124,8 @@ fn set_hash(presence: &mut Stanza, hash: Option<&str>) {
     }
 }
 
-/// Puts the hash into a presence whose receivers may all see the avatar, and removes it from any other. An empty `<photo/>` stays
-/// (XEP-0398 §4).
+/// Puts the hash into a presence whose receivers may all see the avatar, and removes it from any
+/// other. An empty `<photo/>` stays (XEP-0398 §4).
 fn add_hash(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     if stanza.kind != Kind::Presence(PresenceType::Available)
         || node(cx.session, ns::AVATAR_METADATA).is_none()
@@ -145,8 +147,8 @@ fn add_hash(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     Verdict::Pass
 }
 
-/// The avatar or its access has changed. The presence of the clients announces this to contacts that know only vCards
-/// (XEP-0153 §3.2).
+/// The avatar or its access has changed. The presence of the clients announces this to contacts
+/// that know only vCards (XEP-0153 §3.2).
 fn on_change(cx: &mut Cx<'_, '_>) {
     let hash = visible_to(cx, &Reader::Contacts)
         .map(|avatar| avatar.id)
@@ -173,7 +175,8 @@ fn on_change(cx: &mut Cx<'_, '_>) {
     vcard::refresh(cx, vcard::Obsolete::Picture);
 }
 
-/// The removal of the picture removes the avatar. A new picture does not, because its metadata follows (XEP-0084 §3.2).
+/// The removal of the picture removes the avatar. A new picture does not, because its metadata
+/// follows (XEP-0084 §3.2).
 fn data_changed(cx: &mut Cx<'_, '_>, change: NodeChange) {
     match change == NodeChange::Removed && current(cx).is_some_and(|avatar| !has_data(cx, &avatar))
     {
@@ -237,7 +240,8 @@ pub(super) struct Picture {
 }
 
 impl Picture {
-    /// Reads a field of a vCard. `None`: the field is no `<PHOTO/>`, or has only the URL of a picture.
+    /// Reads a field of a vCard. `None`: the field is no `<PHOTO/>`, or has only
+    /// the URL of a picture.
     pub(super) fn of(field: &Element) -> Option<Self> {
         let photo = Some(field).filter(|field| field.is("PHOTO", ns::VCARD))?;
         let text = |name| photo.get_child(name, ns::VCARD).map(Element::text);
@@ -267,7 +271,8 @@ impl Picture {
         })
     }
 
-    /// The edits that make it the avatar (XEP-0398 §3.2). A new node gets the access model of the other one.
+    /// The edits that make it the avatar (XEP-0398 §3.2). A new node gets the access
+    /// model of the other one.
     pub(super) fn edits(self, cx: &Cx<'_, '_>) -> Vec<Edit> {
         if self.is_current(cx) {
             return vec![];
@@ -302,7 +307,8 @@ impl Picture {
     }
 }
 
-/// The edits for a vCard without a picture (XEP-0153 §4.4). Only an empty vCard removes an avatar that vCards cannot show.
+/// The edits for a vCard without a picture (XEP-0153 §4.4). Only an empty vCard removes an avatar
+/// that vCards cannot show.
 pub(super) fn removal(cx: &Cx<'_, '_>, is_empty: bool) -> Vec<Edit> {
     if !is_empty && !current(cx).is_some_and(|avatar| has_data(cx, &avatar)) {
         return vec![];

@@ -1,4 +1,5 @@
-//! Blocking Command (XEP-0191): no stanzas pass between an account and the addresses that it has blocked.
+//! Blocking Command (XEP-0191): no stanzas pass between an account and the addresses
+//! that it has blocked.
 //!
 //! Subscriptions stay, and to a blocked contact the user looks offline ("polite blocking", §4).
 
@@ -28,9 +29,11 @@ use crate::is_own;
 
 /// The maximum number of addresses that one account may block.
 const BLOCKED_MAX: usize = 1_000;
-/// The maximum size of the list, in bytes. The list is replicated with the account and written at each change.
+/// The maximum size of the list, in bytes. The list is replicated with the account and
+/// written at each change.
 const BLOCKED_BYTES_MAX: usize = 128 * 1024;
-/// The unblocked contacts that are probed at once. For more, each client probes all contacts with flow control, as at a login.
+/// The unblocked contacts that are probed at once. For more, each client probes all contacts with
+/// flow control, as at a login.
 const PROBES_MAX: usize = 100;
 
 /// XEP-0191.
@@ -75,8 +78,8 @@ impl State for Blocked {
 }
 
 impl Blocked {
-    /// §3.7, §6: a domain covers all of its addresses, a bare JID all of its resources. An account asks this for each contact, so
-    /// it must be fast.
+    /// §3.7, §6: a domain covers all of its addresses, a bare JID all of its resources. An account
+    /// asks this for each contact, so it must be fast.
     fn blocks(&self, jid: &Jid) -> bool {
         if self.0.is_empty() {
             return false;
@@ -193,8 +196,8 @@ fn is_from_blocked(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
     }
 }
 
-/// Stanzas that arrived before the block are not delivered. Responses are delivered, because the server sends them for the
-/// blocked address.
+/// Stanzas that arrived before the block are not delivered. Responses are delivered, because the
+/// server sends them for the blocked address.
 fn is_withheld(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
     if session.features.get::<Blocked>().is_none() || stanza.is_answer() {
         return false;
@@ -361,7 +364,8 @@ fn addresses(cx: &Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<Vec<Jid>, Stanz
         .collect()
 }
 
-/// The addresses of contacts that a list covers: whole contacts, and single resources of other contacts.
+/// The addresses of contacts that a list covers: whole contacts, and single resources
+/// of other contacts.
 fn contacts(session: &Session, list: &Blocked) -> Vec<Jid> {
     let whole = session
         .roster
@@ -391,7 +395,8 @@ fn discard_requests(session: &mut Session, step: &mut Step<'_, Session>) {
         .for_each(|from| session.discard_request(from, step));
 }
 
-/// §3.4: unblocked contacts get the user's presence. Probes bring theirs, with their last personal events.
+/// §3.4: unblocked contacts get the user's presence. Probes bring theirs, with their
+/// last personal events.
 fn restore_presence(session: &mut Session, mut contacts: Vec<Jid>, step: &mut Step<'_, Session>) {
     contacts.retain(|contact| !is_blocked(session, contact));
     for contact in &contacts {

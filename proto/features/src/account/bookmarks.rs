@@ -1,5 +1,6 @@
-//! Bookmarks (XEP-0402): each is an item of a private node. Older clients keep them as one element, in private XML (XEP-0049) or
-//! in a node of its own (XEP-0048 §3.1). That element is a view of the same items: see [`super::conversion`].
+//! Bookmarks (XEP-0402): each is an item of a private node. Older clients keep them as one element,
+//! in private XML (XEP-0049) or in a node of its own (XEP-0048 §3.1). That element is a view of the
+//! same items: see [`super::conversion`].
 
 mod granted;
 
@@ -98,7 +99,8 @@ pub(super) fn document(account: &BareJid, storage: &Element) -> Write {
     )
 }
 
-/// The room of a child of `<storage/>`. `None`: the child is something else, for example the bookmark of a web page.
+/// The room of a child of `<storage/>`. `None`: the child is something else, for example the
+/// bookmark of a web page.
 pub(super) fn room_of(child: &Element) -> Option<Jid> {
     Jid::new(
         child
@@ -135,7 +137,8 @@ fn is_same(one: &Element, other: &Element) -> bool {
     shared(one) == shared(other)
 }
 
-/// A bookmark in the other format. It keeps what only its previous version in that format can express.
+/// A bookmark in the other format. It keeps what only its previous version in that
+/// format can express.
 pub(super) fn convert(bookmark: &Element, to: &'static str, previous: Option<&Element>) -> Element {
     let mut new = el("conference", to);
     let is_shared = |child: &&Element| CHILDREN.iter().any(|name| child.is(*name, to));
@@ -164,7 +167,8 @@ pub(super) fn convert(bookmark: &Element, to: &'static str, previous: Option<&El
         .children_of(others.cloned())
 }
 
-/// The element of older clients: the bookmarks of the node, in the order and with the additions that such a client has stored.
+/// The element of older clients: the bookmarks of the node, in the order and with the additions
+/// that such a client has stored.
 fn view(cx: &Cx<'_, '_>, snapshot: &Snapshot) -> Element {
     let none = empty();
     let stored = snapshot.document.as_ref().unwrap_or(&none);
@@ -245,7 +249,8 @@ fn load(
     conversion::read(cx, SOURCE, select, then);
 }
 
-/// Answers a request of an older client. `wrap` builds the payload of the result around its element.
+/// Answers a request of an older client. `wrap` builds the payload of the result
+/// around its element.
 pub(super) fn read(cx: &mut Cx<'_, '_>, iq: &Stanza, wrap: fn(Element) -> Element) -> IqAnswer {
     let iq = iq.clone();
     load(cx, move |cx, snapshot| match snapshot {
@@ -301,7 +306,8 @@ fn replace(
         {
             continue;
         }
-        // All changed bookmarks exist as trees at the same time, so a small request must not change many large ones.
+        // All changed bookmarks exist as trees at the same time, so a small request must not
+        // change many large ones.
         bytes += previous
             .as_ref()
             .map_or(0, |previous| to_xml(previous).len());
@@ -403,7 +409,8 @@ fn legacy_items(storage: Element) -> Element {
     )
 }
 
-/// A client asks for the node and there is none. Bookmarks from before the conversion existed may be in private XML.
+/// A client asks for the node and there is none. Bookmarks from before the conversion existed may
+/// be in private XML.
 fn convert_stored(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let iq = iq.clone();
     let answer = move |cx: &mut Cx<'_, '_>, converted: Result<(), StanzaError>| match converted
@@ -427,7 +434,8 @@ fn convert_stored(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     IqAnswer::Deferred
 }
 
-/// Older clients do not request their bookmarks at login if the server converts them. They wait for the last item (XEP-0411 §3).
+/// Older clients do not request their bookmarks at login if the server converts them. They wait for
+/// the last item (XEP-0411 §3).
 fn send_last_item(cx: &mut Cx<'_, '_>, sid: SessionId) {
     load(cx, move |cx, snapshot| {
         let storage = snapshot.ok().map(|snapshot| view(cx, &snapshot));
@@ -450,7 +458,8 @@ struct PendingUpdate {
     has_removals: bool,
 }
 
-/// Notifies the user's older clients (XEP-0402 §5.3.1), and removes deleted bookmarks from the stored element.
+/// Notifies the user's older clients (XEP-0402 §5.3.1), and removes deleted bookmarks from
+/// the stored element.
 fn on_change(cx: &mut Cx<'_, '_>, change: NodeChange) {
     let is_wanted = |cx: &Cx<'_, '_>| interests::is_wanted(cx.session, ns::STORAGE_BOOKMARKS);
     if change == NodeChange::Configured || change == NodeChange::Published && !is_wanted(cx) {

@@ -1,7 +1,8 @@
 //! Message Carbons (XEP-0280): every device of a user sees both sides of all conversations.
 //!
-//! A message to another user is copied when the client sends it. A message that arrives is copied when it is delivered,
-//! also one from the user's own address. So no client gets both a message and its copy.
+//! A message to another user is copied when the client sends it. A message that arrives is
+//! copied when it is delivered, also one from the user's own address. So no client gets both a
+//! message and its copy.
 
 use bytes::Bytes;
 use muster_proto::archive;
@@ -112,7 +113,8 @@ fn is_eligible(message: &Stanza, side: Direction, options: &Options) -> bool {
         return false;
     };
     let facts = message.facts;
-    // A copy of a copy would let a stranger forge one, and an error for a copy goes no further (§10.3, §12).
+    // A copy of a copy would let a stranger forge one, and an error for a copy goes no
+    // further (§10.3, §12).
     if facts.intersects(Facts::PRIVATE | Facts::NO_COPY | Facts::CARBON) {
         return false;
     }
@@ -133,8 +135,8 @@ fn is_eligible(message: &Stanza, side: Direction, options: &Options) -> bool {
     }
 }
 
-/// Whether the sender was told that no client got the message (RFC 6121 §8.5.2.2.1, §8.5.3.2.1). Then no client must
-/// get a copy.
+/// Whether the sender was told that no client got the message (RFC 6121 §8.5.2.2.1, §8.5.3.2.1).
+/// Then no client must get a copy.
 fn was_refused(message: &Stanza, recipients: &[SessionId]) -> bool {
     let to_resource = message
         .to
@@ -157,8 +159,8 @@ fn is_from_occupant(message: &Stanza, options: &Options) -> bool {
     })
 }
 
-/// Sends copies to all clients with carbons, except the receivers of the message and its sender. Inactive clients get no chat
-/// states (XEP-0352 §3).
+/// Sends copies to all clients with carbons, except the receivers of the message and its sender.
+/// Inactive clients get no chat states (XEP-0352 §3).
 fn copy(
     cx: &mut Cx<'_, '_>,
     message: &Stanza,

@@ -1,4 +1,5 @@
-//! Client Access Management (XEP-0494): users see which clients can use their account, and revoke access.
+//! Client Access Management (XEP-0494): users see which clients can use their account,
+//! and revoke access.
 
 use minidom::Element;
 use muster_proto::accounts::Operation;

@@ -1,8 +1,9 @@
 //! Client State Indication (XEP-0352): an inactive phone is only woken for important stanzas.
 //!
-//! While a client is inactive, stanzas that can wait are held back in order, and chat states are dropped. The next urgent
-//! stanza wakes the phone anyway, so the held stanzas precede it. They are replicated state of the client.
-//! A failover can lose the newest available presence of contacts, which the session then requests again.
+//! While a client is inactive, stanzas that can wait are held back in order, and chat states are
+//! dropped. The next urgent stanza wakes the phone anyway, so the held stanzas precede it. They are
+//! replicated state of the client. A failover can lose the newest available presence of contacts,
+//! which the session then requests again.
 
 use minidom::Element;
 use muster_proto::classify::{Urgency, classify};
@@ -15,7 +16,8 @@ use muster_proto::session::{Change, Resource};
 use muster_proto::stanza::{Facts, Kind, PresenceType, Stanza};
 use serde::{Deserialize, Serialize};
 
-/// The number of stanzas that are held back for one client. One more stanza causes the delivery of all.
+/// The number of stanzas that are held back for one client. One more stanza causes
+/// the delivery of all.
 const DELAYED_MAX: usize = 256;
 /// The maximum size of the stanzas that are held back for one client, in bytes.
 const DELAYED_BYTES_MAX: usize = 256 * 1024;
@@ -38,8 +40,8 @@ impl State for Delayed {
     }
 }
 
-/// Whether a newer presence makes an older one unnecessary. Unavailable presence of an occupant stays, because it reports
-/// a new nickname or a removal (XEP-0045 §7.6, §8.2).
+/// Whether a newer presence makes an older one unnecessary. Unavailable presence of an occupant
+/// stays, because it reports a new nickname or a removal (XEP-0045 §7.6, §8.2).
 fn replaces(newer: &Stanza, older: &Stanza) -> bool {
     let is_replaceable = match older.kind {
         Kind::Presence(PresenceType::Available) => true,
@@ -220,7 +222,8 @@ mod tests {
                  <x xmlns='http://jabber.org/protocol/muc#user'/></presence>"
             )
         };
-        // The first presence is replaced. The second one reports that an occupant has left, so it stays.
+        // The first presence is replaced. The second one reports that an occupant has
+        // left, so it stays.
         world.arrives(&presence("Romeo", 0, ""));
         world.arrives(&presence("Romeo", 1, "type='unavailable'"));
         world.arrives(&presence("Romeo", 2, ""));

@@ -1,10 +1,12 @@
 //! The rule for data that clients keep in an old and a new format: profiles, avatars and bookmarks.
 //!
-//! The personal eventing node of the new format has the data, and decides who may read it. The old format is a view of that node,
-//! computed for each reader. A write in the old format changes the items of the node and never its configuration. So a conversion
-//! cannot widen access, and a deletion in one format is a deletion in all.
+//! The personal eventing node of the new format has the data, and decides who may read it. The old
+//! format is a view of that node, computed for each reader. A write in the old format changes the
+//! items of the node and never its configuration. So a conversion cannot widen access, and a
+//! deletion in one format is a deletion in all.
 //!
-//! The document of the old format stays in the store. It supplies only what the node cannot express, as long as the node exists.
+//! The document of the old format stays in the store. It supplies only what the node cannot
+//! express, as long as the node exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -21,7 +23,8 @@ use muster_proto::stanza::{Condition, ErrorType, StanzaError};
 use muster_proto::store::{Select, Write};
 use muster_proto::xml::Build;
 
-/// A read is repeated if the data changes meanwhile. After this number of attempts the request is refused.
+/// A read is repeated if the data changes meanwhile. After this number of attempts the
+/// request is refused.
 const ATTEMPTS_MAX: usize = 64;
 
 /// A node of the account.
@@ -41,7 +44,8 @@ pub(super) enum Reader {
 }
 
 impl Reader {
-    /// The reader behind an address. A room relays for all its occupants, so its own rights do not count.
+    /// The reader behind an address. A room relays for all its occupants, so its own
+    /// rights do not count.
     pub(super) fn of(cx: &Cx<'_, '_>, jid: &Jid) -> Self {
         let is_in_roster = cx.session.roster.contains(&jid.to_bare());
         let mut entered = cx
@@ -58,7 +62,8 @@ impl Reader {
         }
     }
 
-    /// Whether the reader may see what comes from this node. A node that does not exist restricts nothing.
+    /// Whether the reader may see what comes from this node. A node that does not exist
+    /// restricts nothing.
     pub(super) fn may_read(&self, cx: &Cx<'_, '_>, name: &str) -> bool {
         let Some(node) = node(cx.session, name) else {
             return true;
@@ -98,7 +103,8 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    /// The payload of an item. Trees are built on demand, because a tree takes many times the memory of its XML.
+    /// The payload of an item. Trees are built on demand, because a tree takes many times the
+    /// memory of its XML.
     pub(super) fn payload(&self, node: &'static str, id: &str) -> Option<Element> {
         parse_payload(
             &self.account,
@@ -126,7 +132,8 @@ pub(super) fn newest(cx: &Cx<'_, '_>, name: &'static str) -> Option<ItemName> {
 #[derive(Clone, Debug, Default)]
 struct DocumentWrites(u64);
 
-/// A value that differs after each change of the items or the document. Subscriptions of other users do not change it.
+/// A value that differs after each change of the items or the document. Subscriptions of other
+/// users do not change it.
 fn revision(session: &mut Session, source: Source) -> (u64, Vec<Option<(usize, u64)>>) {
     let writes = session
         .transient()
@@ -148,7 +155,8 @@ fn revision(session: &mut Session, source: Source) -> (u64, Vec<Option<(usize, u
     )
 }
 
-/// Reads the document and the selected items, and continues with them. Requests that overlap take effect in their order.
+/// Reads the document and the selected items, and continues with them. Requests that overlap take
+/// effect in their order.
 pub(super) fn read<S, F>(cx: &mut Cx<'_, '_>, source: Source, select: S, then: F)
 where
     S: Fn(&Cx<'_, '_>) -> Vec<ItemName> + Send + 'static,
@@ -209,7 +217,8 @@ where
     );
 }
 
-/// Changes nodes, then writes the document, and continues when all is durable. The first refused edit ends the work.
+/// Changes nodes, then writes the document, and continues when all is durable. The first refused
+/// edit ends the work.
 pub(super) fn save(
     cx: &mut Cx<'_, '_>,
     edits: Vec<Edit>,
@@ -243,8 +252,8 @@ pub(super) fn save(
     });
 }
 
-/// Stores the data that is derived from a changed node, so that other formats and exports keep no deleted data. No request waits
-/// for it.
+/// Stores the data that is derived from a changed node, so that other formats and exports keep no
+/// deleted data. No request waits for it.
 pub(super) fn update(cx: &mut Cx<'_, '_>, edit: Option<Edit>, writes: Vec<Write>) {
     if !cx.session.exists {
         return;
@@ -271,7 +280,8 @@ pub(super) fn publication(node: &str, access: Access, id: &str, payload: Element
     }
 }
 
-/// The edit that replaces the newest item of a node. An empty payload is a deletion, so older items are retracted as well.
+/// The edit that replaces the newest item of a node. An empty payload is a deletion, so older items
+/// are retracted as well.
 pub(super) fn replacement(cx: &Cx<'_, '_>, name: &'static str, payload: Element) -> Edit {
     let id = newest(cx, name).map_or_else(|| "current".to_owned(), |(_, id)| id);
     let older = node(cx.session, name)

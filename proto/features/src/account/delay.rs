@@ -1,4 +1,5 @@
-//! Delayed Delivery (XEP-0203): a client may say when it wrote a message, but not in the name of the server.
+//! Delayed Delivery (XEP-0203): a client may say when it wrote a message, but not in the
+//! name of the server.
 
 use jid::{BareJid, Jid};
 use minidom::Element;
@@ -38,7 +39,8 @@ fn remove_forged(env: &Env<'_>, stanza: &mut Stanza) -> Verdict {
     Verdict::Pass
 }
 
-/// Whether a stamp names a local address other than the sender: the server, a room or another account.
+/// Whether a stamp names a local address other than the sender: the server, a room
+/// or another account.
 fn is_foreign(env: &Env<'_>, delay: &Element, sender: Option<&BareJid>) -> bool {
     let Some(from) = delay.attr("from") else {
         return false;

@@ -1,4 +1,5 @@
-//! The data of features in an export (XEP-0227): the old formats of profiles and bookmarks, and the block list.
+//! The data of features in an export (XEP-0227): the old formats of profiles and bookmarks,
+//! and the block list.
 
 use minidom::Element;
 use muster_proto::codecs;
@@ -23,7 +24,8 @@ const LIST: &str = "blocked";
 pub enum Receiver {
     /// The user, who gets the whole vCard.
     User,
-    /// Another server. It shows a vCard to anybody, so the vCard has only the parts from open nodes.
+    /// Another server. It shows a vCard to anybody, so the vCard has only the
+    /// parts from open nodes.
     Server,
 }
 

@@ -1,6 +1,7 @@
 //! The stored form of the data that an account brings from another server.
 //!
-//! Profiles and bookmarks in the old formats become nodes, as if a client had saved them: see [`super::conversion`].
+//! Profiles and bookmarks in the old formats become nodes, as if a client had saved them: see
+//! [`super::conversion`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,7 +57,8 @@ pub fn preferences(
     )
 }
 
-/// The name and the write of an element of private XML (XEP-0049). `None`: the element is for [`bookmarks()`].
+/// The name and the write of an element of private XML (XEP-0049). `None`: the element is
+/// for [`bookmarks()`].
 pub fn private_xml(account: &BareJid, element: &Element) -> Option<(String, Write)> {
     let field = Some(private::field(element)).filter(|_| !bookmarks::is_storage(element))?;
     Some((field.clone(), PRIVATE.set(account, &field, element)))
@@ -132,7 +134,8 @@ pub fn bookmarks(
         .map(|_| bookmarks::document(account, &storage))
 }
 
-/// Publishes the parts of a vCard that the nodes lack. Returns the writes of its document and of the entry for searches.
+/// Publishes the parts of a vCard that the nodes lack. Returns the writes of its document and of
+/// the entry for searches.
 pub fn profile(
     account: &BareJid,
     card: Option<&Element>,

@@ -1,5 +1,5 @@
-//! Last Activity (XEP-0012): the time since a user was last available, for contacts that may see the user's presence,
-//! and the uptime of the server.
+//! Last Activity (XEP-0012): the time since a user was last available, for contacts that may see
+//! the user's presence, and the uptime of the server.
 
 use muster_proto::handler;
 use muster_proto::hooks::{

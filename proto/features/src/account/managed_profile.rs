@@ -1,7 +1,9 @@
-//! Profiles from a directory. The server publishes the vCard4 (XEP-0292), the nickname (XEP-0172) and the avatar (XEP-0084) for a user.
+//! Profiles from a directory. The server publishes the vCard4 (XEP-0292), the nickname (XEP-0172)
+//! and the avatar (XEP-0084) for a user.
 //!
-//! A new account gets them as writes to the store, so its session is not loaded. Later changes are requests to the session, which
-//! notifies clients and contacts. Other fields of the profile, and the access models of the nodes, belong to the user.
+//! A new account gets them as writes to the store, so its session is not loaded. Later changes are
+//! requests to the session, which notifies clients and contacts. Other fields of the profile, and
+//! the access models of the nodes, belong to the user.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jid::BareJid;
@@ -21,7 +23,8 @@ use super::conversion::{self, Snapshot, has_text};
 use super::{vcard, vcard4};
 use crate::server::user_search;
 
-/// The namespace of the request. Its `<vCard/>` has the fields that are replaced; an empty field is removed.
+/// The namespace of the request. Its `<vCard/>` has the fields that are replaced; an
+/// empty field is removed.
 pub(super) const NAMESPACE: &str = "urn:muster:profile:0";
 /// The characters of a field. The rest is cut off.
 pub const CHARS_MAX: usize = 256;

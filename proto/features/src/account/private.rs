@@ -1,4 +1,5 @@
-//! Private XML Storage (XEP-0049): a map of an account, one field for each kind of element, for its owner only.
+//! Private XML Storage (XEP-0049): a map of an account, one field for each kind of element,
+//! for its owner only.
 
 use minidom::Element;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Spec};
@@ -13,7 +14,8 @@ use muster_proto::xml::{Build, el};
 use super::bookmarks;
 use crate::is_own;
 
-/// The maximum number of elements of one account. Together with the stanza size limit, it limits the stored bytes.
+/// The maximum number of elements of one account. Together with the stanza size limit, it
+/// limits the stored bytes.
 const FIELDS_MAX: u64 = 64;
 
 /// XEP-0049.
@@ -110,7 +112,8 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     cx.step.query(
         PRIVATE.count(&cx.session.address),
         move |session, reply, step| match reply {
-            // The store answers in order, so this count does not include writes that were requested later.
+            // The store answers in order, so this count does not include writes that
+            // were requested later.
             Ok(count) if count + *written(session) - before + writes.len() as u64 <= FIELDS_MAX => {
                 *written(session) += writes.len() as u64;
                 store(writes, storage, iq, step);

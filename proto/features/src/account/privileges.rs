@@ -1,5 +1,5 @@
-//! Components that act for users, or in place of the server, as far as the configuration allows it: Privileged Entity (XEP-0356)
-//! and Namespace Delegation (XEP-0355).
+//! Components that act for users, or in place of the server, as far as the configuration allows it:
+//! Privileged Entity (XEP-0356) and Namespace Delegation (XEP-0355).
 
 use jid::{BareJid, Jid};
 use minidom::Element;
@@ -57,7 +57,8 @@ impl Feature for Delegation {
     }
 }
 
-/// The stanza inside an element. Libraries write it in the namespace of clients or in that of their stream.
+/// The stanza inside an element. Libraries write it in the namespace of clients or in
+/// that of their stream.
 fn inner_stanza(outer: &Element, name: &str) -> Option<Result<Stanza, StanzaError>> {
     if let Some(inner) = outer.get_child(name, ns::CLIENT) {
         return Some(Stanza::from_element(inner));
@@ -86,8 +87,8 @@ fn forwarded(message: &Stanza) -> Option<Result<(BareJid, Stanza), StanzaError>>
     Some(read())
 }
 
-/// Redirects a privileged message to the account on whose behalf it is sent. The session sends it, so it is archived and copied
-/// as usual.
+/// Redirects a privileged message to the account on whose behalf it is sent. The session sends it,
+/// so it is archived and copied as usual.
 fn message_of_component(env: &Env<'_>, stanza: &mut Stanza) -> Verdict {
     let is_message = matches!(stanza.kind, Kind::Message(_));
     let to = stanza
@@ -195,7 +196,8 @@ fn request(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     Ok(IqAnswer::Deferred)
 }
 
-/// The component that answers this request in place of the server (XEP-0355 §4.2). Its own requests are answered here.
+/// The component that answers this request in place of the server (XEP-0355 §4.2). Its own requests
+/// are answered here.
 fn delegate<'a>(env: &Env<'a>, place: AddressKind, iq: &Stanza) -> Option<&'a Component> {
     let payload = iq
         .payload
@@ -249,7 +251,8 @@ fn forward_to_component(cx: &mut Cx<'_, '_, impl Responder>, to: &Component, iq:
     );
 }
 
-/// The permissions that a component is informed of when it connects (XEP-0356 §4.1.2, XEP-0355 §4.1).
+/// The permissions that a component is informed of when it connects
+/// (XEP-0356 §4.1.2, XEP-0355 §4.1).
 fn advertisements(env: &Env<'_>, name: &str) -> Vec<Stanza> {
     let Some(component) = env
         .options
@@ -298,7 +301,8 @@ fn advertisements(env: &Env<'_>, name: &str) -> Vec<Stanza> {
             .filter_map(message)
             .collect()
     };
-    // The queue of a component has no room for the messages of all domains that were added at run time.
+    // The queue of a component has no room for the messages of all domains that were
+    // added at run time.
     env.options
         .domains
         .configured()

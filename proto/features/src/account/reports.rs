@@ -1,8 +1,10 @@
-//! Blocking Command Reports (XEP-0377): a user who blocks an address can report the reason to the administrators.
+//! Blocking Command Reports (XEP-0377): a user who blocks an address can report the reason to
+//! the administrators.
 //!
-//! If the user agrees (`<report-origin/>`, §5), the server of the reported address gets the report as well, without the user's
-//! name: a message from this domain to the contact address for abuse (XEP-0157). Reports from other servers are such messages,
-//! too. Sent to a domain of ours, they reach its administrators.
+//! If the user agrees (`<report-origin/>`, §5), the server of the reported address gets the report
+//! as well, without the user's name: a message from this domain to the contact address for abuse
+//! (XEP-0157). Reports from other servers are such messages, too. Sent to a domain of ours, they
+//! reach its administrators.
 
 use std::time::Duration;
 
@@ -39,7 +41,8 @@ const LOCAL_DOMAIN_RATE: Rate = Rate {
     tokens: 200,
     ..REMOTE_DOMAIN_RATE
 };
-/// The open reports that a domain keeps from its users, and also from other servers. Older ones remain only as messages.
+/// The open reports that a domain keeps from its users, and also from other servers. Older ones
+/// remain only as messages.
 const STORED_MAX: usize = 500;
 
 table! {
@@ -162,7 +165,8 @@ pub(crate) fn notify_admins(session: &mut Session, block: &Element, step: &mut S
             jid.domain() != session.address.domain() && !session.is_isolated_from(&jid, step)
         });
         if is_elsewhere && report.has_child("report-origin", ns::REPORTING) {
-            // The domain forwards the report, so that the receiver does not learn the reporting user.
+            // The domain forwards the report, so that the receiver does not learn
+            // the reporting user.
             let own = Stanza::message(MessageType::Normal)
                 .with_id(&id)
                 .with(report)
@@ -175,8 +179,8 @@ pub(crate) fn notify_admins(session: &mut Session, block: &Element, step: &mut S
     }
 }
 
-/// A report has arrived at a local domain: from a local account about a remote address, or from another server about a
-/// local account.
+/// A report has arrived at a local domain: from a local account about a remote address, or from
+/// another server about a local account.
 fn on_report(domain: &mut Host, message: &Stanza, report: Element, step: &mut Step<'_, Host>) {
     let reported = message
         .child("jid", ns::JID)
@@ -232,7 +236,8 @@ fn on_report(domain: &mut Host, message: &Stanza, report: Element, step: &mut St
     }
 }
 
-/// Sends a report to the domain of the reported address. A remote domain must announce a contact address for abuse.
+/// Sends a report to the domain of the reported address. A remote domain must announce a contact
+/// address for abuse.
 fn forward_to_origin(domain: &mut Host, reported: Jid, report: Element, step: &mut Step<'_, Host>) {
     let id = format!("report-{:x}", step.random);
     let intro = format!(
@@ -253,8 +258,8 @@ fn forward_to_origin(domain: &mut Host, reported: Jid, report: Element, step: &m
     });
 }
 
-/// The contact address for abuse that a server announces. Local addresses are ignored, so a remote server cannot cause messages
-/// to them.
+/// The contact address for abuse that a server announces. Local addresses are ignored, so a remote
+/// server cannot cause messages to them.
 fn abuse_contact(info: &Element, registries: &Registries) -> Option<Jid> {
     let forms = info.children().filter_map(|form| Form::parse(form).ok());
     let form = forms

@@ -1,4 +1,5 @@
-//! Applies the operator's [delivery rules](muster_proto::rules) to the stanzas of accounts and rooms.
+//! Applies the operator's [delivery rules](muster_proto::rules) to the stanzas of
+//! accounts and rooms.
 
 use jid::Jid;
 use muster_proto::events::refusals::{enforce_at_account, enforce_at_room, record_at_account};
@@ -10,7 +11,8 @@ use muster_proto::{author, ns};
 
 use super::{blocking, inbox, sleep};
 
-/// The filters of the delivery rules. They run before blocking, which removes the anonymous authors of a stanza.
+/// The filters of the delivery rules. They run before blocking, which removes the anonymous
+/// authors of a stanza.
 pub struct DeliveryRules;
 
 impl Feature for DeliveryRules {
@@ -52,7 +54,8 @@ fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     enforce_at_account(&decision, stanza, cx)
 }
 
-/// A membership gives its inviter no further way to the user. Unless the user has chosen the room, the inviter counts as the sender.
+/// A membership gives its inviter no further way to the user. Unless the user has chosen the room,
+/// the inviter counts as the sender.
 fn is_unwanted(cx: &mut Cx<'_, '_>, stanza: &Stanza, inviter: Jid) -> bool {
     let (session, Some(from)) = (&*cx.session, &stanza.from) else {
         return false;
@@ -78,7 +81,8 @@ fn stops_stranger(decision: &Decision) -> bool {
         .is_some_and(|rule| rule.contact == Some(false))
 }
 
-/// An error can answer the user's own message, so it passes the rules against strangers. Its other children do not.
+/// An error can answer the user's own message, so it passes the rules against strangers. Its
+/// other children do not.
 fn remove_content_of_error(cx: &Cx<'_, '_>, stanza: &mut Stanza) {
     if cx.step.options.rules.is_empty() || stanza.kind != Kind::Message(MessageType::Error) {
         return;

@@ -1,8 +1,10 @@
-//! Sleeping devices: a device with a push registration stays in its rooms after its session has ended.
+//! Sleeping devices: a device with a push registration stays in its rooms after its
+//! session has ended.
 //!
-//! A room sends messages only to its occupants (XEP-0045 §7.4), on any server. So the account keeps the address and the
-//! nicknames of the device, takes the stanzas of its rooms, and decides about a notification. It keeps no room message:
-//! the device reads the archives of the rooms when it wakes. To contacts and to all other features the device is offline.
+//! A room sends messages only to its occupants (XEP-0045 §7.4), on any server. So the account keeps
+//! the address and the nicknames of the device, takes the stanzas of its rooms, and decides about a
+//! notification. It keeps no room message: the device reads the archives of the rooms when it
+//! wakes. To contacts and to all other features the device is offline.
 
 pub(super) mod mentions;
 mod occupancies;
@@ -30,7 +32,8 @@ use crate::room::mentions::{is_member_copy, is_silent_copy};
 const SLEEP_MILLIS_MAX: u64 = 14 * 24 * 3_600_000;
 /// The time in which a device that is online again must join a room, or it leaves that room.
 const REJOIN_MILLIS: u64 = 60_000;
-/// The ended sessions of one account that stay in their rooms. A new one takes the place of the oldest.
+/// The ended sessions of one account that stay in their rooms. A new one takes the
+/// place of the oldest.
 const SLEEPERS_MAX: usize = 8;
 /// The id of a self-ping (XEP-0410).
 const PING_ID: &str = "sleep-ping";
@@ -56,7 +59,8 @@ struct Sleeper {
 /// The next actions for a sleeper.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Schedule {
-    /// While the device is online: the time at which it leaves the rooms that it has not joined again.
+    /// While the device is online: the time at which it leaves the rooms that it
+    /// has not joined again.
     leave_at: Option<ClusterTime>,
     /// Since the last self-pings, the device was woken because it lost a room.
     is_woken: bool,
@@ -102,7 +106,8 @@ impl State for Sleepers {
 }
 
 impl Sleeper {
-    /// The sleeper that a client becomes if its session ends now. It needs a registration and a room.
+    /// The sleeper that a client becomes if its session ends now. It needs a
+    /// registration and a room.
     fn of(session: &Session, client: &Resource, date: Timestamp) -> Option<Self> {
         let registration = push::registration_of(session, client).filter(|_| !session.anonymous)?;
         let occupancies = client.features.get::<Occupancies>()?.occupied_by(client);
@@ -246,7 +251,8 @@ fn on_session_closing(cx: &mut Cx<'_, '_>) {
     stored::write(cx);
 }
 
-/// The hourly check: ends the sleepers whose time has passed, and asks the rooms that can have lost the others.
+/// The hourly check: ends the sleepers whose time has passed, and asks the rooms that can
+/// have lost the others.
 fn on_check(cx: &mut Cx<'_, '_>) {
     if sleepers(cx.session).is_empty() && cx.session.resources.is_empty() {
         return cx
@@ -282,7 +288,8 @@ fn self_ping(device: &FullJid, occupant: FullJid) -> Stanza {
         .with_to(occupant)
 }
 
-/// Checks that the sleepers are still in their rooms at another site. A room answers only if it has lost one.
+/// Checks that the sleepers are still in their rooms at another site. A room answers only
+/// if it has lost one.
 fn check_rooms(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::SiteRefresh(site) = *event else {
         return;
@@ -358,8 +365,9 @@ fn reconcile(cx: &mut Cx<'_, '_>) {
     }
 }
 
-/// Leaves blocked rooms, and rooms that the device has joined with a new address. The old address leaves after that join, so
-/// the other occupants notice nothing (XEP-0045 §7.2.8), and a temporary room is never empty.
+/// Leaves blocked rooms, and rooms that the device has joined with a new address. The old address
+/// leaves after that join, so the other occupants notice nothing (XEP-0045 §7.2.8), and a temporary
+/// room is never empty.
 fn leave_unwanted(cx: &mut Cx<'_, '_>, sid: SessionId) {
     let session = &*cx.session;
     let Some(sleeper) = find(session, sid) else {
@@ -435,7 +443,8 @@ fn remove_room(cx: &mut Cx<'_, '_>, sid: SessionId, room: &BareJid) {
     }
 }
 
-/// A fault has removed a sleeper from a room. Only the app can join again, because it knows the password of the room.
+/// A fault has removed a sleeper from a room. Only the app can join again, because it knows the
+/// password of the room.
 fn on_room_lost(cx: &mut Cx<'_, '_>, sid: SessionId, room: &BareJid) {
     let Some(&Sleeper { schedule, .. }) = find(cx.session, sid) else {
         return;
@@ -469,7 +478,8 @@ fn notify(cx: &mut Cx<'_, '_>, sid: SessionId, stanza: &Stanza) {
     push::notify_sleeper(cx, &jid, number, stanza);
 }
 
-/// A client has sent a stanza. It may concern a room in which an earlier session of its device still is.
+/// A client has sent a stanza. It may concern a room in which an earlier session of
+/// its device still is.
 fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     let session = &*cx.session;
     let is_relevant = || {
@@ -511,7 +521,8 @@ fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
                 occupancies::set(cx, client_sid, room, Some(occupancy));
             }
             (Kind::Presence(PresenceType::Unavailable), true) => remove_room(cx, sid, &room),
-            // The room would take a join for a change of the nickname, and would confirm a self-ping.
+            // The room would take a join for a change of the nickname, and would
+            // confirm a self-ping.
             (Kind::Presence(PresenceType::Available), true)
             | (Kind::Presence(PresenceType::Unavailable), false) => {
                 leave(cx, sid, &room);
@@ -522,7 +533,8 @@ fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     }
 }
 
-/// Handles a message of a room before it can cause a notification. Returns whether it is the copy for a member.
+/// Handles a message of a room before it can cause a notification. Returns whether it is the
+/// copy for a member.
 ///
 /// That copy notifies the devices that are neither in the room nor asleep there.
 fn on_room_message(cx: &mut Cx<'_, '_>, message: &Stanza) -> bool {
@@ -574,7 +586,8 @@ fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     if addressed.peek().is_none() {
         return Verdict::Pass;
     }
-    // A new session with the same address gets its own answers, for example from the archive of the room.
+    // A new session with the same address gets its own answers, for example from the
+    // archive of the room.
     let is_bound = cx.session.resources.iter().any(|client| client.jid == *to);
     if is_ping(stanza)
         && !is_bound
@@ -616,7 +629,8 @@ fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         // No answer tells the room that the device is still an occupant.
         Kind::Presence(PresenceType::Probe) if is_check(stanza) => {}
         Kind::Message(_) if !is_bound && stanza.facts.contains(Facts::RESULT) => {}
-        // The room sends a private message to each address with that nickname. The account takes one copy.
+        // The room sends a private message to each address with that nickname. The
+        // account takes one copy.
         Kind::Message(MessageType::Chat | MessageType::Normal) if !is_bound => {
             let has_nick = |(_, occupancies): &(SessionId, &Occupancies)| {
                 occupancies
@@ -627,7 +641,8 @@ fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
                 .find(has_nick)
                 .map_or(sid, |(first, _)| first);
             if first == sid {
-                // An error from the full address would remove the device from the room (XEP-0045 §18.1.2).
+                // An error from the full address would remove the device from the room
+                // (XEP-0045 §18.1.2).
                 stanza.to = Some(Jid::from(cx.session.address.clone()));
                 return Verdict::Pass;
             }
@@ -649,7 +664,8 @@ fn is_ping(stanza: &Stanza) -> bool {
             .is_some_and(|it| *it.ns == *ns::PING)
 }
 
-/// Whether the answer to a self-ping says that the sender is not an occupant (XEP-0410 §3.1). Temporary errors say nothing.
+/// Whether the answer to a self-ping says that the sender is not an occupant (XEP-0410 §3.1).
+/// Temporary errors say nothing.
 fn is_not_joined_error(answer: &Stanza) -> bool {
     let harmless = [
         "service-unavailable",

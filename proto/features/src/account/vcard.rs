@@ -1,5 +1,6 @@
-//! vCards (XEP-0054): one XML document per account. It is a view of the vCard4 (XEP-0292), the nickname (XEP-0172) and the avatar
-//! (XEP-0084), and a reader gets the parts that these nodes allow. See [`super::conversion`].
+//! vCards (XEP-0054): one XML document per account. It is a view of the vCard4 (XEP-0292), the
+//! nickname (XEP-0172) and the avatar (XEP-0084), and a reader gets the parts that these nodes
+//! allow. See [`super::conversion`].
 
 use minidom::Element;
 use muster_proto::codecs::to_xml;
@@ -208,8 +209,9 @@ pub(super) fn search_entry_write(
 }
 
 fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    // The user gets an empty vCard in place of a missing one (§3.1), because some programs show an error to the user.
-    // Other users get the same error for a missing vCard, a hidden vCard and a missing account (§3.3).
+    // The user gets an empty vCard in place of a missing one (§3.1), because some programs show an
+    // error to the user. Other users get the same error for a missing vCard, a hidden vCard and a
+    // missing account (§3.3).
     let is_of_node = cx.step.options.is_node_request(iq);
     let default = (is_of_node || is_own(cx, iq)).then(empty);
     let reader = match is_of_node {
@@ -242,7 +244,8 @@ fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     Ok(IqAnswer::Deferred)
 }
 
-/// Replaces the vCard (§3.2). A vCard without any text deletes the whole profile, also what only newer formats can express.
+/// Replaces the vCard (§3.2). A vCard without any text deletes the whole profile, also what only
+/// newer formats can express.
 fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     if !is_own(cx, iq) {
         return Err(Condition::Forbidden.into());
@@ -292,8 +295,9 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     Ok(IqAnswer::Deferred)
 }
 
-/// Moves the nickname of a saved vCard to its node, if the user has one. That node can have fewer readers than the profile. So
-/// the profile takes the nickname only if it had the previous one. Returns the published nickname, and its edit.
+/// Moves the nickname of a saved vCard to its node, if the user has one. That node can have fewer
+/// readers than the profile. So the profile takes the nickname only if it had the previous one.
+/// Returns the published nickname, and its edit.
 fn take_nickname(
     cx: &Cx<'_, '_>,
     snapshot: &Snapshot,

@@ -1,7 +1,8 @@
-//! vCard4 (XEP-0292), a personal event. Clients that know only vcard-temp (XEP-0054) get the same profile, and the other way
-//! round (XEP-0292 §6). Pictures are avatars: see [`super::avatars`].
+//! vCard4 (XEP-0292), a personal event. Clients that know only vcard-temp (XEP-0054) get the same
+//! profile, and the other way round (XEP-0292 §6). Pictures are avatars: see [`super::avatars`].
 //!
-//! The access model of the vCard4 applies to both formats: see [`super::conversion`]. A first vcard-temp creates a public vCard4.
+//! The access model of the vCard4 applies to both formats: see [`super::conversion`]. A first
+//! vcard-temp creates a public vCard4.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +44,8 @@ impl Feature for Vcard4 {
     }
 }
 
-/// Properties with one value: the name in vCard4, the kind of its value, and the path in vcard-temp.
+/// Properties with one value: the name in vCard4, the kind of its value, and the
+/// path in vcard-temp.
 const VALUES: [(&str, &str, &[&str]); 11] = [
     ("fn", "text", &["FN"]),
     ("nickname", "text", &["NICKNAME"]),
@@ -99,7 +101,8 @@ fn scheme(name: &str) -> &'static str {
     }
 }
 
-/// A field of a vcard-temp as a property of a vCard4. `None`: the field is empty, or has no counterpart.
+/// A field of a vcard-temp as a property of a vCard4. `None`: the field is empty, or
+/// has no counterpart.
 fn property_of(old: &Element) -> Option<Element> {
     if !old.has_ns(ns::VCARD) {
         return None;
@@ -188,8 +191,8 @@ fn shared(entry: &Element) -> Option<Vec<u8>> {
     property_of(field_of(entry).as_ref().unwrap_or(entry)).map(|property| to_xml(&property))
 }
 
-/// Applies a profile to its previous version in the other format. Entries that have not changed keep their details, and entries
-/// that only the previous format can express stay.
+/// Applies a profile to its previous version in the other format. Entries that have not changed
+/// keep their details, and entries that only the previous format can express stay.
 pub(super) fn merge(previous: &Element, profile: &Element) -> Element {
     let convert = if previous.has_ns(ns::VCARD) {
         field_of

@@ -1,5 +1,5 @@
-//! Delivers notices of administrators to users (XEP-0133 §4.24, §4.27), and applies the service's lists of addresses
-//! (§4.11, §4.12).
+//! Delivers notices of administrators to users (XEP-0133 §4.24, §4.27), and applies the service's
+//! lists of addresses (§4.11, §4.12).
 
 use jid::Jid;
 use muster_proto::authorization::Requester;
@@ -118,8 +118,8 @@ fn deliver_notices(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
     });
 }
 
-/// The domain whose lists apply to an account. Administrators are exempt, because otherwise they could lock themselves
-/// out.
+/// The domain whose lists apply to an account. Administrators are exempt, because otherwise they
+/// could lock themselves out.
 fn domain_and_exemption(cx: &Cx<'_, '_>) -> (Option<DomainRef>, bool) {
     if !cx.step.options.runtime_settings.has_lists() {
         return (None, true);

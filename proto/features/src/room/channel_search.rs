@@ -1,5 +1,5 @@
-//! Public rooms: the list of a conference domain (XEP-0045 §6.3) and the search in it (XEP-0433). Both return pages (XEP-0059),
-//! so that no response is too large for a client.
+//! Public rooms: the list of a conference domain (XEP-0045 §6.3) and the search in it (XEP-0433).
+//! Both return pages (XEP-0059), so that no response is too large for a client.
 
 mod occupants;
 
@@ -134,8 +134,8 @@ impl Page {
     }
 }
 
-/// The `<set/>` element that describes a page (XEP-0059). `all` is the number of all matches. A long list has none, and no index of the
-/// page, because both would need all its rooms (§2.2).
+/// The `<set/>` element that describes a page (XEP-0059). `all` is the number of all matches. A
+/// long list has none, and no index of the page, because both would need all its rooms (§2.2).
 fn result_set((start, page): (usize, &[PublicRoom]), all: Option<usize>) -> Element {
     let ends = [("first", page.first()), ("last", page.last())];
     let end = |(name, room): (&'static str, Option<&PublicRoom>)| {
@@ -151,8 +151,8 @@ fn result_set((start, page): (usize, &[PublicRoom]), all: Option<usize>) -> Elem
         .children_of(all.map(|all| el("count", ns::RSM).text_of(all.to_string())))
 }
 
-/// Searches at all sites, and charges the requester. `write` builds the response from the rooms of the page, its `<set/>`, and whether
-/// the page has all matches.
+/// Searches at all sites, and charges the requester. `write` builds the response from the rooms of
+/// the page, its `<set/>`, and whether the page has all matches.
 fn answer<M: Responder>(
     cx: &mut Cx<'_, '_, M>,
     iq: &Stanza,

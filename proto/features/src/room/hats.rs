@@ -1,5 +1,5 @@
-//! Hats (XEP-0317): titles such as "Teacher" that administrators of a room define and give to people. The room shows them in
-//! presence.
+//! Hats (XEP-0317): titles such as "Teacher" that administrators of a room define and give to
+//! people. The room shows them in presence.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! MUC Mention Notifications (XEP-0452): members who are mentioned in a room without being there get the message, if
-//! the owner of the room has enabled this.
+//! MUC Mention Notifications (XEP-0452): members who are mentioned in a room without being there
+//! get the message, if the owner of the room has enabled this.
 //!
-//! With `archive.inbox`, a private room also sends each message to the accounts of its members. Such a *member copy*
-//! causes push notifications and notices to open apps. No account stores it.
+//! With `archive.inbox`, a private room also sends each message to the accounts of its members.
+//! Such a *member copy* causes push notifications and notices to open apps. No account stores it.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,8 @@ use muster_proto::{author, datetime, ns};
 const ENABLED: &str = "muc#roomconfig_forwardmentions";
 /// The limit of notified members for each message.
 const NOTIFIED_MAX: usize = 20;
-/// The limit of bytes that these notifications have together. Each is stored for a member who is away.
+/// The limit of bytes that these notifications have together. Each is stored for a
+/// member who is away.
 const BYTES_MAX: usize = 128 * 1024;
 /// The limit of mentions that are looked up for each message.
 const MENTIONS_MAX: usize = 100;
@@ -67,7 +68,8 @@ pub(crate) fn is_member_copy(message: &Stanza) -> bool {
     message.child("member", ns::CONVERSATIONS).is_some()
 }
 
-/// Whether a member copy causes no push notification, because its receiver is the author or gets a mention.
+/// Whether a member copy causes no push notification, because its receiver is the author
+/// or gets a mention.
 pub(crate) fn is_silent_copy(message: &Stanza) -> bool {
     message
         .child("member", ns::CONVERSATIONS)
@@ -123,8 +125,8 @@ fn copy_to_members(
     }
 }
 
-/// Notifies absent members who are mentioned (XEP-0372). A mention names the address of a member, or the nickname that is
-/// registered with the room. Returns the notified members.
+/// Notifies absent members who are mentioned (XEP-0372). A mention names the address of a member,
+/// or the nickname that is registered with the room. Returns the notified members.
 fn forward(room: &mut Room, original: &Stanza, step: &mut Step<'_, Room>) -> Vec<BareJid> {
     let children = original.children();
     let is_mention = |child: &&Element| {

@@ -45,7 +45,8 @@ impl Feature for Moderation {
     }
 }
 
-/// Only the room announces moderation and makes tombstones (§5). This holds for all messages that it relays, also invitations.
+/// Only the room announces moderation and makes tombstones (§5). This holds for all messages that
+/// it relays, also invitations.
 fn refuse_forged(stanza: &Stanza) -> Verdict {
     // XML can spell a namespace in many ways, but not the name of an element.
     let has = |name: &str| memmem::find(&stanza.inner, name.as_bytes()).is_some();

@@ -1,10 +1,10 @@
 //! Occupant Identifiers (XEP-0421): each occupant has an id that does not change with the nickname.
 //!
-//! An id is a keyed hash of the real address. Each room has its own key, so the ids do not reveal that a person is in
-//! two rooms.
+//! An id is a keyed hash of the real address. Each room has its own key, so the ids do not reveal
+//! that a person is in two rooms.
 //!
-//! An account that has the name of a removed account must get other ids. Its session adds the generation of the account to
-//! presence for local rooms, and the hash includes the generation.
+//! An account that has the name of a removed account must get other ids. Its session adds the
+//! generation of the account to presence for local rooms, and the hash includes the generation.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,8 @@ use serde::{Deserialize, Serialize};
 /// XEP-0421.
 pub struct OccupantIds;
 
-/// With more generations than this, a join removes those of absent users only when they are the majority.
+/// With more generations than this, a join removes those of absent users only when
+/// they are the majority.
 const CHECKED_ALWAYS_MAX: usize = 100;
 
 /// The generations of the occupants of a room that have one.
@@ -65,7 +66,8 @@ impl Feature for OccupantIds {
     }
 }
 
-/// Rooms of all versions remove an `<occupant-id/>` from presence, so that element carries the generation.
+/// Rooms of all versions remove an `<occupant-id/>` from presence, so that element
+/// carries the generation.
 fn add_generation(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     if stanza.kind == Kind::Presence(PresenceType::Available)
         && cx.address_kind == AddressKind::Room

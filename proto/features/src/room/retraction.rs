@@ -1,5 +1,6 @@
-//! Message Retraction (XEP-0424): the author of a message retracts it. The retraction is delivered like any message. In
-//! archives and in the history of rooms a tombstone replaces the retracted message. The offline store does not deliver it.
+//! Message Retraction (XEP-0424): the author of a message retracts it. The retraction is delivered
+//! like any message. In archives and in the history of rooms a tombstone replaces the retracted
+//! message. The offline store does not deliver it.
 
 mod by_administrator;
 pub(crate) mod in_accounts;
@@ -27,14 +28,16 @@ use crate::is_own;
 use by_administrator::Removal;
 use in_accounts::corrects_retracted;
 
-/// The number of a chat's messages that a retraction searches, and that a removal searches for corrections.
+/// The number of a chat's messages that a retraction searches, and that a removal
+/// searches for corrections.
 const SEARCHED_MAX: usize = 2_000;
 const SEARCHED_FOR_REMOVAL_MAX: usize = 20_000;
 /// Messages that are read from the store at once.
 const PAGE_SIZE: usize = 250;
 /// How often a failed query of an archive is repeated.
 const RETRIES_MAX: u8 = 8;
-/// The rate limit for archive reads that the retractions of a peer cause. They do not count toward the user's own limit.
+/// The rate limit for archive reads that the retractions of a peer cause. They do not count toward
+/// the user's own limit.
 const PEER_READS: Rate = Rate {
     tokens: 120,
     period: Duration::from_secs(60),
@@ -87,7 +90,8 @@ pub fn retracted(by: Option<&str>, at: Timestamp) -> Element {
         .with("stamp", datetime::stamp(at))
 }
 
-/// The id that a message retracts, in this version of the specification or the one before. Other messages are rarely parsed.
+/// The id that a message retracts, in this version of the specification or the one before. Other
+/// messages are rarely parsed.
 pub(crate) fn retracted_id(message: &Stanza) -> Option<String> {
     if !message.facts.intersects(Facts::RETRACT | Facts::AMENDMENT)
         || message.tags("retract").next().is_none()
@@ -161,11 +165,13 @@ fn retract_in_archive(cx: &mut Cx<'_, '_>, message: &Stanza) {
     }
 }
 
-/// The search for a message by the `id` that its author gave it, and for its other versions (XEP-0308).
+/// The search for a message by the `id` that its author gave it, and for its other
+/// versions (XEP-0308).
 struct Search {
     /// The id of the oldest version that is known.
     id: String,
-    /// The corrections that were read, newest first: the id in the archive, the corrected id, and the tombstone.
+    /// The corrections that were read, newest first: the id in the archive, the corrected id,
+    /// and the tombstone.
     corrections: Vec<(u64, String, Stanza)>,
     from: BareJid,
     to: BareJid,
@@ -207,8 +213,8 @@ impl Search {
         }
     }
 
-    /// Without enough budget the message stays in the archive. Clients hide it all the same, because the retraction is archived,
-    /// too.
+    /// Without enough budget the message stays in the archive. Clients hide it all the same,
+    /// because the retraction is archived, too.
     fn run(mut self, session: &mut Session, step: &mut Step<'_, Session>) {
         let may_read = match self.is_of_peer {
             _ if self.removal.is_some() => true,
@@ -241,7 +247,8 @@ impl Search {
         let entries = ARCHIVE.raw().tagged(&session.address, page, conversation);
         step.query(entries, move |session, reply, step| {
             let Ok(entries) = reply else {
-                // The search is repeated when the earlier writes are stored, because then the store is available again.
+                // The search is repeated when the earlier writes are stored, because then the store
+                // is available again.
                 self.retries += 1;
                 if self.retries <= RETRIES_MAX {
                     step.persist_then(vec![], move |session, step| self.run(session, step));
@@ -289,7 +296,8 @@ impl Search {
         });
     }
 
-    /// Writes the tombstones of the original, if it was found, and of the corrections that lead to it.
+    /// Writes the tombstones of the original, if it was found, and of the
+    /// corrections that lead to it.
     fn finish(self, original: Option<(u64, Stanza)>, cx: &mut Cx<'_, '_>) {
         let (mut names, mut tombstones) = (BTreeSet::from([self.id]), Vec::from_iter(original));
         for (id, corrected, tombstone) in self.corrections.into_iter().rev() {
@@ -331,8 +339,8 @@ impl Search {
         is("from", &self.from) && is("to", &self.to)
     }
 
-    /// All occupants of a room share its bare address. The occupant id identifies the author of a private message, or else the
-    /// nickname does (§6).
+    /// All occupants of a room share its bare address. The occupant id identifies the author of a
+    /// private message, or else the nickname does (§6).
     fn is_of_other_occupant(&self, old: &Stanza) -> bool {
         let id = |message: &Stanza| {
             message

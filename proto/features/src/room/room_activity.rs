@@ -1,8 +1,10 @@
-//! Room Activity Indicators (XEP-0437): a client is told that there are new messages in rooms that it has not entered.
+//! Room Activity Indicators (XEP-0437): a client is told that there are new messages in rooms that
+//! it has not entered.
 //!
-//! The client subscribes at the service of rooms. The session of its account then registers the client with each room that
-//! lists the user as a member or more. The room tells the client about the next message, once. So a message costs nothing
-//! more in rooms without such clients, and little in others.
+//! The client subscribes at the service of rooms. The session of its account then registers the
+//! client with each room that lists the user as a member or more. The room tells the client
+//! about the next message, once. So a message costs nothing more in rooms without such clients,
+//! and little in others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -273,7 +275,8 @@ fn watch(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
     IqAnswer::Result(None)
 }
 
-/// A message was added to the history of a room. Notifies the clients that are not in the room, once (§4).
+/// A message was added to the history of a room. Notifies the clients that are not in
+/// the room, once (§4).
 fn notify_watchers(room: &mut Room, step: &mut Step<'_, Room>) {
     let Some(watchers) = room.features.get::<Watchers>() else {
         return;
@@ -299,7 +302,8 @@ fn notify_watchers(room: &mut Room, step: &mut Step<'_, Room>) {
     }
 }
 
-/// A client of this user has left the room. The user has seen all messages so far, so the next one causes a notification.
+/// A client of this user has left the room. The user has seen all messages so far, so the next one
+/// causes a notification.
 fn on_left(room: &mut Room, user: &BareJid, step: &mut Step<'_, Room>) {
     let known = room
         .features

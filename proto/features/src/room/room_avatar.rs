@@ -1,5 +1,6 @@
-//! MUC Avatars (XEP-0486): an owner gives a room a vCard with a picture, and disco#info has the hash of the picture. In an
-//! anonymous room, occupants get only the picture from the vCards of other occupants.
+//! MUC Avatars (XEP-0486): an owner gives a room a vCard with a picture, and disco#info has
+//! the hash of the picture. In an anonymous room, occupants get only the picture from the
+//! vCards of other occupants.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use data_encoding::HEXLOWER;
@@ -108,13 +109,15 @@ fn picture_only(vcard: &Element) -> Element {
     el("vCard", ns::VCARD).children_of(picture)
 }
 
-/// Whether the store has the vCard, if there is one. It also has that of a room that is just becoming temporary.
+/// Whether the store has the vCard, if there is one. It also has that of a room that is just
+/// becoming temporary.
 fn is_stored(room: &Room) -> bool {
     room.features.get::<TemporaryVcard>().is_none()
         && (room.is_persistent() || room.features.get::<Hashes>().is_some())
 }
 
-/// Moves the vCard into the store when the room becomes persistent, and out of it when the room becomes temporary.
+/// Moves the vCard into the store when the room becomes persistent, and out of it when the room
+/// becomes temporary.
 fn relocate(RoomCx { room, step, .. }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     let was_persistent = matches!(event, RoomEvent::Configured(old) if old.persistent);
     match (room.is_persistent(), room.features.get::<TemporaryVcard>()) {

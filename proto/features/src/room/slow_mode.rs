@@ -1,4 +1,5 @@
-//! MUC Slow Mode (XEP-0500): in a room whose owner wants it, everybody but administrators waits between two messages.
+//! MUC Slow Mode (XEP-0500): in a room whose owner wants it, everybody but administrators waits
+//! between two messages.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Entity Capabilities (XEP-0115). A client that knows the server's `<c/>` does not need to ask for the server's
-//! features.
+//! Entity Capabilities (XEP-0115). A client that knows the server's `<c/>` does not need to ask for
+//! the server's features.
 
 use minidom::Element;
 use muster_proto::disco::Info;

@@ -1,4 +1,5 @@
-//! Contact Addresses for XMPP Services (XEP-0157): disco#info lists the configured addresses of a domain's operators.
+//! Contact Addresses for XMPP Services (XEP-0157): disco#info lists the configured addresses of a
+//! domain's operators.
 
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::hooks::{Feature, Hooks, Spec};

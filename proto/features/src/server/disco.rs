@@ -1,4 +1,5 @@
-//! Service Discovery (XEP-0030): the identities, features and items of the server, its rooms and its accounts.
+//! Service Discovery (XEP-0030): the identities, features and items of the server, its
+//! rooms and its accounts.
 
 use minidom::Element;
 use muster_proto::disco::{Identity, Info, Item, items};

@@ -1,7 +1,8 @@
-//! External Service Discovery (XEP-0215): where clients find STUN and TURN servers for calls, with credentials that expire.
+//! External Service Discovery (XEP-0215): where clients find STUN and TURN servers for calls, with
+//! credentials that expire.
 //!
-//! The server and the TURN server share a secret, so neither has to ask the other ("A REST API For Access To TURN Services",
-//! draft-uberti-behave-turn-rest-00).
+//! The server and the TURN server share a secret, so neither has to ask the other ("A REST API For
+//! Access To TURN Services", draft-uberti-behave-turn-rest-00).
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use data_encoding::HEXLOWER;

@@ -1,7 +1,9 @@
-//! Finds the events that a client wants. Its capabilities name the nodes with `+notify` (XEP-0115, XEP-0163 §4.3.2).
+//! Finds the events that a client wants. Its capabilities name the nodes with `+notify`
+//! (XEP-0115, XEP-0163 §4.3.2).
 //!
-//! The account caches only answers that match their hash. Any other answer applies to the client that gave it. A client without
-//! an answer is asked again at its next presence, resumption or event, and gets the last items when it answers.
+//! The account caches only answers that match their hash. Any other answer applies to the client
+//! that gave it. A client without an answer is asked again at its next presence, resumption or
+//! event, and gets the last items when it answers.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -19,9 +21,11 @@ use serde::{Deserialize, Serialize};
 
 /// Capabilities that are cached for one account.
 const CACHED_MAX: usize = 16;
-/// The size of the events that wait for the answer of one client, in bytes. Above it, the client gets them unfiltered.
+/// The size of the events that wait for the answer of one client, in bytes. Above it, the client
+/// gets them unfiltered.
 const HELD_BYTES_MAX: usize = 1024 * 1024;
-/// The open queries to one client. A resumption adds one, because the answer may have been lost with the connection.
+/// The open queries to one client. A resumption adds one, because the answer may have been lost
+/// with the connection.
 const OPEN_MAX: usize = 3;
 
 /// The clients with open queries, by session.
@@ -37,7 +41,8 @@ struct PendingQuery {
     bytes: usize,
 }
 
-/// Verified capabilities of the user's clients: their [`Caps::id`], and the nodes that such a client wants. The newest is last.
+/// Verified capabilities of the user's clients: their [`Caps::id`], and the nodes that such a
+/// client wants. The newest is last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CapsCache(Vec<(String, Vec<String>)>);
 
@@ -127,7 +132,8 @@ fn own_answer(client: &Resource) -> Option<&OwnInterests> {
         .filter(|own| id_of(client) == Some(&own.caps))
 }
 
-/// The nodes that a client wants. `None`: it has announced capabilities, but their meaning is unknown.
+/// The nodes that a client wants. `None`: it has announced capabilities, but their
+/// meaning is unknown.
 fn wanted_nodes<'a>(session: &'a Session, client: &'a Resource) -> Option<&'a [String]> {
     let Some(id) = id_of(client) else {
         return Some(&[]);
@@ -159,12 +165,14 @@ pub fn is_wanted(session: &Session, node: &str) -> bool {
     })
 }
 
-/// A client has sent a stanza. Its presence to all contacts can announce its capabilities for the first time, or changed ones.
+/// A client has sent a stanza. Its presence to all contacts can announce its capabilities for the
+/// first time, or changed ones.
 fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let (Event::Sent(stanza), Some(sid)) = (event, cx.sid) else {
         return;
     };
-    // An answer can come after its timeout, or reach a new owner of the account. Then the query is repeated.
+    // An answer can come after its timeout, or reach a new owner of the account. Then the
+    // query is repeated.
     if stanza.kind == Kind::Iq(IqType::Result) {
         return retry_query(cx, sid);
     }
@@ -256,7 +264,8 @@ fn resolve_caps(cx: &mut Cx<'_, '_>, sid: SessionId, caps: Caps) {
             if let Some(answer) = answer {
                 on_response(&mut Cx::of_account(session, step), sid, caps, answer);
             }
-            // Events that still wait are replaced by the last items, when the client answers a later query.
+            // Events that still wait are replaced by the last items, when the client
+            // answers a later query.
             let Queries(all) = session.transient().value();
             all.entry(sid).and_modify(|asked| asked.open -= 1);
             all.retain(|_, asked| asked.open > 0);
@@ -299,8 +308,9 @@ fn on_response(cx: &mut Cx<'_, '_>, sid: SessionId, caps: Caps, answer: &Stanza)
     }
 }
 
-/// The nodes of a client are known now. It gets the events that have waited, and the last items of the nodes that are not in
-/// `before` (XEP-0163 §4.3.4). Other servers see the capabilities in its presence.
+/// The nodes of a client are known now. It gets the events that have waited, and the last
+/// items of the nodes that are not in `before` (XEP-0163 §4.3.4). Other servers see the
+/// capabilities in its presence.
 fn on_resolved(cx: &mut Cx<'_, '_>, sid: SessionId, own: &OwnInterests, before: &[String]) {
     cx.change_client::<OwnInterests>(sid, own);
     // The last item of a node is not requested again if it has just been published.
@@ -378,8 +388,8 @@ fn request_last_items(cx: &mut Cx<'_, '_>, probe: &mut Stanza) -> Verdict {
     Verdict::Pass
 }
 
-/// A contact at another server approves a subscription, and does not get the user's presence. A probe tells its server which
-/// clients are online.
+/// A contact at another server approves a subscription, and does not get the user's presence. A
+/// probe tells its server which clients are online.
 fn on_subscription_approved(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     if stanza.kind == Kind::Presence(PresenceType::Subscribed)
         && let Some(contact) = stanza
@@ -421,7 +431,8 @@ fn filtered_name<'a>(cx: &Cx<'_, '_>, stanza: &'a Stanza) -> Option<Cow<'a, str>
     filtered_node(cx, stanza).map(|(node, _)| node.into())
 }
 
-/// The node of an event that only interested clients get, and whether the event has an item. `None`: every client gets it.
+/// The node of an event that only interested clients get, and whether the event has an item.
+/// `None`: every client gets it.
 fn filtered_node(cx: &Cx<'_, '_>, stanza: &Stanza) -> Option<(String, bool)> {
     // Events of a service were subscribed to. So were events with the id of a subscription.
     let from = stanza.from.as_ref().filter(|from| from.node().is_some())?;
@@ -445,7 +456,8 @@ fn filtered_node(cx: &Cx<'_, '_>, stanza: &Stanza) -> Option<(String, bool)> {
     ))
 }
 
-/// A message to the bare address skips clients with a negative priority. They get the events that they want (XEP-0163 §4.3.2).
+/// A message to the bare address skips clients with a negative priority. They get the events that
+/// they want (XEP-0163 §4.3.2).
 fn to_negative_priorities(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Delivered(stanza, _) = event else {
         return;
@@ -477,7 +489,8 @@ fn take_held(session: &mut Session, sid: SessionId) -> Vec<Stanza> {
     })
 }
 
-/// Keeps an event until the client has answered. A disconnected client that was not asked gets the last items later.
+/// Keeps an event until the client has answered. A disconnected client that was not asked gets
+/// the last items later.
 fn hold(cx: &mut Cx<'_, '_>, sid: SessionId, event: &Stanza) {
     let Some(asked) = cx
         .session

@@ -1,4 +1,5 @@
-//! XMPP Ping (XEP-0199): answers pings to the server, its services and accounts. Pings between clients pass by.
+//! XMPP Ping (XEP-0199): answers pings to the server, its services and accounts. Pings
+//! between clients pass by.
 
 use muster_proto::handler;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Spec};

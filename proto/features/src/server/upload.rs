@@ -1,6 +1,8 @@
-//! HTTP File Upload (XEP-0363): a client asks where to upload a file, and gets the address that it then sends to others.
+//! HTTP File Upload (XEP-0363): a client asks where to upload a file, and gets the address that it
+//! then sends to others.
 //!
-//! The session of an account has the quota of its user. The [`Host`] of the service has the quotas of components.
+//! The session of an account has the quota of its user. The [`Host`] of the service has the
+//! quotas of components.
 
 pub mod domain_quota;
 
@@ -23,13 +25,15 @@ use muster_proto::upload::{Upload, UploadRequest, UploadSlot, day};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
-/// Each slot counts at least as this fraction of the quota, which limits the index of the files of an account.
+/// Each slot counts at least as this fraction of the quota, which limits the index of the
+/// files of an account.
 const SLOTS_MAX: u64 = 100_000;
 
 /// XEP-0363.
 pub struct FileUpload;
 
-/// The bytes of the slots of an account or a component: days since 1970, and the sum of each day. Older days do not count.
+/// The bytes of the slots of an account or a component: days since 1970, and the sum of each day.
+/// Older days do not count.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UploadUsage(Vec<(u64, u64)>);
 
@@ -237,7 +241,8 @@ fn for_component(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, Sta
     Ok(IqAnswer::Deferred)
 }
 
-/// Makes a slot, which the caller must count (§4). `None`: the request exceeds a limit, and its sender has got the error.
+/// Makes a slot, which the caller must count (§4). `None`: the request exceeds a limit, and its
+/// sender has got the error.
 fn grant(
     iq: &Stanza,
     upload: &Upload,

@@ -1,6 +1,8 @@
-//! Jabber Search (XEP-0055): users of a domain find each other by their vCards, if the domain allows it.
+//! Jabber Search (XEP-0055): users of a domain find each other by their vCards, if
+//! the domain allows it.
 //!
-//! The list of users only yields candidates. Each of them is asked for its vCard, so a search shows nothing that the vCard hides.
+//! The list of users only yields candidates. Each of them is asked for its vCard, so a search shows
+//! nothing that the vCard hides.
 
 use std::sync::Arc;
 
@@ -27,7 +29,8 @@ use crate::is_own;
 
 /// The maximum number of users in one result.
 const RESULTS_MAX: usize = 100;
-/// Records of the list of users and its index that are read for one point of `limits.work_per_minute_max`.
+/// Records of the list of users and its index that are read for one point of
+/// `limits.work_per_minute_max`.
 const RECORDS_PER_POINT: usize = 20;
 /// Points for the check of one candidate.
 const CHECK_POINTS: u64 = 2;
@@ -261,7 +264,8 @@ struct Search {
 /// A search that its checks share. `None`: it has ended.
 type SharedSearch = Arc<Mutex<Option<Search>>>;
 
-/// Asks the next candidate for its vCard, in the name of the user who searches. The last check finishes the search.
+/// Asks the next candidate for its vCard, in the name of the user who searches. The last check
+/// finishes the search.
 fn check_next(shared: SharedSearch, session: &mut Session, step: &mut Step<'_, Session>) {
     let mut state = shared.lock();
     let Some(search) = state.as_mut() else { return };

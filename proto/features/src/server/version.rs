@@ -1,4 +1,5 @@
-//! Software Version (XEP-0092). The response omits the operating system, which would only help an attacker (§5).
+//! Software Version (XEP-0092). The response omits the operating system, which would only
+//! help an attacker (§5).
 
 use muster_proto::handler;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};

@@ -1,4 +1,5 @@
-//! A wrong wall clock changes no limit and no timer, and no date that is written after its correction.
+//! A wrong wall clock changes no limit and no timer, and no date that is written
+//! after its correction.
 
 use jid::BareJid;
 use muster_proto::accounts::{AccountEnvironment, AccountError, LOCK, Operation, with_lock};

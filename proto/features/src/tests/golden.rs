@@ -1,5 +1,5 @@
-//! Stored data of this version and of each release, on file. The tests read all of them, and also documents with fields
-//! of a later version. See [`muster_proto::wire`] for the permitted changes.
+//! Stored data of this version and of each release, on file. The tests read all of them, and also
+//! documents with fields of a later version. See [`muster_proto::wire`] for the permitted changes.
 //!
 //! `GOLDEN=write cargo test -p muster-features golden` writes the file of this version.
 
@@ -201,7 +201,8 @@ fn holds(mut world: World) {
     assert!(missing.is_empty(), "{missing:?} in {heard}");
 }
 
-/// The same store as a later version might write it: each document has another field, and each element another child.
+/// The same store as a later version might write it: each document has another field, and each
+/// element another child.
 fn later(text: &str) -> String {
     let line = |line: &str| match line.rsplit_once('\t') {
         // These types omit members, so they refuse unknown ones.

@@ -56,7 +56,8 @@ fn world() -> (World, Client, Client) {
     (world, server, component)
 }
 
-/// Sends a stanza to a host, and returns the answers as text. The server's connection for answers opens on demand.
+/// Sends a stanza to a host, and returns the answers as text. The server's connection for
+/// answers opens on demand.
 fn ask(
     world: &mut World,
     (peer, from): (Client, &str),

@@ -1,4 +1,5 @@
-//! Tests of the list of features, and conversations with the state machines while all features are present.
+//! Tests of the list of features, and conversations with the state machines while all
+//! features are present.
 
 mod accounts;
 mod clocks;

@@ -48,7 +48,8 @@ fn measured(world: &World, archive: &Key) -> StoredSize {
         .unwrap_or_default()
 }
 
-/// Sends a message with this number to another server, from which no error returns. Returns whether the archive was checked.
+/// Sends a message with this number to another server, from which no error returns. Returns whether
+/// the archive was checked.
 fn say(world: &mut World, client: Client, number: usize, padding: usize) -> bool {
     let before = measured(world, &archive());
     let body = format!("{number}:{}", "x".repeat(padding));
@@ -254,7 +255,8 @@ fn rooms_have_the_same_limits() {
     assert!(!world.store.has(ARCHIVE_SIZE.name, ROOM));
 }
 
-/// Runs one step of the pass over the accounts or rooms of `montague.lit`, as a node does that knows nothing of earlier steps.
+/// Runs one step of the pass over the accounts or rooms of `montague.lit`, as a node does that
+/// knows nothing of earlier steps.
 fn sweep_step(world: &mut World, kind: HostKind) -> Result<bool, StoreError> {
     let name = if kind == HostKind::Users {
         "montague.lit"

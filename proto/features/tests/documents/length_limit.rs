@@ -26,7 +26,8 @@ impl Feature for LengthLimit {
     }
 }
 
-/// Runs before the room sends a message to its occupants. Rooms without a limit do not parse the body.
+/// Runs before the room sends a message to its occupants. Rooms without a limit do
+/// not parse the body.
 fn check_length(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
     let Some(limit) = cx
         .room

@@ -1,4 +1,5 @@
-//! Documents that must agree with the code: the DOAP file, and the worked feature of `CONTRIBUTING.md`.
+//! Documents that must agree with the code: the DOAP file, and the worked feature of
+//! `CONTRIBUTING.md`.
 
 mod doap;
 pub mod length_limit;

@@ -6,7 +6,8 @@ use super::{Exchange, State, Step};
 use crate::sasl::{Failure, Refusal};
 
 impl Exchange {
-    /// The certificate names the accounts (XEP-0178 §3). If there are several, the client chooses one.
+    /// The certificate names the accounts (XEP-0178 §3). If there are several, the
+    /// client chooses one.
     pub(super) fn external(&mut self, authzid: &str) -> Result<Step, Refusal> {
         let tls = self
             .context

@@ -5,7 +5,8 @@ use crate::sasl::verifier::{Verifier, WantedVerifier};
 use crate::sasl::{Credentials, Failure, Hash, Refusal};
 
 impl Exchange {
-    /// Handles the source's refusal. During an outage, the sessions of the account can still have a verifier.
+    /// Handles the source's refusal. During an outage, the sessions of the account can
+    /// still have a verifier.
     pub(super) fn source_refused(
         &mut self,
         state: State,
@@ -83,7 +84,8 @@ impl Exchange {
         }
     }
 
-    /// Whether the successful login has only matched a verifier. The client may resume a session, and nothing else.
+    /// Whether the successful login has only matched a verifier. The client may resume a
+    /// session, and nothing else.
     pub fn is_resumption_only(&self) -> bool {
         self.outage.is_some()
     }

@@ -89,7 +89,8 @@ impl Exchange {
         Step::Challenge(message.into_bytes())
     }
 
-    /// Forgets the keys of a challenge. The client's proof then gets `temporary-auth-failure` without a test.
+    /// Forgets the keys of a challenge. The client's proof then gets
+    /// `temporary-auth-failure` without a test.
     pub fn withdraw_keys(&mut self) {
         if matches!(self.state, State::Proof { .. }) {
             self.state = State::Rejected(Failure::TemporaryAuthFailure.into());
@@ -123,8 +124,8 @@ impl Exchange {
         }
     }
 
-    /// Keys for an unknown user. They are the same for each attempt, so unknown users cannot be distinguished from
-    /// known ones (RFC 5802 §9).
+    /// Keys for an unknown user. They are the same for each attempt, so unknown users cannot be
+    /// distinguished from known ones (RFC 5802 §9).
     pub(super) fn fake_keys(&self, hash: Hash, user: &str) -> Keys {
         // All spellings of a name mean the same account, so they have the same salt.
         let owner = match &self.account {

@@ -1,4 +1,5 @@
-//! The rate limit for work as it applies to deferred stanzas, and a reserve for clients that join many rooms at once.
+//! The rate limit for work as it applies to deferred stanzas, and a reserve for clients that join
+//! many rooms at once.
 
 use std::time::Duration;
 
@@ -16,10 +17,12 @@ use crate::token_bucket::{Rate, TokenBucket};
 /// The time in which an empty reserve recovers.
 const RESERVE_PERIOD: Duration = Duration::from_secs(30 * 60);
 
-/// The debt of an account, together with the deferred work that the end of its sessions would execute, is at most this time.
+/// The debt of an account, together with the deferred work that the end of its sessions would
+/// execute, is at most this time.
 const OWED_MAX: Duration = Duration::from_secs(3 * 60);
 
-/// The reserve lets [`CLIENTS_FREE`] clients each discover and join the maximum number of rooms, and query their archives.
+/// The reserve lets [`CLIENTS_FREE`] clients each discover and join the maximum number of rooms,
+/// and query their archives.
 fn reserve_rate(limits: &Limits) -> Rate {
     let rooms = (CLIENTS_FREE * limits.directed_presence_max) as u64;
     Rate {
@@ -36,7 +39,8 @@ impl Session {
             || stanza.kind == Kind::Iq(IqType::Get) && address_kind == AddressKind::Room
     }
 
-    /// Pays for a stanza from the reserve, if the budget for work is too low. Returns whether it did.
+    /// Pays for a stanza from the reserve, if the budget for work is too low.
+    /// Returns whether it did.
     pub(super) fn try_charge_reserve(
         &mut self,
         stanza: &Stanza,
@@ -121,7 +125,8 @@ impl Session {
         work.wait_time(0, &rate, now) <= OWED_MAX || self.is_exempt(env)
     }
 
-    /// Charges the work of keeping a stanza for later, and slows down a client whose account is over its budget.
+    /// Charges the work of keeping a stanza for later, and slows down a client whose account
+    /// is over its budget.
     ///
     /// # Errors
     /// `resource-constraint`: the stanza does not fit into the queue.
@@ -146,7 +151,8 @@ impl Session {
         }
     }
 
-    /// Charges a deferred stanza of a session that ends. The rate limit does not refuse it, and later sessions pay the debt.
+    /// Charges a deferred stanza of a session that ends. The rate limit does not refuse it, and
+    /// later sessions pay the debt.
     ///
     /// # Errors
     /// `policy-violation`: the stanza is not acceptable at any time.
@@ -174,8 +180,8 @@ impl Session {
         Ok(())
     }
 
-    /// The time at which the reserve has recovered and the debt is paid. The session stays in memory until then, so a new
-    /// login resets neither.
+    /// The time at which the reserve has recovered and the debt is paid. The session stays in
+    /// memory until then, so a new login resets neither.
     pub(in crate::session) fn reserve_timer(&self) -> Option<ClusterTime> {
         let extra = self.transient.budget.extra.as_ref()?;
         let full_at = extra.reserve.full_at().max(extra.repaid_at);
@@ -192,7 +198,8 @@ impl Session {
     }
 }
 
-/// The points that must be available for a cost, so that the stanza is accepted also after refusals.
+/// The points that must be available for a cost, so that the stanza is accepted
+/// also after refusals.
 fn with_margin(cost: u64, limits: &Limits) -> u64 {
     cost.max(work_rate(limits).tokens / RECOVERY_DIVISOR)
 }

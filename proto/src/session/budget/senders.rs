@@ -1,4 +1,5 @@
-//! Budgets of other users at an account. The account is not charged for the work that these users cause.
+//! Budgets of other users at an account. The account is not charged for the work that
+//! these users cause.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use crate::token_bucket::{Rate, TokenBucket};
 
 /// Other users with their own budget at an account.
 const USERS_MAX: usize = 10_000;
-/// Bytes of last items that an account sends to one contact. A batch below [`ITEMS_FREE`] is not counted.
+/// Bytes of last items that an account sends to one contact. A batch below
+/// [`ITEMS_FREE`] is not counted.
 const LAST_ITEMS_RATE: Rate = Rate {
     tokens: 4 * 1024 * 1024,
     period: MINUTE,
@@ -47,7 +49,8 @@ impl Session {
         &mut self.transient.budget.extra.get_or_insert_default().senders[relation as usize]
     }
 
-    /// Whether strangers who have subscribed to nodes of the account may get so many bytes of events now.
+    /// Whether strangers who have subscribed to nodes of the account may get so many
+    /// bytes of events now.
     pub(crate) fn may_notify_strangers(&mut self, bytes: usize, step: &mut Step<'_, Self>) -> bool {
         let (points, now) = (
             bytes as u64 / points::SENT_BYTES,
@@ -86,7 +89,8 @@ impl Session {
         self.transient.budget.work = before;
     }
 
-    /// Charges a client's answer to the budget of the requester. `None`: the account pays for this stanza.
+    /// Charges a client's answer to the budget of the requester. `None`: the account
+    /// pays for this stanza.
     pub(super) fn charge_requester(
         &mut self,
         answer: &Stanza,
@@ -118,7 +122,8 @@ impl Session {
         Some(Ok(()))
     }
 
-    /// Whether a user may send so many bytes to the subscribers of a node here. The limit is that of messages to a room.
+    /// Whether a user may send so many bytes to the subscribers of a node here. The limit is that
+    /// of messages to a room.
     pub(crate) fn may_publish(
         &mut self,
         by: &BareJid,
@@ -184,7 +189,8 @@ impl Session {
                     .any(|client| client.is_attached() && stanza.to.as_ref() == Some(&client.jid))
         };
         let is_full = self.has_full_queue(step) && !is_awaited();
-        // The account itself asks its user to approve the subscription of a stranger (XEP-0060 §8.6).
+        // The account itself asks its user to approve the subscription of a
+        // stranger (XEP-0060 §8.6).
         let is_form = || {
             stanza.kind == Kind::Message(MessageType::Normal)
                 && stanza.child("x", ns::DATA).is_some()
@@ -231,7 +237,8 @@ impl Session {
         false
     }
 
-    /// The time until a contact may get the last items of the account once more. Zero: it gets them now, and is charged.
+    /// The time until a contact may get the last items of the account once more. Zero: it gets them
+    /// now, and is charged.
     pub(crate) fn delay_of_items(
         &mut self,
         contact: &BareJid,

@@ -1,4 +1,5 @@
-//! Tells a client about changed shared contacts, as fast as it reads. A new member of a large group gets thousands of them.
+//! Tells a client about changed shared contacts, as fast as it reads. A new member of a large group
+//! gets thousands of them.
 
 use jid::BareJid;
 
@@ -8,7 +9,8 @@ use super::window::{Expected, WINDOW, Window};
 use crate::machine::{SessionId, Step};
 
 impl Session {
-    /// Pushes the items of these contacts to the clients. Available clients also probe the contacts that have `true`.
+    /// Pushes the items of these contacts to the clients. Available clients also probe the
+    /// contacts that have `true`.
     pub(in crate::session) fn announce_contacts(
         &mut self,
         contacts: Vec<(BareJid, bool)>,
@@ -33,7 +35,8 @@ impl Session {
             .map_or(0, |deferred| deferred.contacts.len())
     }
 
-    /// Announces the next contacts when half of the window is free. A disconnected client gets them after its resumption.
+    /// Announces the next contacts when half of the window is free. A disconnected client gets them
+    /// after its resumption.
     pub(super) fn release_contacts(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         while let len @ 1.. = self.unannounced_len(sid)
             && self

@@ -1,4 +1,5 @@
-//! The work that waits for a client. It is replicated, because the client's stanzas count as handled.
+//! The work that waits for a client. It is replicated, because the client's
+//! stanzas count as handled.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,7 +10,8 @@ use super::{ProbeScope, belongs_to};
 use crate::hooks::State;
 use crate::stanza::{Kind, PresenceType, Stanza};
 
-/// The number of different probes of one client that can be in progress. Each change of its capabilities can add one.
+/// The number of different probes of one client that can be in progress. Each change of its
+/// capabilities can add one.
 const PROBES_MAX: usize = 8;
 
 /// The stanzas and probes of one client that wait, oldest first.
@@ -22,7 +24,8 @@ pub(in crate::session) struct DeferredWork {
     /// The sum of their points.
     pub(super) points: u64,
     pub(super) probes: Vec<DeferredProbe>,
-    /// The shared contacts whose changes the client does not know. `true`: the contact also gets a probe.
+    /// The shared contacts whose changes the client does not know. `true`: the contact
+    /// also gets a probe.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) contacts: BTreeMap<BareJid, bool>,
 }

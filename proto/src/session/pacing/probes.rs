@@ -1,4 +1,5 @@
-//! Probes of a client to its contacts (RFC 6121 §4.3.1). The contacts of a large roster get a probe in windows.
+//! Probes of a client to its contacts (RFC 6121 §4.3.1). The contacts of a large roster get
+//! a probe in windows.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,8 @@ use crate::stanza::{PresenceType, Stanza};
 /// The receivers of a probe, among the contacts that the user is subscribed to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProbeScope {
-    /// All contacts. They answer with their presence. Contacts outside the hosted domains get the probe without its payload.
+    /// All contacts. They answer with their presence. Contacts outside the hosted domains get the
+    /// probe without its payload.
     All,
     /// The contacts in hosted domains, except these. They may send no answer.
     HostedExcept(BTreeSet<Jid>),
@@ -84,7 +86,8 @@ impl Session {
         self.release_probes(sid, step);
     }
 
-    /// Marks the probe of an account with shared contacts, so that it can wait at a contact who does not know the group yet.
+    /// Marks the probe of an account with shared contacts, so that it can wait at a contact who
+    /// does not know the group yet.
     pub(super) fn marked(&self, probe: Stanza) -> Stanza {
         if self.roster.has_shared() {
             probe.with_id(PROBE_ID)
@@ -113,7 +116,8 @@ impl Session {
         contacts.take(count).cloned().collect()
     }
 
-    /// Sends the next probes when half of the window is free. The answers would end the session of a disconnected client.
+    /// Sends the next probes when half of the window is free. The answers would end the session of
+    /// a disconnected client.
     pub(super) fn release_probes(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         while let Some(client) = self.resource(sid).filter(|client| client.is_attached())
             && let Some(next) = self

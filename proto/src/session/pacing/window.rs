@@ -9,12 +9,13 @@ use crate::stanza::{Kind, PresenceType, Stanza};
 
 /// The size of a window, in probes. A probe causes up to about ten stanzas.
 pub(super) const WINDOW: usize = 240;
-/// The share of a query, which causes up to a hundred stanzas. It is also the share of a room on another server, because the
-/// rate limit of that server slows down its stanzas.
+/// The share of a query, which causes up to a hundred stanzas. It is also the share of a room on
+/// another server, because the rate limit of that server slows down its stanzas.
 const QUERY_LOAD: usize = WINDOW / 12;
 /// The share of a join, which causes one presence for each occupant.
 const JOIN_LOAD: usize = WINDOW / 3;
-/// A request to a hosted domain leaves the window after this time without an answer, in milliseconds.
+/// A request to a hosted domain leaves the window after this time without an
+/// answer, in milliseconds.
 const CERTAIN_ANSWER_MILLIS: u64 = 5_000;
 /// The timeout for requests that often get no answer, in milliseconds.
 const UNCERTAIN_ANSWER_MILLIS: u64 = 1_000;
@@ -61,7 +62,8 @@ impl Window {
         self.open.iter().map(|request| request.load).sum()
     }
 
-    /// Adds a request to this address. A site that is cut off sends no answer, so it takes no part of the window.
+    /// Adds a request to this address. A site that is cut off sends no answer, so it takes no
+    /// part of the window.
     pub(super) fn expect(&mut self, from: BareJid, expected: Expected, env: &Env<'_>) {
         let location = env.options.location(&from);
         if matches!(location, Location::At(site) if env.options.sites.is_down(site)) {

@@ -31,7 +31,8 @@ crate::store::table! {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roster {
     items: SortedMap<BareJid, Item>,
-    /// The XOR of the digests of all items. Equal rosters have equal versions, whatever their history.
+    /// The XOR of the digests of all items. Equal rosters have equal versions,
+    /// whatever their history.
     digest: u64,
     shared: Option<Box<SharedContacts>>,
     #[serde(skip)]
@@ -81,7 +82,8 @@ impl Roster {
             .filter_map(|contact| Some((contact, self.item(contact)?)))
     }
 
-    /// The addresses that follow `after`, in order: all shared contacts, and the personal ones that are selected.
+    /// The addresses that follow `after`, in order: all shared contacts, and the personal ones
+    /// that are selected.
     pub fn addresses(
         &self,
         after: Option<&BareJid>,
@@ -115,7 +117,8 @@ impl Roster {
         self.addresses(None, |_| true).len()
     }
 
-    /// An upper bound of the number of items that is fast to compute. It is exact without shared contacts.
+    /// An upper bound of the number of items that is fast to compute. It is exact
+    /// without shared contacts.
     pub(super) fn len_max(&self) -> usize {
         self.items.len()
             + self
@@ -138,7 +141,8 @@ impl Roster {
         self.addresses(None, |_| true).is_empty()
     }
 
-    /// The version of the roster (RFC 6121 §2.6). It is derived from the content, so it needs no counter in the store.
+    /// The version of the roster (RFC 6121 §2.6). It is derived from the content, so it needs no
+    /// counter in the store.
     pub fn version(&self) -> String {
         let personal = format!("{:016x}-{}", self.digest, self.items.len());
         match self

@@ -1,5 +1,5 @@
-//! Changes of the roster. They are replicated and sent to the user's clients at once. A requested change is reverted if
-//! it cannot be stored.
+//! Changes of the roster. They are replicated and sent to the user's clients at once. A requested
+//! change is reverted if it cannot be stored.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -63,8 +63,8 @@ impl Session {
         )
     }
 
-    /// Applies a change and returns its writes, if it has any. Each change is pushed at once, so that clients see all
-    /// states in order (RFC 6121 §2.1.6).
+    /// Applies a change and returns its writes, if it has any. Each change is pushed at once, so
+    /// that clients see all states in order (RFC 6121 §2.1.6).
     fn change_contact(
         &mut self,
         contact: &BareJid,
@@ -97,7 +97,8 @@ impl Session {
         (!writes.is_empty() && !self.anonymous).then_some(writes)
     }
 
-    /// Reverts a change, unless the contact has changed again since. Returns whether the item was reverted.
+    /// Reverts a change, unless the contact has changed again since. Returns whether the
+    /// item was reverted.
     pub(in crate::session) fn revert_contact(
         &mut self,
         contact: &BareJid,

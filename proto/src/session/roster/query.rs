@@ -28,8 +28,8 @@ struct RosterUpdate {
 impl Session {
     /// A roster get or set.
     pub(in crate::session) fn roster_iq(&mut self, iq: &Stanza, step: &mut Step<'_, Self>) {
-        // §2.3.3: only the account's clients, privileged components and the server (for administrators) may read or change the
-        // roster.
+        // §2.3.3: only the account's clients, privileged components and the server (for
+        // administrators) may read or change the roster.
         let sid = self.sid_of_sender(iq);
         let is_server = self.exists
             && iq
@@ -76,7 +76,8 @@ impl Session {
                     return step.refuse(iq, roster_full(step));
                 }
                 let was_from = item.from;
-                // A gateway adds the contacts of another network with their subscriptions (XEP-0356 §4).
+                // A gateway adds the contacts of another network with their
+                // subscriptions (XEP-0356 §4).
                 if (is_server || is_privileged)
                     && let Some(subscription) = subscription(&query)
                 {
@@ -195,8 +196,9 @@ impl Session {
         }
     }
 
-    /// Sends a roster push to one client, if it is interested. `remaining` is the number of changes that the client still lacks
-    /// afterwards. With any, the client gets a version that no roster has, so that it cannot keep an incomplete roster (§2.6).
+    /// Sends a roster push to one client, if it is interested. `remaining` is the number of changes
+    /// that the client still lacks afterwards. With any, the client gets a version that no roster
+    /// has, so that it cannot keep an incomplete roster (§2.6).
     pub(in crate::session) fn push_to_client(
         &mut self,
         sid: SessionId,

@@ -19,11 +19,13 @@ pub(in crate::session) struct SharedContacts {
     lists: Vec<MemberList>,
 }
 
-/// The shared contacts of an account without clients. They follow the node's copy of the groups, and are not replicated.
+/// The shared contacts of an account without clients. They follow the node's copy of the groups,
+/// and are not replicated.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unreplicated(Option<Box<SharedContacts>>);
 
-/// One group after a change of the shared contacts. A new member of a large group thus costs each replica a few bytes.
+/// One group after a change of the shared contacts. A new member of a large group thus costs each
+/// replica a few bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ListUpdate {
     /// The previous list at this index.
@@ -89,7 +91,8 @@ impl SharedContacts {
     }
 }
 
-/// A personal item keeps its name and its groups. The subscription is `both` as long as a group shares the contact.
+/// A personal item keeps its name and its groups. The subscription is `both` as long as a group
+/// shares the contact.
 pub(super) fn merge(personal: Option<&Item>, shared: Option<Item>) -> Option<Cow<'_, Item>> {
     let Some(mut item) = shared else {
         return personal.map(Cow::Borrowed);
@@ -101,7 +104,8 @@ pub(super) fn merge(personal: Option<&Item>, shared: Option<Item>) -> Option<Cow
     Some(Cow::Owned(item))
 }
 
-/// Adds the members of the [visible](crate::groups::LiveGroups::visible) groups to the fields of its stored roster, for a report or an export.
+/// Adds the members of the [visible](crate::groups::LiveGroups::visible) groups to the fields of
+/// its stored roster, for a report or an export.
 pub fn with_shared_contacts(
     stored: Vec<(BareJid, Item)>,
     account: &BareJid,
@@ -134,8 +138,8 @@ impl Roster {
         self.shared().is_some()
     }
 
-    /// The personal item for a roster set. Clients repeat the name and the groups that they got from a shared group, and these
-    /// must not become personal.
+    /// The personal item for a roster set. Clients repeat the name and the groups that they got
+    /// from a shared group, and these must not become personal.
     pub(super) fn personal_part(
         &self,
         contact: &BareJid,
@@ -219,7 +223,8 @@ impl Roster {
         self.offline.0 = SharedContacts::of(own, lists);
     }
 
-    /// Only an account with clients replicates its shared contacts, because its next owner must know what the clients have.
+    /// Only an account with clients replicates its shared contacts, because its next owner must
+    /// know what the clients have.
     pub(in crate::session) fn set_online(&mut self, is_online: bool) {
         self.offline.0 = if is_online {
             None

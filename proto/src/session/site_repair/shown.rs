@@ -1,4 +1,5 @@
-//! The clients of other sites that an account shows as available. A cut can drop their unavailable presence.
+//! The clients of other sites that an account shows as available. A cut can drop their
+//! unavailable presence.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,8 @@ use crate::stanza::{PresenceType, Stanza};
 
 /// The number of recorded clients. A cut does not hide further ones.
 const SHOWN_MAX: usize = 10_000;
-/// The number of clients that become unavailable in one step, so that the user's clients can read their presence in time.
+/// The number of clients that become unavailable in one step, so that the user's clients can read
+/// their presence in time.
 const HIDDEN_PER_STEP: usize = 200;
 /// The pause between two such steps, in milliseconds.
 const PAUSE_MILLIS: u64 = 200;
@@ -126,7 +128,8 @@ impl Session {
         }
     }
 
-    /// Doubts the clients of the selected accounts of a site. `is_urgent`: they become unavailable now.
+    /// Doubts the clients of the selected accounts of a site. `is_urgent`: they
+    /// become unavailable now.
     pub(super) fn doubt_clients(
         &mut self,
         site: SiteId,

@@ -1,6 +1,7 @@
 //! The decisions of a registrar and of a home about one name.
 //!
-//! A home keeps an unused name for [`GRACE`]. So a creation can finish, and a temporary room can be entered again during a cut.
+//! A home keeps an unused name for [`GRACE`]. So a creation can finish, and a temporary room can be
+//! entered again during a cut.
 
 use super::stored::StoredHome;
 use super::{HomeRecord, HomeState};
@@ -9,7 +10,8 @@ use crate::site::{SiteId, SiteTable};
 
 /// A home releases a name that was not needed for this number of milliseconds.
 pub const GRACE: u64 = 10 * 60 * 1_000;
-/// All sites keep the record of a released name for this number of milliseconds. It exceeds the replay period of the logs.
+/// All sites keep the record of a released name for this number of milliseconds. It exceeds the
+/// replay period of the logs.
 pub const REMOVED_KEPT: u64 = 2 * 60 * 60 * 1_000;
 /// The time in milliseconds after which unfinished work on a name is repeated.
 pub const RETRY: u64 = 10_000;
@@ -21,7 +23,8 @@ pub enum Grant {
     InUse(HomeRecord),
     /// The name is free. This is its new record.
     Free(HomeRecord),
-    /// All sites must first confirm this removal. Otherwise a site would send stanzas for the new owner to the old home.
+    /// All sites must first confirm this removal. Otherwise a site would send stanzas for the new
+    /// owner to the old home.
     Unconfirmed(HomeRecord),
 }
 
@@ -56,7 +59,8 @@ pub fn grant(
 pub enum Usage {
     /// The store has the account or the room. Its removal asks for the next check.
     Stored,
-    /// A temporary room, a reservation or an unfinished removal needs the name. It can end without a notice.
+    /// A temporary room, a reservation or an unfinished removal needs the name. It can
+    /// end without a notice.
     Temporary,
     /// Nothing needs the name now.
     Unused,
@@ -77,7 +81,8 @@ pub enum Upkeep {
     Forget(HomeRecord),
 }
 
-/// Checks a name that does not move. No name is released during a cut, because its home could not claim it again.
+/// Checks a name that does not move. No name is released during a cut, because its home could
+/// not claim it again.
 pub fn upkeep(
     stored: &StoredHome,
     usage: Usage,

@@ -1,6 +1,7 @@
 //! The stanzas and orders that one site holds for an address while it moves.
 //!
-//! The machine only appends them to a log, once and in order. A task of its node delivers and removes them after the move.
+//! The machine only appends them to a log, once and in order. A task of its node delivers and
+//! removes them after the move.
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
@@ -54,7 +55,8 @@ pub struct HeldStanzas {
 pub enum Change {
     /// An entry of this id and size was appended.
     Appended(u64, u64),
-    /// The log has this number of entries and bytes. A refusal is also recorded in this way, so that it is not repeated.
+    /// The log has this number of entries and bytes. A refusal is also recorded in this way, so
+    /// that it is not repeated.
     Measured(u64, u64),
 }
 

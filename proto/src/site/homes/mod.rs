@@ -1,6 +1,7 @@
 //! The home registry: the site that stores and runs each account and room.
 //!
-//! The registrar of a name grants it to one site. From then on only that home changes the record, until it moves or releases it.
+//! The registrar of a name grants it to one site. From then on only that home changes the record,
+//! until it moves or releases it.
 
 pub mod decisions;
 pub mod held;
@@ -20,7 +21,8 @@ use crate::store::Write;
 /// The home of one address. Of two records, the greater one is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct HomeRecord {
-    /// Rises with each change. A grant begins at the time in milliseconds, so it also exceeds forgotten records.
+    /// Rises with each change. A grant begins at the time in milliseconds, so it also exceeds
+    /// forgotten records.
     pub version: u64,
     /// The home site. Only the home changes the record.
     pub home: SiteId,
@@ -28,17 +30,21 @@ pub struct HomeRecord {
     pub state: HomeState,
 }
 
-/// The state of an address in the registry. Only [`HomeState::Releasing`] becomes another state without a new version.
+/// The state of an address in the registry. Only [`HomeState::Releasing`] becomes another state
+/// without a new version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum HomeState {
-    /// A move has ended, and the home runs the address. Each site delivers what it has held, and then stores the state `Active`.
+    /// A move has ended, and the home runs the address. Each site delivers what it has held, and
+    /// then stores the state `Active`.
     Releasing,
     /// The home runs the address.
     Active,
-    /// The address is about to move. The home still runs it, and the other sites hold their stanzas.
+    /// The address is about to move. The home still runs it, and the other sites
+    /// hold their stanzas.
     Moving,
-    /// The home copies the data to another site. No site runs the address, and all sites hold their stanzas.
+    /// The home copies the data to another site. No site runs the address, and all sites
+    /// hold their stanzas.
     Copying,
     /// The home has released the name.
     Removed,
@@ -87,8 +93,9 @@ pub enum Location {
 impl Options {
     /// Where the stanzas for an address go.
     ///
-    /// An account without a record is at its registrar, which knows whether it exists. A room without a record is here: its entity
-    /// asks the registrar. Every site serves the hosted domains and the other servers.
+    /// An account without a record is at its registrar, which knows whether it exists. A room
+    /// without a record is here: its entity asks the registrar. Every site serves the hosted
+    /// domains and the other servers.
     #[inline]
     pub fn location(&self, address: &Jid) -> Location {
         if self.sites.is_enabled() {
@@ -108,7 +115,8 @@ impl Options {
             .map_or(SiteId::PRIMARY, |table| self.home_in(table, address).0)
     }
 
-    /// Whether the data of an address must not change, because it is about to be copied to another site.
+    /// Whether the data of an address must not change, because it is about to be
+    /// copied to another site.
     pub fn is_moving(&self, address: &BareJid) -> bool {
         let is_moving =
             |record: HomeRecord| matches!(record.state, HomeState::Moving | HomeState::Copying);
@@ -120,7 +128,8 @@ impl Options {
         })
     }
 
-    /// Whether the stored record of an address can name another home, because this node knows no record with this site.
+    /// Whether the stored record of an address can name another home, because this node knows no
+    /// record with this site.
     pub fn may_be_elsewhere(&self, address: &BareJid) -> bool {
         self.sites.is_enabled()
             && self.sites.table().is_some_and(|table| {
@@ -137,7 +146,8 @@ impl Options {
             .unwrap_or_default()
     }
 
-    /// The write that lets this site release a name that is not needed any more. `None`: this cluster is no site.
+    /// The write that lets this site release a name that is not needed any more. `None`: this
+    /// cluster is no site.
     pub(crate) fn name_check(&self, address: &BareJid, now: Timestamp) -> Option<Write> {
         self.sites
             .is_enabled()

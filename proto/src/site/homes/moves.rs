@@ -1,6 +1,8 @@
-//! The move of an account or a room to another site: its stored progress, and the data that it copies.
+//! The move of an account or a room to another site: its stored progress, and the
+//! data that it copies.
 //!
-//! The old home performs the steps. Each step can be repeated, so another node continues after a crash.
+//! The old home performs the steps. Each step can be repeated, so another node
+//! continues after a crash.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jid::BareJid;
@@ -38,7 +40,8 @@ pub enum MoveStep {
     Cleaning,
     /// The address stays. The other site removes what it has received.
     Cancelling,
-    /// The home delivers the stanzas that it has held. This step is only reported, and never stored.
+    /// The home delivers the stanzas that it has held. This step is only
+    /// reported, and never stored.
     Releasing,
 }
 
@@ -81,7 +84,8 @@ pub struct IncomingCopy {
 }
 
 impl IncomingCopy {
-    /// Whether this is the complete copy of a move that began at this record of the old home, or later.
+    /// Whether this is the complete copy of a move that began at this record of the
+    /// old home, or later.
     pub fn follows(self, old: HomeRecord) -> bool {
         // A discarded copy has the version of its cancellation.
         self.is_complete
@@ -114,7 +118,8 @@ pub struct Part<'a> {
 }
 
 impl<'a> Part<'a> {
-    /// Everything that moves with an account or a room, in the order of the copy. The lists of the domain come last.
+    /// Everything that moves with an account or a room, in the order of the copy. The lists of
+    /// the domain come last.
     pub fn all(address: &'a BareJid) -> Vec<Self> {
         let moved = catalogue::all().filter(|table| table.moved != Moved::No);
         let mut parts: Vec<_> = moved.map(|table| Self { table, address }).collect();
@@ -144,7 +149,8 @@ impl<'a> Part<'a> {
         })
     }
 
-    /// The number of fields or entries, or the bytes of a value plus one. It shows whether a copy is complete.
+    /// The number of fields or entries, or the bytes of a value plus one. It shows whether
+    /// a copy is complete.
     pub fn size(self) -> Option<Select<u64>> {
         (self.table.moved != Moved::Copied).then(|| match self.value() {
             Some(value) => value.map(|value| value.map_or(0, |bytes| bytes.len() as u64 + 1)),
@@ -220,7 +226,8 @@ impl<'a> Part<'a> {
             true => States::decodes(field, &value),
             false => (self.table.decodes)(field, &value),
         };
-        // Readers trust the store. A value that they cannot decode either is only damaged, and moves as it is.
+        // Readers trust the store. A value that they cannot decode either is only damaged,
+        // and moves as it is.
         if (!jid::untrusted(decodes) && decodes()) || has_foreign_stanza(self.address, name, &value)
         {
             return None;
@@ -235,7 +242,8 @@ impl<'a> Part<'a> {
         Some(value)
     }
 
-    /// The write of a row of this part. `None`: the row is malformed, or its site is not trusted and may not send it.
+    /// The write of a row of this part. `None`: the row is malformed, or its site is not trusted
+    /// and may not send it.
     pub fn write(self, row: &Row, is_trusted: bool) -> Option<Write> {
         let (Self { table, address }, value) = (self, STANDARD.decode(&row.value).ok()?);
         let value = if is_trusted {

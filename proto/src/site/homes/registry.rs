@@ -1,7 +1,8 @@
 //! The home registry in the memory of a node.
 //!
-//! A key is the first half of the SHA-256 hash of the address. So its size is constant, and nobody can find a second name for it.
-//! The first byte of the key selects a bucket. Each bucket has its own lock, and a digest that sites compare.
+//! A key is the first half of the SHA-256 hash of the address. So its size is constant, and nobody
+//! can find a second name for it. The first byte of the key selects a bucket. Each bucket has its
+//! own lock, and a digest that sites compare.
 
 use std::collections::HashMap;
 use std::sync::OnceLock;
@@ -123,7 +124,8 @@ impl Tables {
         })
     }
 
-    /// Adds a record to the counts and to a digest, or takes it out again. Removed records are in neither.
+    /// Adds a record to the counts and to a digest, or takes it out again. Removed
+    /// records are in neither.
     fn count(&self, digest: &mut u64, key: &AddressKey, packed: Packed, is_added: bool) {
         if packed.state == HomeState::Removed {
             return;
@@ -222,7 +224,8 @@ impl HomeRegistry {
         }
     }
 
-    /// Begins a complete read of the store. [`HomeRegistry::end_pass`] removes the records that were not merged since.
+    /// Begins a complete read of the store. [`HomeRegistry::end_pass`] removes the records that
+    /// were not merged since.
     pub fn begin_pass(&self) {
         self.pass.fetch_add(1, Ordering::Relaxed);
     }

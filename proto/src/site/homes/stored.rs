@@ -1,8 +1,11 @@
 //! The home registry in the store.
 //!
-//! - The *index* has all records. A record is the name of a field, so an older version cannot overwrite a newer one.
-//! - A [`Decision`] is the last change that this site has made to a record. It is written by compare-and-set, before the index.
-//! - Each node appends the records that it writes to its own log. The other nodes follow these logs.
+//! - The *index* has all records. A record is the name of a field, so an older version cannot
+//!   overwrite a newer one.
+//! - A [`Decision`] is the last change that this site has made to a record. It is written by
+//!   compare-and-set, before the index.
+//! - Each node appends the records that it writes to its own log. The other nodes
+//!   follow these logs.
 //! - A *check* is a reminder to look at an address again, for example to release its name.
 
 use std::fmt;
@@ -40,7 +43,8 @@ table! {
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
 }
 
-/// The times of checks are multiples of this number of milliseconds, so that repeated reminders become one.
+/// The times of checks are multiples of this number of milliseconds, so that repeated
+/// reminders become one.
 const CHECK_STEP: u64 = 5_000;
 const STATES: [(HomeState, &str); 5] = [
     (HomeState::Releasing, "releasing"),
@@ -153,7 +157,8 @@ pub fn seed(address: &BareJid, is_room: bool, home: SiteId) -> Write {
     .write()
 }
 
-/// The last change that this site has made to the record of an address, and its unfinished work. Stored as JSON.
+/// The last change that this site has made to the record of an address, and its unfinished
+/// work. Stored as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
     /// The record. The index can have a newer one from another site.
@@ -173,10 +178,11 @@ pub struct Decision {
     /// The sum of [`super::moves::Row::state_bytes`] in an unfinished copy from a branch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub incoming_bytes: Option<usize>,
-    /// This site was recovered from before a move to it. The address waits for the replayed copy at least until this time.
-    /// Only a decision that resets this field ends the wait.
+    /// This site was recovered from before a move to it. The address waits for the replayed copy at
+    /// least until this time. Only a decision that resets this field ends the wait.
     pub awaits_copy_until: Timestamp,
-    /// The version of the record for which this site has removed the rights of an account of a removed site.
+    /// The version of the record for which this site has removed the rights of an account
+    /// of a removed site.
     pub forgotten_version: u64,
     /// Random, so that a writer recognises its own change.
     pub nonce: u64,
@@ -245,7 +251,8 @@ impl StoredHome {
             .map_or(self.decision.is_room, |entry| entry.is_room)
     }
 
-    /// Whether this site is the home, and still waits for the data: see [`Decision::awaits_copy_until`].
+    /// Whether this site is the home, and still waits for the data: see
+    /// [`Decision::awaits_copy_until`].
     pub fn awaits_copy(&self, me: SiteId) -> bool {
         self.decision.awaits_copy_until != Timestamp::default()
             && self
@@ -253,7 +260,8 @@ impl StoredHome {
                 .is_some_and(|it| it.home == me && it.state != HomeState::Removed)
     }
 
-    /// The decided record, if the index does not have it yet. Then the other sites can lack it, too.
+    /// The decided record, if the index does not have it yet. Then the other
+    /// sites can lack it, too.
     pub fn unpublished(&self) -> Option<HomeRecord> {
         self.decision
             .record
@@ -380,7 +388,8 @@ impl Progress {
         table.me == SiteId::PRIMARY && !self.is_adopted
     }
 
-    /// The sites that can know grants which this site lacks. A new site needs the primary site, and a recovered site needs all.
+    /// The sites that can know grants which this site lacks. A new site needs the primary site, and
+    /// a recovered site needs all.
     pub fn sources(&self, table: &SiteTable) -> Vec<SiteId> {
         let generation = Self::generation(table);
         let is_source = |id: &SiteId| {
@@ -394,7 +403,8 @@ impl Progress {
         !self.is_adopting(table) && self.sources(table).is_empty()
     }
 
-    /// Whether the site may run accounts and rooms. A recovered site must first learn which ones have moved.
+    /// Whether the site may run accounts and rooms. A recovered site must first learn
+    /// which ones have moved.
     pub fn is_serving(&self, table: &SiteTable) -> bool {
         self.served >= Self::generation(table)
     }

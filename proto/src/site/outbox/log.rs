@@ -9,7 +9,8 @@ use crate::machine::Timestamp;
 use crate::site::entry::{Header, Totals};
 use crate::site::link::{Cursor, LinkLimits};
 
-/// A new producer skips this many numbers, so that a late write of the previous owner cannot take the place of a new entry.
+/// A new producer skips this many numbers, so that a late write of the previous owner cannot take
+/// the place of a new entry.
 pub(super) const PRODUCER_GAP: u64 = 1 << 20;
 
 /// The entries of one producer. They end before the next segment.
@@ -30,7 +31,8 @@ pub(super) struct Checkpoint {
     pub(super) age_millis: u64,
 }
 
-/// The positions in a log. The store has them as JSON, without the newest entries and confirmations.
+/// The positions in a log. The store has them as JSON, without the newest entries
+/// and confirmations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Log {
@@ -55,7 +57,8 @@ pub struct Log {
     pub(super) checkpoints: VecDeque<Checkpoint>,
     /// The entries up to this position are removed from the store.
     pub(super) trimmed: Checkpoint,
-    /// The slots of the senders whose presence or room traffic was refused or has expired, until its repair begins.
+    /// The slots of the senders whose presence or room traffic was refused or has expired, until
+    /// its repair begins.
     pub(super) lost_slots: BTreeSet<Slot>,
 }
 
@@ -210,9 +213,11 @@ impl Status {
             .map_or(0, |segment| segment.producer)
     }
 
-    /// The number up to which an inbox with these cursors has the entries. `None`: it knows none of their producers.
+    /// The number up to which an inbox with these cursors has the entries. `None`: it knows none
+    /// of their producers.
     ///
-    /// An inbox begins a producer only after the earlier ones. After a restore of this site, a cursor can exceed its segment.
+    /// An inbox begins a producer only after the earlier ones. After a restore of this site, a
+    /// cursor can exceed its segment.
     pub fn position_of(&self, cursors: &[Cursor]) -> Option<u64> {
         let mut end = self.written;
         for segment in self.segments.iter().rev() {

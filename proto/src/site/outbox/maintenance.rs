@@ -1,6 +1,8 @@
-//! The timer of an outbox: it measures the backlog, returns expired entries as errors, and removes confirmed ones.
+//! The timer of an outbox: it measures the backlog, returns expired entries as errors, and
+//! removes confirmed ones.
 //!
-//! The log is read in pages, so the memory does not depend on the backlog. An outbox without stored entries has no timer.
+//! The log is read in pages, so the memory does not depend on the backlog. An outbox without stored
+//! entries has no timer.
 
 use super::log::{Checkpoint, Log};
 use super::{Change, Event, Outbox, SITE_LOG, WaitingRequests};
@@ -10,9 +12,11 @@ use crate::store::{Page, Write};
 
 /// The number of entries in one read of expiring entries.
 const PAGE_ENTRIES: usize = 128;
-/// The time after a confirmation at which the backlog is measured and the position is stored, in milliseconds.
+/// The time after a confirmation at which the backlog is measured and the position is
+/// stored, in milliseconds.
 const REFRESH_MILLIS: u64 = 1_000;
-/// The longest time between two checks of a backlog, in milliseconds. The wall clock and the table of sites can change.
+/// The longest time between two checks of a backlog, in milliseconds. The wall clock and the table
+/// of sites can change.
 const CHECK_MILLIS_MAX: u64 = 10_000;
 /// The number of steps in which confirmed entries age.
 const REPLAY_STEPS: u64 = 60;
@@ -25,9 +29,11 @@ fn replay_step(env: &Env<'_>) -> u64 {
 }
 
 impl Outbox {
-    /// The time at which an entry of this time expires. The entries for a removed site expire at once.
+    /// The time at which an entry of this time expires. The entries for a removed
+    /// site expire at once.
     fn expiry(&self, at: Timestamp, env: &Env<'_>) -> Timestamp {
-        // A restored log can have entries that were delivered since. They must wait for the cursors of the other site.
+        // A restored log can have entries that were delivered since. They must wait for the cursors
+        // of the other site.
         let at = env
             .options
             .sites
@@ -127,8 +133,9 @@ impl Outbox {
         );
     }
 
-    /// Removes the expired entries at the start of the backlog, and notes the first other one. `end` has the last number and
-    /// the totals at the time of the query, if all entries were written then.
+    /// Removes the expired entries at the start of the backlog, and notes the first other
+    /// one. `end` has the last number and the totals at the time of the query, if all entries
+    /// were written then.
     fn expire(&mut self, page: Entries, end: Option<(u64, Totals)>, step: &mut Step<'_, Self>) {
         let (mut log, mut writes, is_removed) = (self.log.clone(), vec![], self.is_removed(step));
         if log.confirmed >= log.last {
@@ -245,7 +252,8 @@ impl Outbox {
         ]
     }
 
-    /// Removes the confirmed entries whose replay period has ended. The period pauses while the link is down.
+    /// Removes the confirmed entries whose replay period has ended. The period pauses
+    /// while the link is down.
     fn age_confirmed(&mut self, step: &mut Step<'_, Self>) {
         if self
             .progress

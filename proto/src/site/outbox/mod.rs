@@ -1,7 +1,8 @@
-//! The outbox of one partition: it numbers the entries for another site and appends them to a log in the store.
+//! The outbox of one partition: it numbers the entries for another site and appends them to
+//! a log in the store.
 //!
-//! The machine holds positions and counters, but no backlog. A task on its node reads its [`Status`], sends the written entries,
-//! and passes on the confirmations of the other site.
+//! The machine holds positions and counters, but no backlog. A task on its node reads its
+//! [`Status`], sends the written entries, and passes on the confirmations of the other site.
 
 mod log;
 mod maintenance;
@@ -30,12 +31,14 @@ table! {
     /// The entries of an outbox. Each is a [`Header`] and a [`Content`].
     pub SITE_LOG: Log<Vec<u8>> = "site-log", Codec::BYTES,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
-    /// The producers of an outbox and the positions in its log. Without them, the whole log is sent again.
+    /// The producers of an outbox and the positions in its log. Without them, the whole
+    /// log is sent again.
     SITE_OUTBOX: Document<Log> = "site-outbox", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
 }
 
-/// The number of senders whose waiting bytes are counted. A further sender replaces the one with the fewest bytes.
+/// The number of senders whose waiting bytes are counted. A further sender replaces the one
+/// with the fewest bytes.
 const SENDERS_MAX: usize = 1_024;
 /// The number of newest entries that are read on loading. The newest readable one has the totals.
 const LOADED_ENTRIES: usize = 4;
@@ -48,7 +51,8 @@ pub struct Outbox {
     log: Log,
     /// Whether the last segment of the log began after the machine was loaded.
     has_producer: bool,
-    /// By the hash of a sender: an upper bound of its waiting bytes, and the number of its last entry.
+    /// By the hash of a sender: an upper bound of its waiting bytes, and the number
+    /// of its last entry.
     senders: BTreeMap<u64, (u64, u64)>,
     requests: Option<WaitingRequests>,
     #[serde(skip)]
@@ -69,7 +73,8 @@ pub struct WaitingRequests {
 /// The state that belongs to one owner. It is not replicated.
 #[derive(Debug, Default)]
 struct Progress {
-    /// All entries up to this number are in the store. `None`: writes of the previous owner are being repeated.
+    /// All entries up to this number are in the store. `None`: writes of the previous owner
+    /// are being repeated.
     written: Option<u64>,
     /// The last number of the previous owner.
     inherited: Option<u64>,
@@ -103,7 +108,8 @@ impl PartialEq for Progress {
 pub enum Input {
     /// Append an entry.
     Append(Append),
-    /// The other site has all entries up to this number. The number falls if that site was restored.
+    /// The other site has all entries up to this number. The number falls if that
+    /// site was restored.
     Confirmed(u64),
     /// The repair of the lost presence and room traffic of these slots begins.
     LossReported(Vec<Slot>),
@@ -336,7 +342,8 @@ impl Outbox {
         (self.site, self.partition)
     }
 
-    /// The positions in the log. `None`: the machine does not know yet which entries are in the store.
+    /// The positions in the log. `None`: the machine does not know yet which
+    /// entries are in the store.
     pub fn status(&self) -> Option<Status> {
         Some(self.log.status(self.progress.written?))
     }
@@ -381,7 +388,8 @@ impl Outbox {
         }
     }
 
-    /// The store joins the writes that wait for one slot, so a busy outbox writes many entries at once.
+    /// The store joins the writes that wait for one slot, so a busy outbox writes
+    /// many entries at once.
     fn append(&mut self, append: &Append, step: &mut Step<'_, Self>) {
         let (address, previous) = (self.address(), self.log.last);
         let mut writes = Vec::with_capacity(1);

@@ -258,7 +258,8 @@ fn a_restart_keeps_the_backlog_and_begins_a_new_producer() {
         status.position_of(&[at(new, newer), at(old, numbers[1])]),
         Some(newer)
     );
-    // This site was restored, and the peer has entries of the old producer that the store has forgotten.
+    // This site was restored, and the peer has entries of the old producer that the
+    // store has forgotten.
     assert_eq!(
         status.position_of(&[at(old, newer + 9), at(999, newer)]),
         Some(newer - 1)

@@ -1,6 +1,7 @@
 //! The frames between a visited site and the home site, for the stream of one client.
 //!
-//! A frame has one byte for its kind, four bytes for its length, and its content. The content of a control frame is JSON.
+//! A frame has one byte for its kind, four bytes for its length, and its content. The content of a
+//! control frame is JSON.
 
 use std::net::IpAddr;
 
@@ -17,7 +18,8 @@ const HEADER_BYTES: usize = 5;
 const DATA: u8 = 0;
 const CONTROL: u8 = 1;
 
-/// One frame of a relay. An unknown frame ends the relay, so a new variant needs a capability of the other site.
+/// One frame of a relay. An unknown frame ends the relay, so a new variant needs a capability
+/// of the other site.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RelayFrame {
@@ -32,13 +34,16 @@ pub enum RelayFrame {
     Login(String),
     /// From the home: the client must send the next element of its login.
     Continue,
-    /// From the home: the login has failed. The visited site handles the next attempt, which can name another account.
+    /// From the home: the login has failed. The visited site handles the next attempt, which can
+    /// name another account.
     Failed,
-    /// From the home: it reads and writes the rest of the stream. This takes effect only with a `<success/>`.
+    /// From the home: it reads and writes the rest of the stream. This takes effect only
+    /// with a `<success/>`.
     TakenOver,
     /// From the home: the client has enabled stream management.
     Managed,
-    /// To the home: the visited node ends the stream. Only the home knows where an element ends, so it writes the error.
+    /// To the home: the visited node ends the stream. Only the home knows where an element ends, so
+    /// it writes the error.
     End(StreamError),
     /// To the home: the client has disconnected.
     Disconnected,
@@ -58,7 +63,8 @@ pub struct RelayedClient {
 }
 
 impl RelayedClient {
-    /// Whether a home with these options limits the failed logins of the client. The visited site can only turn the limits on.
+    /// Whether a home with these options limits the failed logins of the client. The visited site
+    /// can only turn the limits on.
     pub fn is_rate_limited_at_home(&self, options: &Options) -> bool {
         self.is_rate_limited || options.limits_relayed_logins
     }
@@ -106,7 +112,8 @@ impl RelayFrame {
     /// The first frame of `bytes` with its size. `None`: the frame is incomplete.
     ///
     /// # Errors
-    /// The kind is unknown, a control frame is unreadable, or the frame exceeds [`FRAME_BYTES_MAX`].
+    /// The kind is unknown, a control frame is unreadable, or the frame exceeds
+    /// [`FRAME_BYTES_MAX`].
     pub fn read(bytes: &[u8]) -> Result<Option<(Self, usize)>, BadFrame> {
         let Some(([kind, length @ ..], rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
             return Ok(None);

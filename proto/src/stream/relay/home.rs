@@ -21,8 +21,8 @@ pub(in crate::stream) struct RelayedLogin {
 }
 
 impl Stream {
-    /// Continues the stream of a client that is connected to another site. `seed` is as in [`Stream::new`].
-    /// `None`: the domain is unknown, or the start tag cannot be read.
+    /// Continues the stream of a client that is connected to another site. `seed` is as in
+    /// [`Stream::new`]. `None`: the domain is unknown, or the start tag cannot be read.
     pub fn relayed(
         relayed: RelayedStream,
         visited: SiteId,

@@ -1,7 +1,9 @@
-//! Logins at another site than the account's home. The *visited* site ends TLS, and the home authenticates.
+//! Logins at another site than the account's home. The *visited* site ends TLS, and the
+//! home authenticates.
 //!
-//! The visited site passes on the elements of a login one at a time, and waits for the answer to each. So it still owns the
-//! stream after a failure. After a success it passes on all bytes unread.
+//! The visited site passes on the elements of a login one at a time, and waits for the
+//! answer to each. So it still owns the stream after a failure. After a success it passes
+//! on all bytes unread.
 
 mod frame;
 mod home;
@@ -26,16 +28,19 @@ use crate::site::{Location, SiteId};
 use crate::xml::reader::Reader;
 use crate::xml::{Build, el, writer};
 
-/// The bytes that are kept of an answer of the home: a WebSocket header and the start tag of `<success/>`.
+/// The bytes that are kept of an answer of the home: a WebSocket header and the start
+/// tag of `<success/>`.
 const ANSWER_BYTES_MAX: usize = 64;
 
 /// The effects of a stream that concern another site.
 #[derive(Debug)]
 pub enum RelayEffect {
-    /// Ask the home for the [`super::offered_hashes`] of the account, and answer with [`Input::Hashes`].
+    /// Ask the home for the [`super::offered_hashes`] of the account, and answer with
+    /// [`Input::Hashes`].
     FindHashes(SiteId, BareJid),
-    /// Connect to the home, and send [`RelayFrame::Open`] and this [`RelayFrame::Login`]. Answer with [`Input::Relay`] for
-    /// each control frame and for data before the takeover, or with [`Input::RelayLost`].
+    /// Connect to the home, and send [`RelayFrame::Open`] and this [`RelayFrame::Login`]. Answer
+    /// with [`Input::Relay`] for each control frame and for data before the takeover, or with
+    /// [`Input::RelayLost`].
     Connect(SiteId, Box<RelayedStream>, RelayFrame),
     /// Send this frame to the other site, after all earlier output.
     Send(RelayFrame),
@@ -75,7 +80,8 @@ impl RemoteLogin {
     }
 }
 
-/// Ends a stream that the home has claimed without a success, as after a stream error. The home gets no further input.
+/// Ends a stream that the home has claimed without a success, as after a stream error. The home
+/// gets no further input.
 fn end_relay(step: &mut StreamStep<'_>) -> State {
     send(RelayFrame::Disconnected, step);
     State::RelayEnding
@@ -140,7 +146,8 @@ impl Stream {
         matches!(self.state, State::Relayed | State::RelayEnding)
     }
 
-    /// Passes on all bytes if the home has taken over. The last WebSocket message of the login ends here first.
+    /// Passes on all bytes if the home has taken over. The last WebSocket message of the
+    /// login ends here first.
     pub(super) fn relay_bytes(&self, bytes: &mut &[u8], step: &mut StreamStep<'_>) -> bool {
         let relays = matches!(self.state, State::Relayed) && !self.is_in_message();
         if relays {
@@ -149,7 +156,8 @@ impl Stream {
         relays
     }
 
-    /// Performs the first step of an exchange here, unless the step names an account with another home.
+    /// Performs the first step of an exchange here, unless the step names an account
+    /// with another home.
     pub(super) fn route_login(
         &mut self,
         mut login: Box<LoginState>,
@@ -174,8 +182,8 @@ impl Stream {
         self.perform_sasl_step(login, next, step)
     }
 
-    /// Passes a login to the home of its account. Every obstacle is temporary, because a client discards its token after
-    /// `not-authorized`.
+    /// Passes a login to the home of its account. Every obstacle is temporary, because a client
+    /// discards its token after `not-authorized`.
     pub(super) fn relay_login(
         &mut self,
         login: &LoginState,
@@ -285,7 +293,8 @@ impl Stream {
         self.count_failure(false)
     }
 
-    /// Gives the stream to the home once it has asked for that and has written a success. With SASL2 the request can come first.
+    /// Gives the stream to the home once it has asked for that and has written a success. With
+    /// SASL2 the request can come first.
     fn check_takeover(&mut self, login: Box<RemoteLogin>, step: &mut StreamStep<'_>) -> State {
         match login
             .is_success(self.framing)

@@ -1,4 +1,5 @@
-//! Inbound streams of other servers. The peer authenticates its domain, then sends the stanzas of its users.
+//! Inbound streams of other servers. The peer authenticates its domain, then sends the
+//! stanzas of its users.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use minidom::Element;
@@ -165,7 +166,8 @@ impl Stream {
         Ok(State::Reopening)
     }
 
-    /// Counts a failed authentication. Attempts are limited, because each claim can make this node connect to another server.
+    /// Counts a failed authentication. Attempts are limited, because each claim can make this node
+    /// connect to another server.
     fn count_auth_failure(&mut self) -> Result<State, StreamError> {
         self.failures += 1;
         match self.failures >= FAILURES_MAX {
@@ -194,7 +196,8 @@ impl Stream {
         })
     }
 
-    /// Handles a dialback key. The authoritative server of the claimed domain must confirm it (XEP-0220 §2.2).
+    /// Handles a dialback key. The authoritative server of the claimed domain must confirm
+    /// it (XEP-0220 §2.2).
     fn handle_claim(
         &mut self,
         element: &Element,

@@ -1,8 +1,8 @@
-//! Streams between servers (RFC 6120). The peer authenticates its domain by a certificate (SASL EXTERNAL) or by dialback
-//! (XEP-0220).
+//! Streams between servers (RFC 6120). The peer authenticates its domain by a certificate (SASL
+//! EXTERNAL) or by dialback (XEP-0220).
 //!
-//! Each direction has a stream of its own, on which the side that opened it writes stanzas and the other one reads them. If both
-//! sides know XEP-0288, they use one stream for both directions.
+//! Each direction has a stream of its own, on which the side that opened it writes stanzas and the
+//! other one reads them. If both sides know XEP-0288, they use one stream for both directions.
 
 mod inbound;
 mod outbound;
@@ -72,7 +72,8 @@ pub(super) struct Server {
     claim: Option<DialbackClaim>,
     /// The number of the last written stanza at the previous idle timeout.
     written_at_last_idle: u32,
-    /// The size of the largest stanza that the other side accepts, if it has announced one (XEP-0478).
+    /// The size of the largest stanza that the other side accepts, if it has
+    /// announced one (XEP-0478).
     pub(super) bytes_max: Option<usize>,
 }
 
@@ -167,7 +168,8 @@ impl Stream {
         }
     }
 
-    /// Handles the idle timeout. An outgoing stream is closed if it wrote no stanza since the previous timeout.
+    /// Handles the idle timeout. An outgoing stream is closed if it wrote no stanza since
+    /// the previous timeout.
     pub(super) fn server_idle(&mut self, state: State, step: &mut StreamStep<'_>) -> State {
         let wrote = self.last_written().unwrap_or_default();
         let before = std::mem::replace(&mut self.server().written_at_last_idle, wrote);
@@ -177,7 +179,8 @@ impl Stream {
         state
     }
 
-    /// The peer has authenticated as `domain`. Asks the machine of that domain to accept the connection.
+    /// The peer has authenticated as `domain`. Asks the machine of that domain to
+    /// accept the connection.
     fn request_server_session(
         &mut self,
         domain: BareJid,
@@ -198,8 +201,8 @@ impl Stream {
         State::AwaitingDomain
     }
 
-    /// The machine of the domain has accepted the connection. Writes the dialback result, and enables stream management if it
-    /// was offered.
+    /// The machine of the domain has accepted the connection. Writes the dialback result, and
+    /// enables stream management if it was offered.
     pub(super) fn server_joined(&mut self, step: &mut StreamStep<'_>) {
         let server = self.server();
         if let Some(claim) = server.claim.take() {
@@ -251,7 +254,8 @@ pub(super) fn is_served(options: &Options, domain: &str) -> bool {
     options.host(domain).is_some() || options.component(domain).is_some()
 }
 
-/// Whether XEP-0288 is in use. Each site opens its own connections, and a peer that answered on all of them would lose the order.
+/// Whether XEP-0288 is in use. Each site opens its own connections, and a peer that answered on all
+/// of them would lose the order.
 fn may_be_bidirectional(options: &Options) -> bool {
     !options.sites.is_enabled()
 }
@@ -261,7 +265,8 @@ fn is_federated(options: &Options, domain: &BareJid) -> bool {
     domain.node().is_none() && options.remote(domain.as_str()) == Some(RemoteKind::Server)
 }
 
-/// Whether a name of a certificate matches. A wildcard stands for one whole label, the leftmost (RFC 9525 §6.3).
+/// Whether a name of a certificate matches. A wildcard stands for one whole label, the
+/// leftmost (RFC 9525 §6.3).
 pub fn matches_wildcard(pattern: &str, name: &str) -> bool {
     match pattern.strip_prefix("*.") {
         Some(parent) => name.split_once('.').is_some_and(|(_, rest)| rest == parent),
@@ -269,7 +274,8 @@ pub fn matches_wildcard(pattern: &str, name: &str) -> bool {
     }
 }
 
-/// The dialback key for the stream `id` from `from` to `to` (XEP-0185). All nodes compute the same key.
+/// The dialback key for the stream `id` from `from` to `to` (XEP-0185). All nodes
+/// compute the same key.
 pub(super) fn dialback_key(server_secret: &[u8], to: &str, from: &str, id: &str) -> String {
     let secret = HEXLOWER.encode(&crate::secret::derive(server_secret, "dialback"));
     HEXLOWER.encode(&Hash::Sha256.hmac(secret.as_bytes(), format!("{to} {from} {id}").as_bytes()))

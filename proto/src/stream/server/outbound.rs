@@ -1,4 +1,5 @@
-//! Streams that this server opens to others: to authenticate its domain, or to verify the claim of another server.
+//! Streams that this server opens to others: to authenticate its domain, or to verify the claim
+//! of another server.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use minidom::Element;
@@ -73,7 +74,8 @@ impl Stream {
                 self.disable_acks();
                 Ok(State::Open(jid))
             }
-            // The peer asks on this stream to verify a key of this server. XEP-0220 §2.6.1 permits no answer.
+            // The peer asks on this stream to verify a key of this server. XEP-0220 §2.6.1
+            // permits no answer.
             (state @ State::Open(_), "verify" | "result", ns::DIALBACK) => Ok(state),
             _ => Err(StreamCondition::UnsupportedStanzaType.into()),
         }

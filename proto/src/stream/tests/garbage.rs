@@ -1,4 +1,5 @@
-//! With any input, a stream neither panics nor continues after its end. The split of the bytes changes nothing.
+//! With any input, a stream neither panics nor continues after its end. The split of the
+//! bytes changes nothing.
 
 use proptest::prelude::*;
 
@@ -28,7 +29,8 @@ fn pieces() -> impl Strategy<Value = String> {
     prop::collection::vec(piece, 0..8).prop_map(|pieces| pieces.concat())
 }
 
-/// Plays a scene to its end, answers all requests, and returns all events. Written bytes may be split differently.
+/// Plays a scene to its end, answers all requests, and returns all events. Written bytes may be
+/// split differently.
 fn play(mut scene: Scene, chunks: &[&[u8]]) -> (String, Vec<String>) {
     let (mut written, mut events) = (String::new(), vec![]);
     for chunk in chunks {

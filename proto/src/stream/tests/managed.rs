@@ -122,7 +122,8 @@ fn confirmed_events_are_not_repeated() {
     }
 }
 
-/// Most clients say `<r/>` and `<a/>` alike, and that is read faster, if it comes whole; it means the same.
+/// Most clients say `<r/>` and `<a/>` alike, and that is read faster, if it comes whole;
+/// it means the same.
 #[test]
 fn acknowledgements_are_read_in_any_spelling_and_fragmentation() {
     let words = [
@@ -467,7 +468,8 @@ fn an_acknowledgement_of_too_much_says_how_many_there_were() {
     );
 }
 
-/// Elements that need no answer may be sent together with those that do (XEP-0305). Each waits for its turn.
+/// Elements that need no answer may be sent together with those that do (XEP-0305). Each
+/// waits for its turn.
 #[test]
 fn a_client_may_pipeline_its_requests() {
     let mut scene = Scene::on(Channel::Plain);

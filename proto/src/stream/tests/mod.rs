@@ -171,7 +171,8 @@ impl Scene {
         self.effects.remove(0)
     }
 
-    /// The stream has written nothing yet, and waits until the stanzas of the peer are safe. They are now.
+    /// The stream has written nothing yet, and waits until the stanzas of the peer are
+    /// safe. They are now.
     #[track_caller]
     fn becomes_safe(&mut self) {
         assert!(matches!(self.next(), Effect::AwaitSafe) && self.effects.is_empty());

@@ -1,4 +1,5 @@
-//! Two servers talk to each other: each is a stream of this module, and bytes go from one to the other.
+//! Two servers talk to each other: each is a stream of this module, and bytes go
+//! from one to the other.
 
 use super::*;
 use crate::federation::{Federation, Rules};
@@ -379,7 +380,8 @@ fn a_server_may_not_claim_names_without_end() {
     }
 }
 
-/// Two connected servers. With a certificate they use stream management. The called one has this limit in bytes.
+/// Two connected servers. With a certificate they use stream management. The called one has
+/// this limit in bytes.
 fn connected(has_certificate: bool, bytes_max: usize) -> (Side, Side) {
     let (mut caller, mut called) = (Side::caller(None), Side::called());
     called.scene.options.limits.stanza_bytes_max = bytes_max;
@@ -509,7 +511,8 @@ fn taken(side: &Side) -> usize {
     side.happened.iter().filter(is_stanza).count()
 }
 
-/// A server with stream management repeats what was not acknowledged. Any other one counts on its arrival.
+/// A server with stream management repeats what was not acknowledged. Any other one
+/// counts on its arrival.
 #[test]
 fn a_stanza_that_crosses_the_closing_tag_is_taken_only_without_stream_management() {
     let message = format!("<message from='a@{OURS}' to='b@{THEIRS}'/>");

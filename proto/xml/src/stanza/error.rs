@@ -19,7 +19,8 @@ pub struct StanzaError {
     pub text: Option<String>,
     /// An application condition: name and namespace (RFC 6120 §8.3.4).
     pub detail: Option<(String, String)>,
-    /// An attribute of the application condition: name and value. Only the node that writes the error has it.
+    /// An attribute of the application condition: name and value. Only the node that
+    /// writes the error has it.
     #[serde(skip)]
     pub attribute: Option<(&'static str, &'static str)>,
 }
@@ -134,9 +135,10 @@ impl ErrorType {
 const REPEATED_BYTES_MAX: usize = 8 * 1024;
 
 impl Stanza {
-    /// The part of a stanza that an error repeats (RFC 6120 §8.3.1). Large content is left out, because a client that
-    /// sends without reading would have to receive as much as it sends. Encrypted content is left out, because Gajim
-    /// would take the error for an old message and not show it.
+    /// The part of a stanza that an error repeats (RFC 6120 §8.3.1). Large content is left
+    /// out, because a client that sends without reading would have to receive as much as it
+    /// sends. Encrypted content is left out, because Gajim would take the error for an old
+    /// message and not show it.
     pub(super) fn without_bulk(&self) -> Self {
         let mut stanza = self.clone();
         if self.content_bytes() > REPEATED_BYTES_MAX {

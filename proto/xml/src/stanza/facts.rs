@@ -1,4 +1,5 @@
-//! Facts about the children of a stanza that routing needs. The reader collects them while it parses the stanza.
+//! Facts about the children of a stanza that routing needs. The reader collects them while it
+//! parses the stanza.
 
 use minidom::Element;
 use serde::{Deserialize, Serialize};
@@ -25,7 +26,8 @@ bitflags::bitflags! {
         const PRIVATE = 1 << 6;
         /// `<no-copy/>` of XEP-0334.
         const NO_COPY = 1 << 7;
-        /// `<no-store/>` of XEP-0334: no server stores the message, not even until the receiver connects.
+        /// `<no-store/>` of XEP-0334: no server stores the message, not even until the
+        /// receiver connects.
         const NO_STORE = 1 << 8;
         /// `<store/>` of XEP-0334.
         const STORE = 1 << 9;
@@ -41,9 +43,11 @@ bitflags::bitflags! {
         const DELAY = 1 << 14;
         /// `<error/>`.
         const ERROR = 1 << 15;
-        /// `<no-permanent-store/>` of XEP-0334: the message can wait for its receiver, but is not archived.
+        /// `<no-permanent-store/>` of XEP-0334: the message can wait for its receiver,
+        /// but is not archived.
         const NO_PERMANENT_STORE = 1 << 16;
-        /// An element that only describes the message or its processing, such as `<origin-id/>` of XEP-0359.
+        /// An element that only describes the message or its processing, such as
+        /// `<origin-id/>` of XEP-0359.
         const METADATA = 1 << 17;
         /// A request for a receipt or a marker (XEP-0184, XEP-0333).
         const RECEIPT_REQUEST = 1 << 18;
@@ -65,13 +69,15 @@ bitflags::bitflags! {
         const PUBSUB_EVENT = 1 << 26;
         /// `<c/>` of XEP-0115.
         const CAPS = 1 << 27;
-        /// Elements about occupants that only a room can add: `<occupant-id/>` (XEP-0421) and `<hats/>` (XEP-0317).
+        /// Elements about occupants that only a room can add: `<occupant-id/>` (XEP-0421) and
+        /// `<hats/>` (XEP-0317).
         const OCCUPANT = 1 << 28;
         /// `<retract/>` of XEP-0424.
         const RETRACT = 1 << 29;
         /// The internal element that names the user for whom a service sends the stanza.
         const AUTHOR = 1 << 30;
-        /// A child of another kind. The children of the facts from `ENCRYPTED` to `AMENDMENT` have this fact, too.
+        /// A child of another kind. The children of the facts from `ENCRYPTED` to `AMENDMENT`
+        /// have this fact, too.
         const OTHER = 1 << 31;
     }
 }
@@ -135,7 +141,8 @@ impl Facts {
         }
     }
 
-    /// The facts about a child whose name does not matter. All versions of a namespace have the same facts.
+    /// The facts about a child whose name does not matter. All versions of a namespace
+    /// have the same facts.
     fn of_namespace(child_ns: &str) -> Self {
         let content =
             match child_ns.trim_end_matches(|last: char| last.is_ascii_digit() || last == ':') {
@@ -179,7 +186,8 @@ impl Facts {
             .for_each(|grandchild| self.add_grandchild(facts, grandchild.name()));
     }
 
-    /// Adds the facts about an element with this name inside a child. `child` are the facts about that child.
+    /// Adds the facts about an element with this name inside a child. `child` are the
+    /// facts about that child.
     pub(crate) fn add_grandchild(&mut self, child: Self, name: &str) {
         match name {
             "payload" if child.contains(Self::KEY_TRANSPORT) => self.remove(Self::KEY_TRANSPORT),

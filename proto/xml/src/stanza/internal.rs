@@ -1,7 +1,8 @@
 //! Internal elements: those in a namespace that begins with [`ns::INTERNAL`], at any depth.
 //!
-//! Entities add them to stanzas for each other, and trust them. So the reader removes them from each stanza of a client,
-//! a component or another server, and streams write none. Nodes, sites and the store keep them.
+//! Entities add them to stanzas for each other, and trust them. So the reader removes them from
+//! each stanza of a client, a component or another server, and streams write none. Nodes, sites and
+//! the store keep them.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -16,7 +17,8 @@ static NAMESPACE: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(ns::I
 static CDATA_END: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("]]>"));
 
 impl Stanza {
-    /// The stanza for output, without the internal elements that [`crate::writer`] has written. The facts stay as they are.
+    /// The stanza for output, without the internal elements that [`crate::writer`] has written. The
+    /// facts stay as they are.
     ///
     /// This runs for each receiver, so it builds no tree. An ordinary stanza costs one search.
     pub fn without_internal(&self) -> Cow<'_, Self> {
@@ -57,7 +59,8 @@ impl Stanza {
     }
 }
 
-/// Whether the bytes begin with the start tag of an internal element. The writer puts `xmlns` directly after the name.
+/// Whether the bytes begin with the start tag of an internal element. The writer puts `xmlns`
+/// directly after the name.
 fn begins_internal(tag: &[u8]) -> bool {
     let name_end = tag
         .iter()

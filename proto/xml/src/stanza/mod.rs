@@ -1,7 +1,8 @@
 //! Stanzas: a parsed head, some facts for routing, and the children as unparsed bytes.
 //!
-//! Parsing XML is the largest cost of a chat server, so a stanza is parsed once, where it enters. Owners route, change
-//! and store it by its head. A tree of its children is built only for features that need one.
+//! Parsing XML is the largest cost of a chat server, so a stanza is parsed once, where it enters.
+//! Owners route, change and store it by its head. A tree of its children is built only for
+//! features that need one.
 
 pub mod error;
 mod facts;
@@ -25,7 +26,8 @@ pub use trace::Trace;
 use crate::Build;
 use crate::{ns, tree, writer};
 
-/// A message, presence or IQ. Clones share their content until one of them is changed, so cloning is cheap.
+/// A message, presence or IQ. Clones share their content until one of them is changed,
+/// so cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Stanza(Arc<Parts>);
 
@@ -69,8 +71,8 @@ pub struct Parts {
     /// The serialised children. Their default namespace is `jabber:client`.
     #[serde(with = "text")]
     pub inner: Bytes,
-    /// Identifies the stanza in the logs of all nodes that it passes. The receiving connection sets it; it is never
-    /// sent to clients.
+    /// Identifies the stanza in the logs of all nodes that it passes. The receiving connection sets
+    /// it; it is never sent to clients.
     pub trace: Trace,
     /// An additional field, for tests of upgrades.
     #[cfg(feature = "next-version")]
@@ -363,7 +365,8 @@ impl Stanza {
         self.to_element().remove_child(name, ns)
     }
 
-    /// The text of the first child of that name in `jabber:client`, for example `body`. Parses the children.
+    /// The text of the first child of that name in `jabber:client`, for example `body`.
+    /// Parses the children.
     pub fn child_text(&self, name: &str) -> Option<String> {
         self.child(name, ns::CLIENT).map(|child| child.text())
     }
@@ -372,8 +375,8 @@ impl Stanza {
     pub fn to_element(&self) -> Element {
         let mut bytes = Vec::with_capacity(self.inner.len() + 256);
         self.write_whole(&mut bytes);
-        // Stanzas were checked when they were received. If one were malformed all the same, an empty stanza would be
-        // better than a panic.
+        // Stanzas were checked when they were received. If one were malformed all the same, an
+        // empty stanza would be better than a panic.
         tree::parse_accepted(&bytes).unwrap_or_else(|| Element::bare(self.kind.name(), ns::CLIENT))
     }
 
@@ -448,8 +451,8 @@ impl Stanza {
         out.push(b'>');
     }
 
-    /// Whether the stanza is an answer itself, so that it must not be answered (RFC 6120 §8.3.1): an error or an IQ
-    /// result.
+    /// Whether the stanza is an answer itself, so that it must not be answered (RFC 6120 §8.3.1):
+    /// an error or an IQ result.
     #[inline]
     pub fn is_answer(&self) -> bool {
         matches!(
@@ -477,13 +480,14 @@ impl Stanza {
         reply
     }
 
-    /// The error for this stanza, addressed to its sender, with the original content (RFC 6120 §8.3.1). `None` if the
-    /// stanza is an answer itself.
+    /// The error for this stanza, addressed to its sender, with the original content
+    /// (RFC 6120 §8.3.1). `None` if the stanza is an answer itself.
     pub fn error(&self, error: impl Into<StanzaError>) -> Option<Self> {
         self.error_with(&error.into().to_element())
     }
 
-    /// The same error from another entity than the addressee. The `by` attribute names that entity (RFC 6120 §8.3.2).
+    /// The same error from another entity than the addressee. The `by` attribute names that entity
+    /// (RFC 6120 §8.3.2).
     pub fn error_by(&self, by: &BareJid, error: impl Into<StanzaError>) -> Option<Self> {
         self.error_with(&error.into().to_element().with("by", by.as_str()))
     }

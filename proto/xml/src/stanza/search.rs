@@ -1,12 +1,15 @@
-//! Searches the unparsed children of a stanza. A search costs much less than a tree, and can show that no tree is needed.
+//! Searches the unparsed children of a stanza. A search costs much less than a tree, and can show
+//! that no tree is needed.
 
 use super::Stanza;
 use crate::serialized;
 
 impl Stanza {
-    /// The bytes after the name of each start tag with this local name, at any depth and up to the end of the children.
+    /// The bytes after the name of each start tag with this local name, at any depth and up to the
+    /// end of the children.
     ///
-    /// No such tag is missed, because XML has no escapes in names. Text that looks like such a tag is included.
+    /// No such tag is missed, because XML has no escapes in names. Text that looks like such
+    /// a tag is included.
     pub fn tags<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a [u8]> {
         serialized::tags(&self.inner, name)
     }

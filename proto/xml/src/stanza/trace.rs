@@ -1,9 +1,10 @@
-//! A trace id that identifies a stanza and its errors in the logs of all nodes. It is never written to a stream.
+//! A trace id that identifies a stanza and its errors in the logs of all nodes. It is never
+//! written to a stream.
 
 use serde::{Deserialize, Serialize};
 
-/// A number that identifies a stanza in the logs. All traces compare as equal, because a trace is not part of the
-/// content.
+/// A number that identifies a stanza in the logs. All traces compare as equal, because a trace is
+/// not part of the content.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Trace(pub u64);
 

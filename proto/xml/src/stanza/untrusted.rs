@@ -10,10 +10,12 @@ use crate::limits::Bounds;
 use crate::stream::StreamError;
 
 impl Stanza {
-    /// Reads the stanza with the parser of streams, and replaces its facts and its payload. Builds no tree.
+    /// Reads the stanza with the parser of streams, and replaces its facts and its
+    /// payload. Builds no tree.
     ///
     /// # Errors
-    /// The XML is not exactly one stanza with this head, an address is not prepared, or the stanza exceeds a limit.
+    /// The XML is not exactly one stanza with this head, an address is not prepared, or the
+    /// stanza exceeds a limit.
     pub fn checked(mut self) -> Result<Self, StreamError> {
         if self.content_bytes() > Bounds::SITE.bytes_max() {
             return Err(Bounds::SITE.too_large());

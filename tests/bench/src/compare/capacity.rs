@@ -40,7 +40,8 @@ fn quota_percent<const PHASE: usize>(report: &Report) -> f64 {
     })
 }
 
-/// The rates of Muster by the number of nodes, relative to three nodes. The quotas make absolute rates meaningless.
+/// The rates of Muster by the number of nodes, relative to three nodes. The quotas make absolute
+/// rates meaningless.
 pub(super) fn plot(results: &Results) -> Option<String> {
     let rows = results
         .rows

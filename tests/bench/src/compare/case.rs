@@ -402,7 +402,8 @@ impl Case {
         matches!(self.work, Workload::Idle | Workload::Failover { .. })
     }
 
-    /// Whether the server is stopped after a run: it has lost a node, or the run has filled its archives.
+    /// Whether the server is stopped after a run: it has lost a node, or the run has
+    /// filled its archives.
     pub(super) fn ends_server(&self) -> bool {
         matches!(
             self.work,

@@ -38,7 +38,8 @@ pub(super) fn all(cases: &[Case], results: &Results) -> Vec<(&'static str, Strin
         .collect()
 }
 
-/// A group of bars for each case, each group to its own scale. A bar shows a median, and its label also has the range.
+/// A group of bars for each case, each group to its own scale. A bar shows a median, and its label
+/// also has the range.
 fn bars(
     cases: &[Case],
     results: &Results,

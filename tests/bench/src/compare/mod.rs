@@ -1,5 +1,6 @@
-//! Compares servers in one run. Each case runs on each server in turn (A B C A B C). The server and the load generator use separate
-//! cores, except in the cases `sizing` and `capacity`. The second gives each node a CPU quota.
+//! Compares servers in one run. Each case runs on each server in turn (A B C A B C). The server and
+//! the load generator use separate cores, except in the cases `sizing` and `capacity`. The second
+//! gives each node a CPU quota.
 
 mod capacity;
 mod case;
@@ -55,7 +56,8 @@ pub struct Options {
     /// Seconds that are measured in each run, after a third of that to warm up
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
-    /// Users of the cases real-use and sizing: a multiple of 20, or 4 to 19. The numbers of messages grow with it
+    /// Users of the cases real-use and sizing: a multiple of 20, or 4 to 19. The numbers of
+    /// messages grow with it
     #[arg(long, default_value_t = 200)]
     users: usize,
     /// Sessions that are held where memory is measured

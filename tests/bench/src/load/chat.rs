@@ -1,4 +1,5 @@
-//! Pairs of clients that exchange messages, either as fast as answers arrive (closed loop) or at a fixed rate (open loop).
+//! Pairs of clients that exchange messages, either as fast as answers arrive (closed loop) or at a
+//! fixed rate (open loop).
 
 use std::time::Duration;
 
@@ -21,8 +22,8 @@ const QUIET_MAX: Duration = Duration::from_secs(3);
 pub enum Pace {
     /// Each client has this many of its messages in progress.
     Closed(u32),
-    /// This many messages in a second, of all clients together, whether or not the server keeps up. Their latency counts
-    /// from when they should have been sent.
+    /// This many messages in a second, of all clients together, whether or not the server keeps up.
+    /// Their latency counts from when they should have been sent.
     Open(f64),
 }
 

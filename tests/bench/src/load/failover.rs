@@ -1,5 +1,5 @@
-//! Kills a node while sessions are held and exchange messages. Measures the time until all clients have their sessions
-//! again, and counts losses.
+//! Kills a node while sessions are held and exchange messages. Measures the time until all clients
+//! have their sessions again, and counts losses.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -39,7 +39,8 @@ struct FailoverPhase {
 }
 
 impl Failover {
-    /// Logs all clients in, warms up, kills the node, continues for the configured time, and waits for missing messages.
+    /// Logs all clients in, warms up, kills the node, continues for the configured time, and waits
+    /// for missing messages.
     ///
     /// # Errors The engine cannot be created.
     pub fn run(&self, parameters: &LoadParameters, targets: &Targets) -> anyhow::Result<Report> {

@@ -1,4 +1,5 @@
-//! Long-lived sessions that exchange messages in pairs at a fixed rate, and resume at another node when their connection breaks.
+//! Long-lived sessions that exchange messages in pairs at a fixed rate, and resume at another node
+//! when their connection breaks.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -27,7 +28,8 @@ pub enum Phase {
     Hold,
     /// Also exchange messages.
     Talk,
-    /// Exchange messages at this multiple of the rate. [`Phase::Talk`] keeps the last multiple, and discards these latencies.
+    /// Exchange messages at this multiple of the rate. [`Phase::Talk`] keeps the last multiple, and
+    /// discards these latencies.
     Calibrate(f64),
     /// Stop the load.
     End,
@@ -120,8 +122,8 @@ pub struct HeldSessions {
 }
 
 impl HeldSessions {
-    /// Holds `count` sessions, an even number; while they talk, they send `rate` messages of about `bytes` bytes in a second, all
-    /// together.
+    /// Holds `count` sessions, an even number; while they talk, they send `rate` messages of about
+    /// `bytes` bytes in a second, all together.
     #[must_use]
     pub fn new(
         parameters: &LoadParameters,

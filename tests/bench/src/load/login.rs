@@ -1,4 +1,5 @@
-//! A login storm: a fixed number of concurrent logins. Each connection closes as soon as its resource is bound.
+//! A login storm: a fixed number of concurrent logins. Each connection closes as soon as its
+//! resource is bound.
 
 use std::time::Duration;
 

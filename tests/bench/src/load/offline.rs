@@ -16,7 +16,8 @@ const IDLE_CPU_MAX: Duration = Duration::from_millis(20);
 const IDLE_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 const IDLE_WAIT_MAX: Duration = Duration::from_secs(20);
 const QUIET_MAX: Duration = Duration::from_secs(10);
-/// A sender splits its messages into this number of chunks. A ping after each chunk confirms that it was handled.
+/// A sender splits its messages into this number of chunks. A ping after each chunk confirms
+/// that it was handled.
 const CHUNKS: u32 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +54,8 @@ pub struct Offline {
 }
 
 impl Offline {
-    /// A load of `pairs` senders. Each sends `each` messages of about `bytes` bytes to a receiver that logs in later.
+    /// A load of `pairs` senders. Each sends `each` messages of about `bytes` bytes to a receiver
+    /// that logs in later.
     #[must_use]
     pub fn new(parameters: LoadParameters, pairs: usize, each: u64, bytes: usize) -> Self {
         let run = RunId::new();
@@ -194,7 +196,8 @@ impl Offline {
                 let quiet = now > self.last_received_at + QUIET_MAX;
                 if all || quiet {
                     self.fetched.0 = self.last_received_at.saturating_sub(self.since);
-                    // Work after the last message, such as removing stored messages, is part of the cost.
+                    // Work after the last message, such as removing stored messages,
+                    // is part of the cost.
                     if self.is_server_idle(now) || quiet {
                         self.fetched.1 = self.parameters.server.cpu().saturating_sub(self.busy);
                         return None;

@@ -1,4 +1,5 @@
-//! Measures the cost of presence broadcasts (RFC 6121 §4.4) in groups whose members are all contacts of each other.
+//! Measures the cost of presence broadcasts (RFC 6121 §4.4) in groups whose members are all
+//! contacts of each other.
 
 use std::time::Duration;
 
@@ -28,7 +29,8 @@ pub struct Groups {
     members: usize,
     ramp_up: RampUp,
     groups: Vec<Group>,
-    /// The number of subscriptions that each client still needs. `None` until its roster has arrived.
+    /// The number of subscriptions that each client still needs. `None` until its
+    /// roster has arrived.
     wanted: Vec<Option<usize>>,
     orders: Vec<SequenceChecker>,
     run: RunId,
@@ -44,7 +46,8 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// A load of `groups` groups with `members` clients each. The members of a group change their presence in turn.
+    /// A load of `groups` groups with `members` clients each. The members of a group change
+    /// their presence in turn.
     #[must_use]
     pub fn new(parameters: LoadParameters, groups: usize, members: usize) -> Self {
         let (count, run) = (groups * members, RunId::new());

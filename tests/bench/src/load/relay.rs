@@ -1,5 +1,5 @@
-//! A component (XEP-0114) that relays messages. A message for `user@relay` goes to the account `user`, from the sender's address at
-//! the relay.
+//! A component (XEP-0114) that relays messages. A message for `user@relay` goes to the account
+//! `user`, from the sender's address at the relay.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};

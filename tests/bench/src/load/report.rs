@@ -36,7 +36,8 @@ pub struct Report {
     pub sent_per_second: Option<f64>,
     /// CPU time of the server for one unit, in microseconds.
     pub server_cpu_us: f64,
-    /// CPU time of the server for a message that was stored before and is handed over, in microseconds.
+    /// CPU time of the server for a message that was stored before and is handed
+    /// over, in microseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fetch_cpu_us: Option<f64>,
     /// Stored messages that are handed over in a second.
@@ -51,8 +52,8 @@ pub struct Report {
     /// Stanzas that all clients received for one unit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stanzas: Option<f64>,
-    /// Bytes that the server stored for one unit of a phase, and otherwise for each archived message. A message between two accounts
-    /// is archived twice.
+    /// Bytes that the server stored for one unit of a phase, and otherwise for each archived
+    /// message. A message between two accounts is archived twice.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stored_bytes: Option<f64>,
     /// Bytes between the nodes for one unit.

@@ -51,7 +51,8 @@ pub struct Rooms {
 }
 
 impl Rooms {
-    /// Fills `rooms` rooms of `conference` with `occupants` each; in each room `window` messages are in progress.
+    /// Fills `rooms` rooms of `conference` with `occupants` each; in each room `window`
+    /// messages are in progress.
     #[must_use]
     pub fn new(
         parameters: LoadParameters,
@@ -125,7 +126,8 @@ impl Rooms {
         clients.send(id, stanza.as_bytes());
     }
 
-    /// The first occupant accepts the default configuration (XEP-0045 §10.1.2). Then the others enter.
+    /// The first occupant accepts the default configuration (XEP-0045 §10.1.2).
+    /// Then the others enter.
     fn entered(&mut self, id: ClientId, clients: &mut Clients) {
         self.places[id] = Entry::Inside;
         self.inside += 1;

@@ -15,7 +15,8 @@ const FACTOR_MAX: f64 = 1024.0;
 /// The search ends when a rate that is not carried exceeds a carried one by at most this factor.
 const PRECISION: f64 = 1.1;
 
-/// Measures the capacity, and sets the rate of the generators to a percentage of it. Returns both, in messages a second.
+/// Measures the capacity, and sets the rate of the generators to a percentage of it. Returns both,
+/// in messages a second.
 pub(super) fn calibrate(
     options: &Options,
     percent: u8,
@@ -30,12 +31,14 @@ pub(super) fn calibrate(
     Ok((capacity * options.rate, factor * options.rate))
 }
 
-/// The messages that have not arrived, as seconds of the rate. By Little's law this is their mean latency.
+/// The messages that have not arrived, as seconds of the rate. By Little's law this is
+/// their mean latency.
 pub(super) fn backlog_seconds(status: &Status, rate: f64) -> f64 {
     status.sent.saturating_sub(status.delivered) as f64 / rate
 }
 
-/// Whether a multiple of a rate is carried: the generators send it, and the backlog ends within one second.
+/// Whether a multiple of a rate is carried: the generators send it, and the backlog ends
+/// within one second.
 fn trial(fleet: &mut Fleet, rate: f64, factor: f64) -> anyhow::Result<bool> {
     let (rate, began, before) = (rate * factor, Instant::now(), fleet.status()?.sent);
     fleet.set_phase(Phase::Calibrate(factor))?;

@@ -134,7 +134,8 @@ impl<'a> Cluster<'a> {
             .context("the added node is not ready")
     }
 
-    /// Writes to a sample of the rooms of sleeping phones. Fails unless each occupant gets a notification, and no phone got one before.
+    /// Writes to a sample of the rooms of sleeping phones. Fails unless each occupant gets a
+    /// notification, and no phone got one before.
     pub(super) fn check_sleepers(&self) -> anyhow::Result<()> {
         let (options, groups) = (self.options, self.options.sleepers / MEMBERS);
         let arrived = || self.push_service.notifications.load(Ordering::Relaxed);
@@ -167,8 +168,8 @@ impl Drop for Cluster<'_> {
     }
 }
 
-/// Returns a backup with the accounts that get sessions, the sleeping accounts, and one guest. A separate node creates one group
-/// of each through XMPP, and the others are copies.
+/// Returns a backup with the accounts that get sessions, the sleeping accounts, and one guest. A
+/// separate node creates one group of each through XMPP, and the others are copies.
 fn create_accounts(options: &Options, program: &Path, dir: &Path) -> anyhow::Result<PathBuf> {
     let (users, first_sleeper) = (&options.users, options.first_sleeper());
     let (size, guest) = (

@@ -1,4 +1,5 @@
-//! Multiplies the accounts and rooms of a backup. Restoring the result is much cheaper than creating each account through XMPP.
+//! Multiplies the accounts and rooms of a backup. Restoring the result is much cheaper than
+//! creating each account through XMPP.
 //!
 //! A copy differs from its original only in the numbers of names such as `user000017` and `room3`.
 //! `node/admin/src/backup/format.rs` describes the format.
@@ -33,7 +34,8 @@ pub(super) fn multiply(backup: &[u8], groups: &[Group]) -> anyhow::Result<Vec<u8
         *items.first().context("the backup has no header")?,
         0,
     )?;
-    // The names in this index have a hash of the address. Nodes build it from the plain list of older backups.
+    // The names in this index have a hash of the address. Nodes build it from the plain
+    // list of older backups.
     for (_, parts) in items
         .iter_mut()
         .filter(|(_, parts)| parts[0] == b"sleeping-by-slot")

@@ -38,7 +38,8 @@ pub(super) struct FleetResults {
 }
 
 impl Fleet {
-    /// Starts a process for each generator. The commands in `via` are used in turn; without any, this program starts itself.
+    /// Starts a process for each generator. The commands in `via` are used in turn; without any,
+    /// this program starts itself.
     pub(super) fn start(parts: &[Generator], via: &[String]) -> anyhow::Result<Self> {
         let program = std::env::current_exe()?;
         let mut fleet = Self {

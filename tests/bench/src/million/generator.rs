@@ -1,5 +1,5 @@
-//! One of the processes that hold the sessions. It reads commands from standard input, and reports its state on
-//! standard output once a second.
+//! One of the processes that hold the sessions. It reads commands from standard input, and reports
+//! its state on standard output once a second.
 
 use std::io::{BufRead, Write as _};
 use std::net::SocketAddr;
@@ -126,10 +126,12 @@ impl Generator {
         }
     }
 
-    /// Reads a generator from the first line of standard input, and follows the phases in the further lines. All lines are JSON.
+    /// Reads a generator from the first line of standard input, and follows the phases in the
+    /// further lines. All lines are JSON.
     ///
     /// # Errors
-    /// The first line is invalid, the users cannot be prepared, or standard output cannot be written.
+    /// The first line is invalid, the users cannot be prepared, or standard output
+    /// cannot be written.
     pub fn serve() -> anyhow::Result<()> {
         let mut line = String::new();
         std::io::stdin().read_line(&mut line)?;

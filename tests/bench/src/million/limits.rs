@@ -22,8 +22,8 @@ const NODE_KIB: usize = 40_000;
 
 /// From this number of sessions on, the backlog and the page cache are checked too.
 const LARGE_RUN_SESSIONS_MIN: usize = 100_000;
-/// The loopback backlog needs one packet for this number of sessions. The kernel sends thousands of keepalive probes at once, and
-/// closes a connection after four dropped probes.
+/// The loopback backlog needs one packet for this number of sessions. The kernel sends thousands of
+/// keepalive probes at once, and closes a connection after four dropped probes.
 const SESSIONS_PER_PACKET: usize = 8;
 
 /// How the sessions are divided.
@@ -168,8 +168,8 @@ impl OsLimits {
     }
 }
 
-/// Free memory including the page cache. `MemAvailable` is too high, because it counts half of the sockets' kernel memory as
-/// reclaimable.
+/// Free memory including the page cache. `MemAvailable` is too high, because it counts half of the
+/// sockets' kernel memory as reclaimable.
 pub(super) fn free_kib() -> usize {
     ["MemFree", "Buffers", "Cached"]
         .into_iter()

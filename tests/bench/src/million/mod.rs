@@ -1,7 +1,8 @@
-//! Long runs with up to millions of sessions, which several generator processes hold while messages flow.
+//! Long runs with up to millions of sessions, which several generator processes hold
+//! while messages flow.
 //!
-//! Without a target, the run starts nodes on this machine, ends one of them and adds another. It fails if anything is lost,
-//! or if the cluster does not recover.
+//! Without a target, the run starts nodes on this machine, ends one of them and adds another. It
+//! fails if anything is lost, or if the cluster does not recover.
 
 mod capacity;
 mod cluster;
@@ -40,7 +41,8 @@ const PRINT_EVERY: u32 = 10;
 const STALL_MAX: Duration = Duration::from_secs(180);
 /// The time in which an ending node must close its first or its next connection.
 const CLOSE_PAUSE_MAX: Duration = Duration::from_secs(600);
-/// The time limit for the recovery from the death of a node. The server ends a session that has been away for this time.
+/// The time limit for the recovery from the death of a node. The server ends a session that has
+/// been away for this time.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(600);
 /// A message that has not arrived this long after the last one counts as lost.
 const QUIET_MAX: Duration = Duration::from_secs(30);
@@ -61,7 +63,8 @@ pub struct Options {
     /// Messages in a second, all together
     #[arg(long, default_value_t = 1_000.0)]
     rate: f64,
-    /// Measure the highest rate without a fault, beginning at --rate, and then send this percentage of it
+    /// Measure the highest rate without a fault, beginning at --rate, and then send
+    /// this percentage of it
     #[arg(long, conflicts_with = "phones", value_parser = clap::value_parser!(u8).range(1..=100))]
     capacity_percent: Option<u8>,
     #[command(flatten)]
@@ -72,7 +75,8 @@ pub struct Options {
     /// Processes of that server on this machine, whose time and memory are measured
     #[arg(long, value_delimiter = ',', requires = "target")]
     pids: Vec<u32>,
-    /// A command that starts this program on another machine, such as "ssh load1 muster-bench"; can be repeated
+    /// A command that starts this program on another machine, such as "ssh load1
+    /// muster-bench"; can be repeated
     #[arg(long, requires = "target")]
     via: Vec<String>,
     /// Further accounts, each with a sleeping phone in five rooms of 20
@@ -137,7 +141,8 @@ impl Options {
         Ok(())
     }
 
-    /// Divides the sessions among `count` generators. Users write only to users of their own generator.
+    /// Divides the sessions among `count` generators. Users write only to users of
+    /// their own generator.
     fn parts(&self, count: usize, targets: &[SocketAddr]) -> Vec<Generator> {
         let (group, mut users) = (self.users.group_sessions(self.sessions), self.users.clone());
         users.prepared |= self.target.is_empty();
@@ -172,7 +177,8 @@ impl Options {
 /// Runs the benchmark.
 ///
 /// # Errors
-/// A limit is too low, something cannot be started, the run was interrupted, or a session or a message was lost.
+/// A limit is too low, something cannot be started, the run was interrupted, or a session or
+/// a message was lost.
 pub fn run(options: &Options) -> anyhow::Result<()> {
     let (machine, sessions, group) = (
         OsLimits::this(),
@@ -306,7 +312,8 @@ impl MillionRun<'_> {
         ))
     }
 
-    /// Kills or drains the last node, and waits until its clients are back and the other nodes carry the rate.
+    /// Kills or drains the last node, and waits until its clients are back and the other
+    /// nodes carry the rate.
     fn end_node(
         &self,
         nodes: &Nodes,
@@ -343,7 +350,8 @@ impl MillionRun<'_> {
             "the end of the node has closed only {broken} connections"
         );
         outcome.back_seconds = began.elapsed().as_secs_f64();
-        // The server holds back messages for inactive phones, so their backlog says nothing about its load.
+        // The server holds back messages for inactive phones, so their backlog says
+        // nothing about its load.
         let is_prompt = |status: &Status| {
             self.options.users.phones || capacity::backlog_seconds(status, outcome.rate) <= 1.0
         };
@@ -357,7 +365,8 @@ impl MillionRun<'_> {
     }
 }
 
-/// Polls the generators until `done` holds, and prints the progress. Fails if the run makes no progress.
+/// Polls the generators until `done` holds, and prints the progress. Fails if the run
+/// makes no progress.
 fn wait(
     fleet: &mut Fleet,
     what: &str,

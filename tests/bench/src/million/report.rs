@@ -168,7 +168,8 @@ impl Outcome {
         self.silent_generators = found.silent;
     }
 
-    /// Fails if a session or a message was lost, or a thread has more than this percentage of its process.
+    /// Fails if a session or a message was lost, or a thread has more than this
+    /// percentage of its process.
     pub(super) fn check(&self, thread_percent_max: f64) -> anyhow::Result<()> {
         let Status {
             ended,

@@ -84,7 +84,8 @@ pub(super) struct TwoSites {
 }
 
 impl TwoSites {
-    /// Starts the sites. The accounts before `remote` live at the first site. Those in `remote` alternate between both.
+    /// Starts the sites. The accounts before `remote` live at the first site. Those in `remote`
+    /// alternate between both.
     pub(super) fn start(config: &TestbedConfig, remote: Range<usize>) -> anyhow::Result<Self> {
         let wan = Wan::open(2)?;
         let sites = [
@@ -121,7 +122,8 @@ pub(super) fn processes(clusters: &[Testbed]) -> Processes {
     )
 }
 
-/// An engine whose clients use these accounts and connect to the clusters in turn, and the parameters of a load for it.
+/// An engine whose clients use these accounts and connect to the clusters in turn, and the
+/// parameters of a load for it.
 pub(super) fn clients(
     clusters: &[Testbed],
     numbers: Range<usize>,
@@ -155,7 +157,8 @@ pub(super) fn clients(
     ))
 }
 
-/// Measures pairs in which the first client writes to the second. With two clusters, each pair has a client at each.
+/// Measures pairs in which the first client writes to the second. With two clusters, each pair
+/// has a client at each.
 pub(super) fn chat(
     clusters: &[Testbed],
     numbers: Range<usize>,

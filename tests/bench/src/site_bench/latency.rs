@@ -18,7 +18,8 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<Row>> {
     for run in 0..usize::from(options.runs) {
         two.wan
             .set_round_trip(0, 1, ROUND_TRIPS[run % ROUND_TRIPS.len()]);
-        // The order alternates, so that a trend in the load of the machine affects both sides alike.
+        // The order alternates, so that a trend in the load of the machine
+        // affects both sides alike.
         let mut sides = [(&lone, &mut alone), (&two.sites[0], &mut at_site)];
         sides.rotate_left(run % 2);
         for (cluster, reports) in sides {

@@ -1,4 +1,5 @@
-//! The memory of the home registry: a site without accounts of its own learns those of another site.
+//! The memory of the home registry: a site without accounts of its own learns
+//! those of another site.
 
 use std::time::Duration;
 

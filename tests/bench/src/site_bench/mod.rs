@@ -36,7 +36,8 @@ pub struct Options {
     /// Messages in a second while latency is measured
     #[arg(long, default_value_t = 200.0)]
     rate: f64,
-    /// Accounts in the home registry whose memory is measured; 0 leaves this out. It needs redis-server
+    /// Accounts in the home registry whose memory is measured; 0 leaves this out. It
+    /// needs redis-server
     #[arg(long, default_value_t = 200_000)]
     addresses: usize,
     /// Idle sessions whose memory is compared with that of --other
@@ -72,7 +73,8 @@ impl Row {
     }
 }
 
-/// Measures everything, and prints each line of a Markdown table as soon as it is known. `sites.md` gets the whole table.
+/// Measures everything, and prints each line of a Markdown table as soon as it is known. `sites.md`
+/// gets the whole table.
 ///
 /// # Errors
 /// A cluster does not start, a client fails, or a message is lost.

@@ -12,7 +12,8 @@ use crate::load::Pace;
 
 /// The senders have so many accounts that their rate limits do not matter.
 const CLIENTS: usize = 400;
-/// Messages in progress for each sender. With a delay of 75 ms, the load can offer 32,000 messages a second.
+/// Messages in progress for each sender. With a delay of 75 ms, the load can offer 32,000
+/// messages a second.
 const WINDOW: u32 = 12;
 const MESSAGES_PER_SECOND_MIN: f64 = 5000.0;
 
@@ -57,7 +58,8 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// The bytes that one connection through the proxy carries in a second, with the longest round trip.
+/// The bytes that one connection through the proxy carries in a second, with the
+/// longest round trip.
 fn proxy_capacity() -> anyhow::Result<f64> {
     const BYTES: usize = 128 * 1024 * 1024;
     let (wan, sink) = (Wan::open(2)?, TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?);

@@ -1,4 +1,5 @@
-//! The steps of a login (RFC 6120 §4 to §7). Each is a separate method, so that a scene can deviate from them.
+//! The steps of a login (RFC 6120 §4 to §7). Each is a separate method, so that a scene can
+//! deviate from them.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use muster_xml::{Element, ns};
@@ -41,8 +42,8 @@ impl Client {
         features
     }
 
-    /// Logs in with a mechanism: PLAIN, EXTERNAL, ANONYMOUS, or SCRAM. A channel is bound with the named type, as `-PLUS`
-    /// wants it.
+    /// Logs in with a mechanism: PLAIN, EXTERNAL, ANONYMOUS, or SCRAM. A channel is bound with the
+    /// named type, as `-PLUS` wants it.
     pub fn log_in(
         &mut self,
         mechanism: &str,
@@ -61,7 +62,8 @@ impl Client {
         self.outcome()
     }
 
-    /// Logs in with PLAIN and opens the second stream; yields the features that the server offers then.
+    /// Logs in with PLAIN and opens the second stream; yields the features that the
+    /// server offers then.
     ///
     /// # Panics
     /// The server does not let the user in.

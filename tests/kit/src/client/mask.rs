@@ -1,5 +1,5 @@
-//! Isolates scenes that share a server. Each scene has its own suffix for localparts, so its `romeo@montague.lit` is a separate
-//! account.
+//! Isolates scenes that share a server. Each scene has its own suffix for localparts, so its
+//! `romeo@montague.lit` is a separate account.
 
 /// The names of the domains of every stage. `verona.lit` permits anonymous logins and registration.
 pub const DOMAINS: [&str; 3] = ["montague.lit", "capulet.lit", "verona.lit"];
@@ -11,8 +11,8 @@ pub struct LocalpartSuffix(String);
 impl LocalpartSuffix {
     /// The mask of the scene of this number.
     pub fn of(number: usize) -> Self {
-        // Tildes are allowed in localparts and rare elsewhere. The text ends with a digit, which right-to-left names
-        // permit.
+        // Tildes are allowed in localparts and rare elsewhere. The text ends with a digit, which
+        // right-to-left names permit.
         Self(format!("~{number:05}"))
     }
 

@@ -115,7 +115,8 @@ impl Client {
         self.heard.clear();
     }
 
-    /// A user's name as the server knows it, for text without an `@`, which is not masked automatically.
+    /// A user's name as the server knows it, for text without an `@`, which is not
+    /// masked automatically.
     pub fn real_name(&self, user: &str) -> String {
         self.mask.name(user)
     }

@@ -1,4 +1,5 @@
-//! The client's side of SCRAM (RFC 5802), with OpenSSL's functions, so that the server is not checked with its own code.
+//! The client's side of SCRAM (RFC 5802), with OpenSSL's functions, so that the server is not
+//! checked with its own code.
 
 use std::collections::HashMap;
 
@@ -22,8 +23,8 @@ pub struct Scram {
 impl Scram {
     /// The client's side of `SCRAM-SHA-1` or `SCRAM-SHA-256`, with or without `-PLUS`.
     ///
-    /// `binding` is the name and data of a channel binding. Named `y` the client only says that it could have bound the
-    /// channel, had the server offered it.
+    /// `binding` is the name and data of a channel binding. Named `y` the client only says that it
+    /// could have bound the channel, had the server offered it.
     pub fn new(
         mechanism: &str,
         user: &str,

@@ -1,4 +1,5 @@
-//! The client for tests that search the server's output as text. One connection is read either as text or as elements.
+//! The client for tests that search the server's output as text. One connection is read either as
+//! text or as elements.
 
 use std::net::SocketAddr;
 use std::time::Instant;

@@ -1,7 +1,8 @@
-//! Clients without I/O that check a wall and unread counts. The simulation and `muster-chaos` run them under their faults.
+//! Clients without I/O that check a wall and unread counts. The simulation and `muster-chaos` run
+//! them under their faults.
 //!
-//! A wall separates two shared groups. Each group has a room, a user who writes, and a user who reads and asks for the counts.
-//! All four users keep trying to reach the other group.
+//! A wall separates two shared groups. Each group has a room, a user who writes, and a user who
+//! reads and asks for the counts. All four users keep trying to reach the other group.
 
 mod unread;
 mod wall;
@@ -9,7 +10,8 @@ mod wall;
 use unread::UnreadProbe;
 use wall::WallProbe;
 
-/// The ids of the groups, and the names of their rooms. The groups must see each other, so that the wall separates contacts.
+/// The ids of the groups, and the names of their rooms. The groups must see each other, so that the
+/// wall separates contacts.
 pub const GROUPS: [&str; 2] = ["east", "west"];
 /// The number of users. User `n` is in the group `n / 2`, and reads if `n` is odd.
 pub const USERS: usize = 4;
@@ -32,7 +34,8 @@ pub struct PlatformProbe {
 }
 
 impl PlatformProbe {
-    /// The probe of one user. `addresses` has the full JIDs of all users, and `conference` is the service of rooms.
+    /// The probe of one user. `addresses` has the full JIDs of all users, and `conference` is
+    /// the service of rooms.
     pub fn new(user: usize, addresses: &[String; USERS], conference: &str) -> Self {
         let colleague = bare(&addresses[user ^ 1]).to_owned();
         let room = format!("{}@{conference}", GROUPS[user / 2]);
@@ -77,7 +80,8 @@ impl PlatformProbe {
         stanzas
     }
 
-    /// The next request for the final state. Call it at intervals after all messages have arrived, until [`Self::is_done`].
+    /// The next request for the final state. Call it at intervals after all messages have arrived,
+    /// until [`Self::is_done`].
     pub fn query_final_state(&mut self) -> Option<String> {
         self.unread.as_mut()?.query_final_state()
     }

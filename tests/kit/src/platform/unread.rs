@@ -1,6 +1,7 @@
 //! A user who reads a chat and a room, and keeps asking for the unread counts (XEP-0430).
 //!
-//! In the end the user reads both archives. Each list must have counted the texts between the read position and its last message.
+//! In the end the user reads both archives. Each list must have counted the texts between the read
+//! position and its last message.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,7 +74,8 @@ pub(super) struct UnreadProbe {
     conversations: [Conversation; 2],
     lists: Vec<List>,
     session: usize,
-    /// A request has no answer yet. The user sends nothing meanwhile, so each list has one right read position.
+    /// A request has no answer yet. The user sends nothing meanwhile, so each list has one
+    /// right read position.
     is_waiting: bool,
     /// The ids of refused stanzas.
     refused: BTreeSet<String>,
@@ -115,7 +117,8 @@ impl UnreadProbe {
         }
     }
 
-    /// Reads by a marker (XEP-0333), a published position (XEP-0490) or a reply. The first two leave the newest text unread.
+    /// Reads by a marker (XEP-0333), a published position (XEP-0490) or a reply. The first two
+    /// leave the newest text unread.
     fn mark_read(&mut self, round: usize) -> Option<String> {
         let conversation = &mut self.conversations[round % 2];
         let Conversation {

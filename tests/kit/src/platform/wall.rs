@@ -1,4 +1,5 @@
-//! A user who tries each way to the other group. Its stanzas and its profile contain the id of its own group in brackets.
+//! A user who tries each way to the other group. Its stanzas and its profile contain the id of its
+//! own group in brackets.
 
 use super::{GROUPS, MUC, PUBSUB, USERS, archive_query, attribute, bare, iq, message, publication};
 
@@ -112,7 +113,8 @@ impl WallProbe {
             self.crossings
                 .push(format!("{} receives {xml}", self.addresses[self.user]));
         }
-        // A new room waits for its configuration (XEP-0045 §10.1.2). A persistent room keeps the messages of both groups.
+        // A new room waits for its configuration (XEP-0045 §10.1.2). A persistent room keeps the
+        // messages of both groups.
         (from == self.lobby && xml.contains("code='201'")).then(|| {
             let field = "<field var='muc#roomconfig_persistentroom'><value>1</value></field>";
             let form = format!("<x xmlns='jabber:x:data' type='submit'>{field}</x>");

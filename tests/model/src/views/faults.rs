@@ -20,7 +20,8 @@ const ROUND_MAX: u32 = START + 8 * SECOND;
 /// A fault. Each `usize` is a node, or the store at one end of a cut or a stall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Fault {
-    /// The process dies, and its port refuses connections. The repair starts a new process of that name.
+    /// The process dies, and its port refuses connections. The repair starts a new
+    /// process of that name.
     Crash(usize),
     /// The process stands still, while its clock runs.
     Pause(usize),
@@ -145,7 +146,8 @@ impl World {
         }
     }
 
-    /// Between rounds, a fault can affect each node and link. Within a round, it affects the next message.
+    /// Between rounds, a fault can affect each node and link. Within a round, it
+    /// affects the next message.
     fn possible_faults(&self) -> Vec<Fault> {
         let of_node = |node| [Fault::Crash(node), Fault::Pause(node), Fault::Isolate(node)];
         let live = || (0..self.nodes.len()).filter(|node| !self.nodes[*node].has_ended);

@@ -1,4 +1,5 @@
-//! Connections and pings, in place of `cluster/src/link/`. A connection delivers its frames in order.
+//! Connections and pings, in place of `cluster/src/link/`. A connection delivers
+//! its frames in order.
 
 use std::mem::take;
 use std::time::Duration;
@@ -105,7 +106,8 @@ impl World {
         }
     }
 
-    /// Closes one end of a link. The peer can still read earlier frames, unless a fault of the network has delayed them.
+    /// Closes one end of a link. The peer can still read earlier frames, unless a fault of the
+    /// network has delayed them.
     pub fn disconnect(&mut self, node: usize, peer: usize) {
         if !take(&mut self.nodes[node].links[peer].is_up) {
             return;

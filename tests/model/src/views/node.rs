@@ -1,4 +1,5 @@
-//! Passes inputs to the server's [`Membership`] and performs its effects, in place of `cluster/src/driver.rs`.
+//! Passes inputs to the server's [`Membership`] and performs its effects, in place of
+//! `cluster/src/driver.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,7 +101,8 @@ impl World {
         );
     }
 
-    /// Tells a node what its link and gossip know about a peer. Gossip passes at once, also through a third node.
+    /// Tells a node what its link and gossip know about a peer. Gossip passes at once, also
+    /// through a third node.
     pub fn refresh_peer(&mut self, node: usize, peer: usize) {
         let relays = |via| self.runs(via) && self.is_open(node, via) && self.is_open(via, peer);
         let gossiped = self.bounds.has_gossip.then(|| {

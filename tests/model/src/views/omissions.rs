@@ -1,4 +1,5 @@
-//! Omits rules that lie inside the server's state machine, by changing an input, its time or the published lease.
+//! Omits rules that lie inside the server's state machine, by changing an input, its time or
+//! the published lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +37,8 @@ impl World {
         }
     }
 
-    /// Whether the input changes the voters and adds no member. Backdating would make a new member seem silent.
+    /// Whether the input changes the voters and adds no member. Backdating would make a new
+    /// member seem silent.
     fn changes_only_voters(&self, node: usize, input: &Input) -> bool {
         let mut trial = (*self.nodes[node].membership).clone();
         trial.handle(input.clone(), self.now(node), &mut Vec::new());
@@ -49,7 +51,8 @@ impl World {
                 .all(|member| old.member_of(member.incarnation).is_some())
     }
 
-    /// Handles an input at time zero: no lease has expired then, and a wait that begins then ends too early.
+    /// Handles an input at time zero: no lease has expired then, and a wait that begins
+    /// then ends too early.
     fn handle_backdated(&mut self, node: usize, input: Input) -> Vec<Effect> {
         let now = self.now(node);
         let membership = Arc::make_mut(&mut self.nodes[node].membership);

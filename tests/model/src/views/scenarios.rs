@@ -19,7 +19,8 @@ const TWO: Views = Views {
 };
 const THREE: Views = Views { nodes: 3, ..TWO };
 
-/// Node 0 holds the store's vote when node 2 becomes the third voter. Nodes 1 and 2 then remove it without that vote.
+/// Node 0 holds the store's vote when node 2 becomes the third voter. Nodes 1 and 2 then remove it
+/// without that vote.
 const KEY_BEFORE_THIRD_VOTER: Script = &[
     (Join, 0..=0),
     (Fail(Stall(2, STORE)), 1..=3),
@@ -28,7 +29,8 @@ const KEY_BEFORE_THIRD_VOTER: Script = &[
     (Fail(Cut(0, STORE)), 8..=9),
     (Repair(Stall(2, STORE)), 9..=10),
 ];
-/// The same, but node 0 asks for the store's vote once more after the change, before it reads the view.
+/// The same, but node 0 asks for the store's vote once more after the change, before
+/// it reads the view.
 const KEY_AFTER_THIRD_VOTER: Script = &[
     (Join, 0..=0),
     (Fail(Stall(2, STORE)), 1..=3),
@@ -37,7 +39,8 @@ const KEY_AFTER_THIRD_VOTER: Script = &[
     (Repair(Stall(2, STORE)), 4..=7),
     (Fail(Cut(0, STORE)), 7..=10),
 ];
-/// Node 2 votes against node 1, hears it again, and makes promises in a new view. Only then does its vote reach node 0.
+/// Node 2 votes against node 1, hears it again, and makes promises in a new view. Only then does
+/// its vote reach node 0.
 const LATE_VOTE: Script = &[
     (Fail(Cut(0, 1)), 0..=0),
     (Fail(Cut(1, 2)), 0..=0),
@@ -45,7 +48,8 @@ const LATE_VOTE: Script = &[
     (Repair(Cut(1, 2)), 10..=12),
     (Repair(Stall(2, 0)), 11..=18),
 ];
-/// Node 2 leaves, but neither it nor node 1 learns that. A new process of node 0 removes node 1 with the store's vote.
+/// Node 2 leaves, but neither it nor node 1 learns that. A new process of node 0 removes node 1
+/// with the store's vote.
 const UNNOTICED_DEPARTURE: Script = &[
     (Drain(2), 0..=0),
     (Fail(Cut(1, STORE)), 0..=0),
@@ -53,7 +57,8 @@ const UNNOTICED_DEPARTURE: Script = &[
     (Fail(Crash(0)), 1..=1),
     (Repair(Crash(0)), 1..=2),
 ];
-/// Node 0 misses that it is no longer the only voter. A new process of node 1 does not know of that change, and removes it.
+/// Node 0 misses that it is no longer the only voter. A new process of node 1 does not know of that
+/// change, and removes it.
 const RESTART_OF_SECOND_VOTER: Script = &[
     (Join, 0..=0),
     (Fail(Isolate(0)), 2..=3),
@@ -61,7 +66,8 @@ const RESTART_OF_SECOND_VOTER: Script = &[
     (Repair(Crash(1)), 4..=4),
 ];
 
-/// Explores all scenarios. Panics unless exactly the omissions of necessary fences have a counterexample.
+/// Explores all scenarios. Panics unless exactly the omissions of necessary fences
+/// have a counterexample.
 pub fn check_all() {
     let join = Some(Planned::Join);
     let drain = Some(Planned::Drain);

@@ -1,4 +1,5 @@
-//! The store, by the contract of [`ViewRegister`](muster_cluster::ViewRegister), and the calls to it.
+//! The store, by the contract of [`ViewRegister`](muster_cluster::ViewRegister),
+//! and the calls to it.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -37,7 +37,8 @@ pub struct Message {
 }
 
 impl Message {
-    /// The name of the message if it is *decisive*: it carries a new view, or a vote that can lead to one.
+    /// The name of the message if it is *decisive*: it carries a new view, or a vote
+    /// that can lead to one.
     fn decisive_name(&self) -> Option<&'static str> {
         match &self.body {
             Body::Call(call) if call.is_proposal() => Some("proposal"),
@@ -135,7 +136,8 @@ impl World {
         world
     }
 
-    /// The clock of a node or of the store. A round stays below 300 ms, so that no tick counts as late.
+    /// The clock of a node or of the store. A round stays below 300 ms, so that no
+    /// tick counts as late.
     pub fn now(&self, node: usize) -> Duration {
         let round_millis = match self.slow {
             None => 250,
@@ -181,7 +183,8 @@ impl World {
         queue.push_back(Message { from, to, body });
     }
 
-    /// Runs the default schedule until an event is possible, or to the next full second, where equal histories merge.
+    /// Runs the default schedule until an event is possible, or to the next full second, where
+    /// equal histories merge.
     pub fn run(&mut self) {
         loop {
             self.advance();
@@ -226,7 +229,8 @@ impl World {
         !self.nodes[node].has_ended && !self.faults.contains(&Fault::Pause(node))
     }
 
-    /// Whether a node may act as an owner. A paused node counts, because it can continue at any moment.
+    /// Whether a node may act as an owner. A paused node counts, because it can
+    /// continue at any moment.
     fn acts(&self, node: usize) -> bool {
         let now = if self.bounds.has(Fence::Expiry) {
             self.now(node)
@@ -249,7 +253,8 @@ impl World {
             .any(|node| self.nodes[node].name == self.bounds.nodes && self.acts(node))
     }
 
-    /// Records violations. Each node that acts by a later view without a removed node can own slots of that node.
+    /// Records violations. Each node that acts by a later view without a removed node can own
+    /// slots of that node.
     pub fn check_owners(&mut self) {
         for old in 0..self.nodes.len() {
             if is_active(self.store.view(), old) || !self.acts(old) {

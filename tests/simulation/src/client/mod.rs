@@ -54,7 +54,8 @@ pub struct Role {
     pub rooms: Vec<usize>,
     /// The interval between its messages, in milliseconds.
     pub pace: u64,
-    /// Whether the client checks its rooms at the end. Several faults can remove it from a room without a notification.
+    /// Whether the client checks its rooms at the end. Several faults can remove it from a room
+    /// without a notification.
     pub asks_again: bool,
     /// Whether the client ends its session when it leaves a node, and starts a new one.
     pub ends: bool,
@@ -107,7 +108,8 @@ impl Client {
         }
     }
 
-    /// Sets whether a chat state precedes each direct message. Its step changes nothing, unlike that of the message.
+    /// Sets whether a chat state precedes each direct message. Its step changes nothing, unlike
+    /// that of the message.
     pub fn with_chat_states(self, sends_chat_states: bool) -> Self {
         Self {
             sends_chat_states,
@@ -139,7 +141,8 @@ impl Client {
         }
     }
 
-    /// Calls the probe, if there is one, and sends its stanzas. The session keeps all of them, even if the connection fails.
+    /// Calls the probe, if there is one, and sends its stanzas. The session keeps all of them, even
+    /// if the connection fails.
     async fn run_probe<T: IntoIterator<Item = String>>(
         &mut self,
         connection: &mut Connection,
@@ -218,7 +221,8 @@ impl Client {
         Ok(())
     }
 
-    /// The server does not know the session any more. Unacknowledged messages are sent again in a new session.
+    /// The server does not know the session any more. Unacknowledged messages are sent
+    /// again in a new session.
     fn session_is_lost(&mut self, why: &str) {
         let Some(session) = self.session.take() else {
             return;
@@ -552,13 +556,14 @@ impl Client {
                 match received.attr("type") {
                     Some("error") => {
                         let is_room = message.kind == Kind::Room;
-                        // A client that has not entered yet cannot send messages: another client may be creating the
-                        // room.
+                        // A client that has not entered yet cannot send messages: another client
+                        // may be creating the room.
                         let is_current = of == session.number;
                         let may_speak =
                             !is_room || is_current && session.is_in(message.to, &format!("u{me}"));
                         if is_room && is_current {
-                            // The client is not in the room, whatever it was told before, and enters again.
+                            // The client is not in the room, whatever it was told
+                            // before, and enters again.
                             session.rooms.remove(&message.to);
                         }
                         self.oracle.refused(&message, &received.xml, may_speak);

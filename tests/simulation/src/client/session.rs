@@ -82,8 +82,8 @@ pub struct Session {
     pub unacked: VecDeque<UnackedStanza>,
     /// The occupants of each room, as this client was told.
     pub rooms: BTreeMap<usize, BTreeSet<String>>,
-    /// Notifications that the client is not in a room any more. They may concern its former session, if a request to
-    /// enter is answered in this one.
+    /// Notifications that the client is not in a room any more. They may concern its former
+    /// session, if a request to enter is answered in this one.
     pub put_out: BTreeMap<usize, String>,
     /// When the client requested to enter a room.
     pub asked: BTreeMap<usize, Instant>,

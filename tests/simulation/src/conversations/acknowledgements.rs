@@ -40,7 +40,8 @@ async fn handled_count(client: &mut Connection) -> u32 {
         .unwrap()
 }
 
-/// Regression: the session ignored the late stanza, so it was safe at once. Its number then counted for the repetition.
+/// Regression: the session ignored the late stanza, so it was safe at once. Its number then counted
+/// for the repetition.
 #[test]
 fn a_late_stanza_of_a_replaced_connection_does_not_acknowledge_its_repetition() {
     around_owner(0, async |scene, [owner, backup, third]| {
@@ -71,7 +72,8 @@ fn a_late_stanza_of_a_replaced_connection_does_not_acknowledge_its_repetition() 
     });
 }
 
-/// Regression: the old owner's replica still knew that it had received the message. So the repetition took no step, and was safe at once.
+/// Regression: the old owner's replica still knew that it had received the message. So the
+/// repetition took no step, and was safe at once.
 #[test]
 fn an_old_owner_that_promotes_its_own_replica_handles_the_unsafe_stanzas_again() {
     around_owner(0, async |scene, [next_owner, owner, third, fourth]| {

@@ -1,4 +1,5 @@
-//! A kind of entity that is defined outside `proto` and `actors` gets routing, failover and handover.
+//! A kind of entity that is defined outside `proto` and `actors` gets routing,
+//! failover and handover.
 
 use muster_actors::storage::Batch;
 use muster_actors::{EntityKind, KindId, KindSpec};
@@ -18,8 +19,9 @@ use crate::runner::Script;
 const COUNTERS: usize = 24;
 const RECORD_OWNER: &str = "counters.lit";
 
-/// Counts the stanzas that it gets, and answers each with the count. It stores nothing, so only a replica or a handover
-/// keeps the count. A stanza with the id `erase` removes a record before its answer, and `flush` waits for earlier writes.
+/// Counts the stanzas that it gets, and answers each with the count. It stores nothing, so only a
+/// replica or a handover keeps the count. A stanza with the id `erase` removes a record before its
+/// answer, and `flush` waits for earlier writes.
 #[derive(Clone, Serialize, Deserialize)]
 struct Counter(u32);
 
@@ -102,7 +104,8 @@ fn an_added_kind_survives_its_owner_and_moves_to_a_new_node() {
             ..Script::default()
         };
         on_nodes(seed, script, 1, async |scene, mut clients| {
-            // Only a managed session drops an answer that a new owner repeats after the session has moved, too.
+            // Only a managed session drops an answer that a new owner repeats after the
+            // session has moved, too.
             clients[0]
                 .send("<enable xmlns='urn:xmpp:sm:3'/>")
                 .await

@@ -1,4 +1,5 @@
-//! A list of occupants and a page of an archive travel as bundles. Each arrives once and in order, although a node dies at any moment.
+//! A list of occupants and a page of an archive travel as bundles. Each arrives once and in order,
+//! although a node dies at any moment.
 
 use muster_cluster::marks;
 use muster_proto::ns;
@@ -10,7 +11,8 @@ use crate::network::HostId;
 const OCCUPANTS: usize = 8;
 const MESSAGES: usize = 20;
 
-/// Creates a room with occupants and archived messages. The node `owner` owns it, and the occupants connect to the node `place`.
+/// Creates a room with occupants and archived messages. The node `owner` owns it, and the occupants
+/// connect to the node `place`.
 async fn prepare_room(
     scene: &FaultTargets,
     owner: HostId,
@@ -61,7 +63,8 @@ fn query(room: &str) -> String {
     )
 }
 
-/// All stanzas until the client has got this text, and has then got nothing for the time of a failover.
+/// All stanzas until the client has got this text, and has then got nothing for the
+/// time of a failover.
 async fn stanzas_around(client: &mut Connection, text: &str) -> Vec<Element> {
     let mut stanzas: Vec<Element> = Vec::new();
     while !stanzas.last().is_some_and(|last| last.has(text)) {
@@ -123,7 +126,8 @@ fn a_page_is_one_bundle() {
     });
 }
 
-/// The owner of the reader's account or the owner of the room dies so many milliseconds after a request.
+/// The owner of the reader's account or the owner of the room dies so many
+/// milliseconds after a request.
 fn with_kills(
     test: impl AsyncFn(&mut Connection, &str, &dyn Fn()) + Copy + 'static,
     is_managed: bool,

@@ -262,7 +262,8 @@ fn a_client_that_has_closed_its_stream_gets_the_error_for_its_last_message() {
     });
 }
 
-/// The first connection has the slower link to the next owner. If it stays open, it delays the second one only for a while.
+/// The first connection has the slower link to the next owner. If it stays open, it delays the
+/// second one only for a while.
 #[test]
 fn a_login_with_the_same_resource_does_not_overtake_repeated_messages() {
     for stays_open in [false, true] {

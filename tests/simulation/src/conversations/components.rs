@@ -30,7 +30,8 @@ async fn echo(mut connection: Connection, before_reply: impl Fn()) {
     }
 }
 
-/// The confirmation of the message reaches the component's backup node, while the reply does not reach the user's owner.
+/// The confirmation of the message reaches the component's backup node, while the reply does not
+/// reach the user's owner.
 #[test]
 fn a_reply_is_not_lost_after_the_component_has_confirmed_its_cause() {
     const USERS: usize = 12;

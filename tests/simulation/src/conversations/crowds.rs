@@ -1,4 +1,5 @@
-//! Very large rooms, and a drain of many connections. `make test-long T=crowds` runs the full sizes.
+//! Very large rooms, and a drain of many connections. `make test-long T=crowds`
+//! runs the full sizes.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -21,7 +22,8 @@ const MEASURED_MESSAGES: usize = 6;
 pub(super) struct Crowd {
     scene: FaultTargets,
     count: usize,
-    /// The clients are in the room. Otherwise all connect to the first node, and write to a partner when they have resumed.
+    /// The clients are in the room. Otherwise all connect to the first node, and write to a partner
+    /// when they have resumed.
     is_in_room: bool,
     ready: Cell<usize>,
     pub(super) resumed: Cell<usize>,
@@ -248,7 +250,8 @@ async fn say(client: &mut Connection, number: usize) {
         .unwrap();
 }
 
-/// Fills a room, and kills its node while messages are pending. Returns the frames, bytes and CPU microseconds of one delivery.
+/// Fills a room, and kills its node while messages are pending. Returns the frames, bytes and CPU
+/// microseconds of one delivery.
 fn measure_and_kill(occupants: usize) -> [f64; 3] {
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
     let (_installed, metrics) = (

@@ -126,7 +126,8 @@ fn all_nodes_stop_promptly_at_any_moment_of_their_start() {
     }
 }
 
-/// A journal makes the sender's account replicate its message. Both copies of that step can be lost.
+/// A journal makes the sender's account replicate its message. Both copies of
+/// that step can be lost.
 #[test]
 fn a_room_message_with_a_journal_is_not_acknowledged_before_its_room_has_it() {
     let script = Script {
@@ -167,7 +168,8 @@ fn a_room_message_with_a_journal_is_not_acknowledged_before_its_room_has_it() {
     });
 }
 
-/// The first attempt changes nothing in the sender's account. Its repetition writes a carbon, which is a change.
+/// The first attempt changes nothing in the sender's account. Its repetition writes a carbon,
+/// which is a change.
 #[test]
 fn a_message_arrives_once_if_only_its_repetition_is_replicated() {
     around_owner(0, async |scene, [owner, backup, third]| {

@@ -1,4 +1,5 @@
-//! A rule asks a filter whose answers overtake each other, while the owner of the sender dies or leaves.
+//! A rule asks a filter whose answers overtake each other, while the owner of the
+//! sender dies or leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +18,8 @@ const COUNT: usize = 100;
 /// The ids of the questions about each text.
 type Asked = Arc<Mutex<BTreeMap<u64, Vec<u64>>>>;
 
-/// Starts a filter that refuses odd numbers and halves even ones. Each answer takes one to three seconds.
+/// Starts a filter that refuses odd numbers and halves even ones. Each answer takes
+/// one to three seconds.
 async fn start_filter(scene: &FaultTargets) -> Asked {
     let asked = Asked::default();
     for place in 0..scene.nodes.count() {

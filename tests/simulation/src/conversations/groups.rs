@@ -1,4 +1,5 @@
-//! Shared groups under faults: afterwards the roster and the presence that each client has equal the stored group.
+//! Shared groups under faults: afterwards the roster and the presence that each client has
+//! equal the stored group.
 
 use std::collections::BTreeSet;
 
@@ -137,7 +138,8 @@ fn rosters_and_presence_equal_the_groups_after_faults() {
     }
 }
 
-/// Regression: the change succeeded after three seconds, while the silent node still used the old group.
+/// Regression: the change succeeded after three seconds, while the silent node still
+/// used the old group.
 #[test]
 fn a_change_of_a_group_waits_for_a_member_that_has_not_read_it() {
     on_three_nodes(0, 1, 2, async |scene, _| {

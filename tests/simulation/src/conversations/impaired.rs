@@ -186,7 +186,8 @@ fn no_node_withdraws_if_most_are_impaired() {
     }
 }
 
-/// Regression: the node was ready with its new lease, but accepted clients only after the next periodic check.
+/// Regression: the node was ready with its new lease, but accepted clients only after the
+/// next periodic check.
 #[test]
 fn a_node_that_returns_from_a_cut_is_ready_only_when_it_takes_connections() {
     on_nodes(

@@ -21,7 +21,8 @@ async fn log_in(scene: &FaultTargets, node: usize, user: usize) -> Connection {
     client
 }
 
-/// The first client returns at once, with the same resource. The others never do, and a message loads one of them.
+/// The first client returns at once, with the same resource. The others never do, and a message
+/// loads one of them.
 #[test]
 fn sessions_that_are_lost_with_both_copies_or_with_all_nodes_get_their_last_events() {
     for killed in [2, 4] {

@@ -1,4 +1,5 @@
-//! Overload delays what the server owes a client, also through a failover. `make test-long T=limits` runs the full sizes.
+//! Overload delays what the server owes a client, also through a failover.
+//! `make test-long T=limits` runs the full sizes.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! An import or a restore takes an account or a room out of service, while nodes die and links stall.
+//! An import or a restore takes an account or a room out of service, while nodes
+//! die and links stall.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -141,7 +142,8 @@ enum Moment {
     After,
 }
 
-/// The confirmation of a message does not reach the sender's node. The death of the receiver's node causes the repetition.
+/// The confirmation of a message does not reach the sender's node. The death of the receiver's node
+/// causes the repetition.
 fn repeat(is_room: bool, first: Moment, second: Moment) {
     with_maintenance(0, async move |scene, [owner, backup, third]| {
         let (to, kind, log, sender) = if is_room {
@@ -268,7 +270,8 @@ fn stored_keys_expire_and_go_with_their_account() {
     });
 }
 
-/// Kills the owner after this delay. In two of three cases, a link between the owner and the sender stalls before.
+/// Kills the owner after this delay. In two of three cases, a link between the owner and the
+/// sender stalls before.
 fn fail_owner(scene: &FaultTargets, [owner, sender]: [HostId; 2], delay: Duration, seed: u64) {
     let scene = scene.clone();
     spawn_local(async move {
@@ -283,7 +286,8 @@ fn fail_owner(scene: &FaultTargets, [owner, sender]: [HostId; 2], delay: Duratio
     });
 }
 
-/// Sends a numbered message every 50 ms while the work runs, and returns their number. The body is also the id.
+/// Sends a numbered message every 50 ms while the work runs, and returns their number. The
+/// body is also the id.
 async fn talk_during(send: impl Fn(&str), work: impl Future<Output = ()>) -> usize {
     let count = Cell::new(0);
     let talk = async {
@@ -381,7 +385,8 @@ fn each_message_to_an_account_has_one_outcome_if_its_owner_dies_in_a_maintenance
     }
 }
 
-/// Logs in repeatedly without presence, and notes the number of contacts. Ends when it has seen any.
+/// Logs in repeatedly without presence, and notes the number of contacts. Ends
+/// when it has seen any.
 async fn watch_roster(scene: FaultTargets, place: HostId, name: String, contacts: Rc<Cell<usize>>) {
     while contacts.get() == 0 {
         if let Ok(user) = User::connect(&scene, place, &name, "watcher").await {

@@ -64,7 +64,8 @@ fn messages_are_delivered_at_once_and_acknowledged_when_they_are_stored() {
                 async move |scene, mut clients| {
                     let before = meet(&mut clients).await;
                     scene.store.set_unavailable(true);
-                    // More messages than the window of a socket, for longer than the timeouts of writes and deliveries.
+                    // More messages than the window of a socket, for longer than the timeouts of
+                    // writes and deliveries.
                     for number in 0..200 {
                         clients[0].send(&message(kind, to, number)).await.unwrap();
                         let received = timeout(

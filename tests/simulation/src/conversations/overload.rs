@@ -1,4 +1,5 @@
-//! Storms of returning clients at nodes with little processor time. The clients give up after four seconds of silence.
+//! Storms of returning clients at nodes with little processor time. The clients give up after four
+//! seconds of silence.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -13,7 +14,8 @@ use crate::network::Port;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const CLIENTS: usize = 500;
 
-/// Runs a test on three nodes with this share of a core each, in percent. The crowd is connected to the first node.
+/// Runs a test on three nodes with this share of a core each, in percent. The crowd is connected
+/// to the first node.
 fn with_crowd<T: 'static>(
     percent: u32,
     test: impl AsyncFnOnce(FaultTargets, Rc<Crowd>) -> T + 'static,
@@ -37,7 +39,8 @@ fn with_crowd<T: 'static>(
     )
 }
 
-/// Waits until all clients have resumed, and checks their progress. Returns the time from the first to the last.
+/// Waits until all clients have resumed, and checks their progress. Returns the time from the
+/// first to the last.
 async fn recovery(crowd: &Crowd) -> Duration {
     let (mut first, mut last) = (None, (0, Instant::now()));
     while last.0 < CLIENTS {
@@ -87,7 +90,8 @@ fn without_the_admission_queue_the_cluster_does_not_recover() {
     kill(4);
 }
 
-/// Lets a user write to itself, with one message in flight. Notes the longest round trip, and counts the messages.
+/// Lets a user write to itself, with one message in flight. Notes the longest round trip, and
+/// counts the messages.
 async fn chat(
     mut client: Connection,
     user: String,
@@ -178,7 +182,8 @@ async fn chat_until_closed(mut client: Connection, user: String, closed: Rc<Cell
     closed.set(closed.get() + 1);
 }
 
-/// A simulated node has one thread, so a heavier load would also stop its pings. `overload-slow` of `muster-chaos` has such a load.
+/// A simulated node has one thread, so a heavier load would also stop its pings. `overload-slow` of
+/// `muster-chaos` has such a load.
 #[test]
 fn a_slow_node_keeps_the_clients_that_it_can_serve() {
     with_crowd(1_000, async |scene, crowd| {
@@ -194,8 +199,9 @@ fn a_slow_node_keeps_the_clients_that_it_can_serve() {
     });
 }
 
-/// Gives the first node a hundredth of a core, and more active clients than it can serve without delay.
-/// Its two peers get this share of a core. Returns the number of those clients whose connections have ended.
+/// Gives the first node a hundredth of a core, and more active clients than it can serve without
+/// delay. Its two peers get this share of a core. Returns the number of those clients whose
+/// connections have ended.
 async fn overload_first_node(scene: &FaultTargets, peer_percent: u32) -> Rc<Cell<usize>> {
     let closed = Rc::new(Cell::new(0));
     let mut chats = Vec::new();

@@ -22,7 +22,8 @@ fn link_bytes(scene: &FaultTargets) -> Vec<usize> {
     (0..nodes).map(bytes).collect()
 }
 
-/// Many users write to a peer. Checks their order, and returns the percentage of link bytes that pass the busiest node.
+/// Many users write to a peer. Checks their order, and returns the percentage of link bytes that
+/// pass the busiest node.
 fn busiest_share(peer: usize, nodes: usize, partitions: u8) -> usize {
     let script = Script {
         nodes: Some(nodes),

@@ -43,7 +43,8 @@ async fn listed(client: &mut Connection) -> [usize; 2] {
     [nodes, subscriptions].map(|list| list.matches(" node='n").count())
 }
 
-/// Publishes to all nodes without waiting for answers. Returns the ids of the items that the server has confirmed.
+/// Publishes to all nodes without waiting for answers. Returns the ids of the items that the
+/// server has confirmed.
 async fn publish_rounds(client: &mut Connection) -> Vec<String> {
     for round in 0..ROUNDS {
         for node in 0..NODES {

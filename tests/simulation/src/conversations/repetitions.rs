@@ -13,7 +13,8 @@ use crate::sites::User;
 
 const NO_STORE: &str = "<no-store xmlns='urn:xmpp:hints'/>";
 
-/// The first of these addresses whose preference list begins with these nodes: the owner, the backup node and their successors.
+/// The first of these addresses whose preference list begins with these nodes: the owner, the
+/// backup node and their successors.
 fn address_at<const N: usize>(
     scene: &FaultTargets,
     nodes: [HostId; N],
@@ -58,7 +59,8 @@ pub(super) async fn occupant(
     user
 }
 
-/// No view can remove the dead node while the store fails. Its successor repeats the message after more than the retention.
+/// No view can remove the dead node while the store fails. Its successor repeats the message after
+/// more than the retention.
 #[test]
 fn a_receiver_keeps_its_keys_until_a_dead_sender_is_replaced() {
     around_owner(0, async |scene, [owner, backup, third]| {
@@ -83,7 +85,8 @@ fn a_receiver_keeps_its_keys_until_a_dead_sender_is_replaced() {
     });
 }
 
-/// The first attempt changes nothing in the room. The step of its repetition also removes an occupant, which is a change.
+/// The first attempt changes nothing in the room. The step of its repetition also removes an
+/// occupant, which is a change.
 #[test]
 fn a_private_message_arrives_once_if_the_rules_change_during_the_failover_of_its_room() {
     around_owner(0, async |scene, [owner, backup, third]| {
@@ -158,7 +161,8 @@ fn a_refused_change_stays_refused_after_the_failover_of_its_room() {
     });
 }
 
-/// Expects the messages with the bodies `0.` to `5.` in this order, and then only a further message of the sender.
+/// Expects the messages with the bodies `0.` to `5.` in this order, and then only a further
+/// message of the sender.
 async fn expect_in_order(sender: &User, receiver: &User) {
     for number in 0..6 {
         let message = receiver.expect("<body>").await;
@@ -197,7 +201,8 @@ fn archived_messages_do_not_overtake_others_in_the_failover_of_their_sender() {
     });
 }
 
-/// Regression: the replica had only the messages of the room's history, so the next owner sent them first.
+/// Regression: the replica had only the messages of the room's history, so the next
+/// owner sent them first.
 #[test]
 fn room_messages_do_not_overtake_private_or_unstored_ones_in_the_failover_of_their_room() {
     around_owner(0, async |scene, [owner, backup, third]| {
@@ -222,7 +227,8 @@ fn room_messages_do_not_overtake_private_or_unstored_ones_in_the_failover_of_the
     });
 }
 
-/// Regression: the snapshot for a new backup node had the key of the message, but not its fan-out. So the next owner dropped the repetition.
+/// Regression: the snapshot for a new backup node had the key of the message, but not its fan-out.
+/// So the next owner dropped the repetition.
 #[test]
 fn an_unstored_room_message_survives_the_failover_after_a_snapshot() {
     around_owner(

@@ -30,7 +30,8 @@ async fn log_in(scene: &FaultTargets, node: HostId, user: &str) -> (Connection, 
     (client, id)
 }
 
-/// Sends headlines to `u1`. Their acknowledgement is deferred, like that of presence and room messages.
+/// Sends headlines to `u1`. Their acknowledgement is deferred, like that of presence
+/// and room messages.
 async fn send_headlines(sender: &mut Connection, ids: Range<u32>) {
     let headline = |id| {
         format!("<message to='u1@{DOMAIN}/m' type='headline' id='{id}'><body>news</body></message>")
@@ -55,7 +56,8 @@ async fn acknowledge_headlines(client: &mut Connection, ids: Range<u32>) {
         .unwrap();
 }
 
-/// Each hop takes a millisecond, so the moments cover the deferred acknowledgement, the first frame and the batch.
+/// Each hop takes a millisecond, so the moments cover the deferred acknowledgement, the first
+/// frame and the batch.
 #[test]
 fn a_death_at_each_step_of_a_batch_keeps_the_order_and_the_count() {
     for (victim, millis) in
@@ -110,7 +112,8 @@ fn a_connection_repeats_the_acknowledgement_that_the_replica_lacks() {
             let survivors = [(victim + 1) % 3, (victim + 2) % 3];
             let (mut sender, _) = log_in(&scene, survivors[0], "u0").await;
             let (mut client, _) = log_in(&scene, survivors[1], "u1").await;
-            // The session confirms `<enable/>` meanwhile, so the socket does not keep the acknowledgement as an event.
+            // The session confirms `<enable/>` meanwhile, so the socket does not keep the
+            // acknowledgement as an event.
             sleep(Duration::from_secs(3)).await;
             send_headlines(&mut sender, 0..3).await;
             acknowledge_headlines(&mut client, 0..3).await;

@@ -1,4 +1,5 @@
-//! Each request gets one response, and that response is true, although a node dies at any moment of the work.
+//! Each request gets one response, and that response is true, although a node dies at any
+//! moment of the work.
 
 use std::collections::BTreeMap;
 
@@ -66,7 +67,8 @@ async fn prepare(client: &mut Connection, number: usize) {
     }
 }
 
-/// Requests with their receivers. A second run of most of them would fail. Those to one room wait for each other.
+/// Requests with their receivers. A second run of most of them would fail. Those to one room
+/// wait for each other.
 fn requests(number: usize) -> Vec<(String, String)> {
     let (account, service) = (format!("u{number}@{DOMAIN}"), SERVICE.to_owned());
     let ban = format!(
@@ -298,7 +300,8 @@ fn a_failover_does_not_revive_an_invitation_that_was_revoked_after_its_response(
     });
 }
 
-/// The first queries pass flow control, and the others wait. The new owner fills its window with those.
+/// The first queries pass flow control, and the others wait. The new owner fills its
+/// window with those.
 #[test]
 fn a_failover_amid_deferred_queries_of_a_room_gives_each_one_response() {
     const QUERIES: usize = 40;

@@ -14,8 +14,9 @@ use crate::fault::{stop_each, wait_ready};
 
 const MESSAGE: &str = "<message to='u1@verona.lit/r' type='chat'><body>Hist!</body></message>";
 
-/// `u0`, `u1` and `u2` are in a temporary room, and `u2` has no stream management. `u1` is disconnected, and an acknowledged
-/// message of `u0` waits for it. The test gets the ids with which `u0` and `u1` resume.
+/// `u0`, `u1` and `u2` are in a temporary room, and `u2` has no stream management. `u1` is
+/// disconnected, and an acknowledged message of `u0` waits for it. The test gets the ids with which
+/// `u0` and `u1` resume.
 fn with_waiting_message(
     seed: u64,
     script: Script,
@@ -184,7 +185,8 @@ fn sessions_and_a_temporary_room_continue_after_two_restarts_with_other_nodes() 
     }
 }
 
-/// Without an archive, the sender's account replicates nothing for a message. So only the receiver can recognise the repetition.
+/// Without an archive, the sender's account replicates nothing for a message. So only the receiver
+/// can recognise the repetition.
 #[test]
 fn a_message_that_its_client_repeats_after_half_an_hour_is_stored_once() {
     for place in 0..3 {
@@ -368,7 +370,8 @@ fn a_node_ends_only_after_the_other_one_has_stored_its_sessions() {
     });
 }
 
-/// The slower node applies the view with the new node. The faster one applies no more views, so it cannot acknowledge that one.
+/// The slower node applies the view with the new node. The faster one applies no more views, so it
+/// cannot acknowledge that one.
 #[test]
 fn a_node_that_has_stored_its_sessions_does_not_wait_for_a_handover_that_waits_for_it() {
     for seed in 0..4 {
@@ -515,7 +518,8 @@ fn a_stop_during_a_handover_is_not_marked_complete() {
     });
 }
 
-/// No view removes one of two draining nodes for their broken link. So entities stay in that link until the stop gives up.
+/// No view removes one of two draining nodes for their broken link. So entities stay in that link
+/// until the stop gives up.
 #[test]
 fn a_stop_of_all_nodes_beside_a_cut_link_loses_no_waiting_message() {
     let lost_sessions = Rc::new(Cell::new(0));
@@ -547,7 +551,8 @@ fn a_stop_of_all_nodes_beside_a_cut_link_loses_no_waiting_message() {
     );
 }
 
-/// The slow link delivers a session after its receiver has written its snapshots, and before its sender writes any.
+/// The slow link delivers a session after its receiver has written its snapshots, and before its
+/// sender writes any.
 #[test]
 fn a_session_that_arrives_late_in_a_hurried_stop_is_stored() {
     with_waiting_message(0, nodes(2), async |scene, ids| {
@@ -664,7 +669,8 @@ fn a_last_owner_that_is_removed_during_its_drain_reports_an_incomplete_stop() {
     });
 }
 
-/// The owner of the room has been the only node that is up, and its snapshots have not reached the returning node.
+/// The owner of the room has been the only node that is up, and its snapshots have not reached
+/// the returning node.
 #[test]
 fn a_room_that_dies_before_it_has_a_replica_again_is_reported_to_its_occupants() {
     const USERS: usize = 8;

@@ -1,4 +1,5 @@
-//! Users who share an IP address with each other, and with peers that do not log in. All limits have their defaults.
+//! Users who share an IP address with each other, and with peers that do not log in. All limits
+//! have their defaults.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,5 @@
-//! A phone sleeps for days in a local room and in a room of another server, while the owner of its account changes.
+//! A phone sleeps for days in a local room and in a room of another server, while the owner of
+//! its account changes.
 
 use muster_actors::storage::Batch;
 use muster_proto::domains::DomainState;
@@ -334,7 +335,8 @@ fn a_phone_that_sleeps_for_days_is_notified_through_a_failover_and_a_handover() 
             is_notified(&scene, &mut far).await;
         }
 
-        // The last stanzas must be confirmed first. A delivery tracker does not recognise a repetition after a week.
+        // The last stanzas must be confirmed first. A delivery tracker does not recognise a
+        // repetition after a week.
         sleep(Duration::from_secs(5)).await;
         skip_with_deadlines(9 * DAY);
         replace_owner(&scene, true).await;

@@ -98,7 +98,8 @@ impl Device {
     }
 }
 
-/// Runs a test on `N` nodes. It gets their places: the owner of `u1`, its backup node, and the others.
+/// Runs a test on `N` nodes. It gets their places: the owner of `u1`, its backup
+/// node, and the others.
 pub(super) fn around_owner<const N: usize>(
     seed: u64,
     test: impl AsyncFnOnce(FaultTargets, [HostId; N]) + 'static,

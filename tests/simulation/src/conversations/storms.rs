@@ -1,7 +1,7 @@
 //! Storms of returning clients, whose parameters come from a seed. All limits have their defaults.
 //!
-//! The checks use only what clients see, and the view. Each seed prints one line, so two builds can be compared.
-//! `SEEDS` and `FIRST` choose further seeds, and `SEED` plays one with its logs.
+//! The checks use only what clients see, and the view. Each seed prints one line, so two builds can
+//! be compared. `SEEDS` and `FIRST` choose further seeds, and `SEED` plays one with its logs.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -64,7 +64,8 @@ struct Parameters {
     pause_max: Duration,
     /// The round-trip time between a client and a node.
     round_trip: Duration,
-    /// The part of the clients that resume. The others start a new session, read their roster and send presence.
+    /// The part of the clients that resume. The others start a new session, read their roster
+    /// and send presence.
     resuming_percent: usize,
     /// The size of each roster. All contacts are clients of the storm.
     contacts: usize,
@@ -416,7 +417,8 @@ impl Storm {
         }
     }
 
-    /// Slows down the processors, the store and the clients' network. The preparation runs without these limits.
+    /// Slows down the processors, the store and the clients' network. The preparation runs
+    /// without these limits.
     fn apply_limits(&self) {
         let FaultTargets {
             nodes,
@@ -441,7 +443,8 @@ impl Storm {
         }
     }
 
-    /// Lets an online user write to itself. The user does not wait for its messages, so a stall counts for many of them.
+    /// Lets an online user write to itself. The user does not wait for its messages, so a stall
+    /// counts for many of them.
     async fn chat(&self, mut connection: Connection, user: &str) -> Result<(), DisconnectReason> {
         let message = burst(&format!("{user}@{DOMAIN}/r"), "chat", 1);
         let mut sent_at = VecDeque::new();

@@ -10,7 +10,8 @@ use crate::sites::User;
 
 const REASON: &str = "The invoice is open.";
 
-/// The owner dies before, during or after the change. An administrator repeats a change that is not confirmed.
+/// The owner dies before, during or after the change. An administrator repeats a change
+/// that is not confirmed.
 #[test]
 fn a_disabled_account_gets_no_session_through_a_failover_and_returns_with_its_password() {
     for seed in 0..16 {
@@ -36,7 +37,8 @@ fn a_disabled_account_gets_no_session_through_a_failover_and_returns_with_its_pa
                 sleep(Duration::from_millis(100)).await;
             }
 
-            // Each user has an IP address, whose failed logins are limited. So the attempts are few.
+            // Each user has an IP address, whose failed logins are limited. So
+            // the attempts are few.
             for _ in 0..4 {
                 for place in [backup, third] {
                     let refusal = User::connect(&scene, place, "u1", "laptop").await.err();

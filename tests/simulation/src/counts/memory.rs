@@ -1,7 +1,8 @@
 //! The heap of three nodes for a further user of [`muster_testbed::phones`].
 //!
-//! A figure is the growth of the process while a group of users arrives, without the store, the clients and the history.
-//! A real node also needs memory for TLS, and its allocator rounds sizes up.
+//! A figure is the growth of the process while a group of users arrives, without the
+//! store, the clients and the history. A real node also needs memory for TLS, and its
+//! allocator rounds sizes up.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -71,7 +72,8 @@ async fn measure_groups(
     .map(|(name, bytes)| (name, (bytes / USERS) as u64))
 }
 
-/// Each phone of a new group registers for push notifications, joins its rooms and ends its session.
+/// Each phone of a new group registers for push notifications, joins its rooms
+/// and ends its session.
 async fn add_sleepers(scene: &FaultTargets, first: usize) {
     let devices = Devices::prepare(scene.clone(), first, USERS).await;
     for device in (0..USERS).map(phone) {

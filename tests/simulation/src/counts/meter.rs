@@ -1,4 +1,5 @@
-//! Polls the nodes and counts their work. The work of clients and of the store itself is not counted.
+//! Polls the nodes and counts their work. The work of clients and of the store
+//! itself is not counted.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -15,10 +16,12 @@ use tokio::time::{Instant, sleep_until};
 use crate::fault::FaultTargets;
 use crate::nodes::Nodes;
 
-/// The length of a window. It covers the delayed work of an operation, such as acknowledgements and their replication.
+/// The length of a window. It covers the delayed work of an operation, such as acknowledgements and
+/// their replication.
 pub(super) const WINDOW: Duration = Duration::from_secs(6);
 
-/// Numbers by their names: `allocations`, `frames`, `link bytes`, `queries`, `writes` and, under callgrind, `instructions`.
+/// Numbers by their names: `allocations`, `frames`, `link bytes`, `queries`, `writes` and, under
+/// callgrind, `instructions`.
 pub type Counts = BTreeMap<String, u64>;
 
 /// The counters that the process provides.
@@ -26,7 +29,8 @@ pub type Counts = BTreeMap<String, u64>;
 pub struct Instruments {
     /// Returns the number of allocations and reallocations of the process so far.
     pub allocations: fn() -> usize,
-    /// The output file of callgrind, if the process runs under it with the options of `make bench-counts`.
+    /// The output file of callgrind, if the process runs under it with the options of
+    /// `make bench-counts`.
     pub callgrind: Option<PathBuf>,
 }
 
@@ -39,7 +43,8 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    /// Starts the task that polls the nodes. They must run already, and no other task may poll them.
+    /// Starts the task that polls the nodes. They must run already, and no other
+    /// task may poll them.
     pub(super) fn start(
         scene: &FaultTargets,
         metrics: PrometheusHandle,
@@ -61,7 +66,8 @@ impl Meter {
         }
     }
 
-    /// Runs the operation once in each window, with the number of the window. Returns the median of each count.
+    /// Runs the operation once in each window, with the number of the window. Returns the
+    /// median of each count.
     pub(super) async fn median(
         &self,
         name: &str,
@@ -111,7 +117,8 @@ impl Meter {
         counts.map(|(name, count)| (name.to_owned(), count)).into()
     }
 
-    /// The instructions since the last call, under callgrind. Their profile replaces the file with this name.
+    /// The instructions since the last call, under callgrind. Their profile replaces the
+    /// file with this name.
     fn instructions(&self, profile: &str) -> Option<u64> {
         let output = self.callgrind.as_deref()?;
         let file = output.with_file_name(profile);
@@ -138,7 +145,8 @@ fn poll_nodes(nodes: &Nodes, cx: &mut Context<'_>) {
     nodes.poll(cx);
 }
 
-/// callgrind writes a numbered profile when this function is called. `make bench-counts` names it. Returns the path of the profile.
+/// callgrind writes a numbered profile when this function is called. `make bench-counts` names it.
+/// Returns the path of the profile.
 #[inline(never)]
 fn dump_profile(output: &Path) -> PathBuf {
     static DUMPS: AtomicUsize = AtomicUsize::new(1);

@@ -1,6 +1,8 @@
-//! Counts the work of the nodes for one login, full login, chat message, room message and presence. See `docs/performance.md`.
+//! Counts the work of the nodes for one login, full login, chat message, room message and presence.
+//! See `docs/performance.md`.
 //!
-//! Each operation runs alone in a window of virtual time. Its count is the median of several windows, less the median of idle windows.
+//! Each operation runs alone in a window of virtual time. Its count is the median of several
+//! windows, less the median of idle windows.
 
 pub mod memory;
 mod meter;
@@ -29,18 +31,21 @@ use crate::store::Store;
 
 /// The number of windows for each operation.
 const WINDOWS: usize = 7;
-/// The time in which the work of the preparation ends. It is longer than an idle entity stays in memory.
+/// The time in which the work of the preparation ends. It is longer than an idle
+/// entity stays in memory.
 const SETTLE: Duration = Duration::from_secs(30);
 
 /// The counts of one operation.
 pub struct Measurement {
     /// The work that the operation has caused.
     pub counts: Counts,
-    /// The work of idle nodes in one window. It was subtracted, and it varies a little between windows.
+    /// The work of idle nodes in one window. It was subtracted, and it varies a
+    /// little between windows.
     pub idle: Counts,
 }
 
-/// Runs all operations on one node and on three. Returns their counts by the name of the case, such as `3 nodes, login`.
+/// Runs all operations on one node and on three. Returns their counts by the name of the case, such
+/// as `3 nodes, login`.
 ///
 /// # Panics
 /// A node panics, an operation does not reach its receivers, or a file of callgrind cannot be read.
@@ -63,7 +68,8 @@ pub fn measure(seed: u64, instruments: &Instruments) -> BTreeMap<String, Measure
     all
 }
 
-/// A desktop ends its session and logs in again. It has 18 contacts with keys and avatars, five rooms of 20 users, and six archives.
+/// A desktop ends its session and logs in again. It has 18 contacts with keys and avatars, five
+/// rooms of 20 users, and six archives.
 async fn measure_full_login(scene: FaultTargets, meter: Meter) -> Measurement {
     let devices = Rc::new(Devices::prepare(scene, 0, MEMBERS).await);
     devices.log_in().await;
@@ -152,7 +158,8 @@ fn on_cluster<F: Future + 'static>(
                 clock_ahead: Duration::ZERO,
             };
             let store = Store::default();
-            // Nodes combine frames that are ready at the same time. So random delays would change their number.
+            // Nodes combine frames that are ready at the same time. So random delays would
+            // change their number.
             network.remove_jitter();
             store.remove_jitter();
             crate::environment::skip_no_numbers();

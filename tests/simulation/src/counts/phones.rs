@@ -83,7 +83,8 @@ pub(super) struct Devices {
 }
 
 impl Devices {
-    /// Creates `users` accounts from the number `first` on, with their contacts, keys and rooms. No client stays connected.
+    /// Creates `users` accounts from the number `first` on, with their contacts, keys and rooms. No
+    /// client stays connected.
     pub(super) async fn prepare(scene: FaultTargets, first: usize, users: usize) -> Self {
         let accounts = Accounts {
             domain: DOMAIN.into(),
@@ -140,7 +141,8 @@ impl Devices {
             .expect("the device has logged in")
     }
 
-    /// All phones log in, and then all desktops. Each device must get the presence and the nickname of each contact.
+    /// All phones log in, and then all desktops. Each device must get the presence and the
+    /// nickname of each contact.
     pub(super) async fn log_in(self: &Rc<Self>) {
         for task in
             [(); CONCURRENCY].map(|()| tokio::task::spawn_local(self.clone().log_in_remaining()))

@@ -1,4 +1,5 @@
-//! The 1,000 delivery rules whose cost is measured. Each kind of condition must be evaluated for each message, and no rule matches.
+//! The 1,000 delivery rules whose cost is measured. Each kind of condition must be evaluated for
+//! each message, and no rule matches.
 
 use muster_actors::storage::Batch;
 use muster_proto::BareJid;

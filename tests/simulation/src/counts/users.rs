@@ -1,4 +1,5 @@
-//! The users of the measurement and their operations. Each operation checks that it has reached its receivers.
+//! The users of the measurement and their operations. Each operation checks that it has
+//! reached its receivers.
 
 use std::cell::RefCell;
 
@@ -16,7 +17,8 @@ const USERS: usize = 10;
 /// The text of messages.
 const BODY: &str = "<body>Shall we meet at the station at eight?</body>";
 
-/// The clients of all users. They use stream management and carbons. Each user has a desktop and an inactive phone.
+/// The clients of all users. They use stream management and carbons. Each user has a desktop and
+/// an inactive phone.
 pub(super) struct Users {
     scene: FaultTargets,
     desktops: Vec<User>,
@@ -63,8 +65,9 @@ async fn log_in(scene: &FaultTargets, node: usize, name: &str, resource: &str) -
 }
 
 impl Users {
-    /// Creates the accounts and connects their clients. `visitors` further accounts stay offline until [`Users::log_in`].
-    /// They are contacts of all users except the first, whose presence is measured.
+    /// Creates the accounts and connects their clients. `visitors` further accounts stay
+    /// offline until [`Users::log_in`]. They are contacts of all users except the first, whose
+    /// presence is measured.
     pub(super) async fn start(scene: &FaultTargets, visitors: usize) -> Self {
         let names: Vec<_> = (0..USERS)
             .map(resident)
@@ -129,7 +132,8 @@ impl Users {
         }
     }
 
-    /// The login of an account that is not in memory, until the client has the presence of its contacts.
+    /// The login of an account that is not in memory, until the client has the
+    /// presence of its contacts.
     pub(super) async fn log_in(&self, number: usize) {
         let client = log_in(&self.scene, 0, &visitor(number), "desktop").await;
         for contact in self.desktops[1..].iter().chain(&self.phones[1..]) {

@@ -1,4 +1,5 @@
-//! One checker for each invariant of sites. The oracle also checks the invariants of a single cluster.
+//! One checker for each invariant of sites. The oracle also checks the invariants
+//! of a single cluster.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,8 +24,8 @@ use crate::invariant::Invariant;
 use crate::oracle::{Delivery, Oracle};
 use crate::store::Store;
 
-/// The time limit for a message and its acknowledgement, if no fault is on its way.
-/// It includes a new connection of a client, and the interval at which a client asks for acknowledgements.
+/// The time limit for a message and its acknowledgement, if no fault is on its way. It includes a
+/// new connection of a client, and the interval at which a client asks for acknowledgements.
 const DELAY_MAX: Duration = Duration::from_secs(4);
 /// The time limit for the backlogs after all faults have ended.
 const BACKLOG_TIME_MAX: Duration = Duration::from_secs(90);
@@ -57,7 +58,8 @@ impl StoredData {
         self.0.borrow_mut().extend(Self::read(world));
     }
 
-    /// The records at the home of their owner. Tokens are derived from credentials and from the records of tokens.
+    /// The records at the home of their owner. Tokens are derived from credentials and from the
+    /// records of tokens.
     fn read(world: &World) -> BTreeSet<StoredRecord> {
         let owners: Vec<_> = (0..HOMES.len())
             .map(user)
@@ -150,7 +152,8 @@ impl Checks {
         }
     }
 
-    /// Invariants 1 and 8: a fault delays only the messages that pass it, and no acknowledgement of another site.
+    /// Invariants 1 and 8: a fault delays only the messages that pass it, and no
+    /// acknowledgement of another site.
     fn undisturbed_traffic_is_prompt(&self) {
         for (message, delivery) in self.oracle.deliveries() {
             let from = HOMES[message.from];
@@ -187,8 +190,9 @@ impl Checks {
         }
     }
 
-    /// Whether the sender of a room message has left the room in place of getting it back.
-    /// The backlog of one site passes the room at once, so it can fill the small outbox for another site.
+    /// Whether the sender of a room message has left the room in place of getting it
+    /// back. The backlog of one site passes the room at once, so it can fill the small
+    /// outbox for another site.
     fn is_lost_to_full_outbox(&self, message: &Message, delivery: &Delivery) -> bool {
         self.plan.small_outboxes
             && self.receiving_site(message) != Some(HOMES[message.from])
@@ -203,7 +207,8 @@ impl Checks {
             .get()
             .is_some_and(|time| delivery.acked > Some(time));
         let is_from_lost_site = self.plan.recovered() == Some(HOMES[message.from]);
-        // A room refuses the message of a lost occupant. Only the archive has an error that has died with a session.
+        // A room refuses the message of a lost occupant. Only the archive has an error that has
+        // died with a session.
         let loses_room =
             self.plan.loses(VERONA) || self.plan.moves(&room("r0")) && self.plan.loses_a_site();
         let has_lost_error = message.kind == Kind::Room
@@ -213,7 +218,8 @@ impl Checks {
         is_after_standby && is_from_lost_site || has_lost_error
     }
 
-    /// Invariants 2 and 7: an accepted message is in the archives once, and in the order of its sender.
+    /// Invariants 2 and 7: an accepted message is in the archives once, and in the
+    /// order of its sender.
     async fn archived_once_and_in_order(&self) {
         let deliveries = self.oracle.deliveries().into_iter();
         let kept =
@@ -281,7 +287,8 @@ impl Checks {
         }
     }
 
-    /// Invariant 3: a chat appears only at the homes of its two users, and on the link between them.
+    /// Invariant 3: a chat appears only at the homes of its two users, and on the
+    /// link between them.
     fn residency(&self) {
         let check = |text: &str, sites: &[SiteId], place: &str| {
             for (message, session) in bodies(text).filter(|(message, _)| message.kind == Kind::Chat)
@@ -346,7 +353,8 @@ impl Checks {
         }
     }
 
-    /// Invariant 4: of concurrent creations of one account, at most one succeeds. Without faults, one does.
+    /// Invariant 4: of concurrent creations of one account, at most one succeeds.
+    /// Without faults, one does.
     pub fn one_creation(&self, address: &str, results: &[Result<(), String>]) {
         let successes = results.iter().filter(|result| result.is_ok()).count();
         if successes > 1 || successes == 0 && self.plan.acts.is_empty() {
@@ -377,7 +385,8 @@ impl Checks {
             .collect()
     }
 
-    /// Invariant 5: the backlogs end. Within a minute afterwards, registries, presence and occupant lists are right.
+    /// Invariant 5: the backlogs end. Within a minute afterwards, registries, presence and
+    /// occupant lists are right.
     pub async fn sites_converge(&self, colleagues: &Colleagues) {
         for site in SITES {
             let nodes = self.world.site(site).nodes;
@@ -406,7 +415,8 @@ impl Checks {
             .for_each(|what| self.oracle.fault(Invariant::SitesConverge, what));
     }
 
-    /// Invariants 6 and 7: subscriptions, affiliations, archive ids and tokens from before a fault are at the present home.
+    /// Invariants 6 and 7: subscriptions, affiliations, archive ids and tokens from before a fault
+    /// are at the present home.
     fn data_unchanged(&self) {
         for (collection, owner, position, _) in self
             .data

@@ -1,5 +1,6 @@
-//! Clients that send only presence. They change their status, enter and leave rooms, log out, and subscribe to each other.
-//! After the faults they do nothing, and the server must correct their views.
+//! Clients that send only presence. They change their status, enter and leave rooms, log
+//! out, and subscribe to each other. After the faults they do nothing, and the server must
+//! correct their views.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,5 @@
-//! Runs one history with sites: clients of all sites talk, faults happen and are removed, and all invariants are checked.
+//! Runs one history with sites: clients of all sites talk, faults happen and are removed, and all
+//! invariants are checked.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -86,7 +87,8 @@ pub fn play_plan(seed: u64, mut plan: Plan, loud: bool) -> Outcome {
     })
 }
 
-/// Each client writes to a user of its own site, to one of the next site, and to the user who is offline.
+/// Each client writes to a user of its own site, to one of the next site, and to the
+/// user who is offline.
 fn roles(rng: &mut Rng) -> Vec<Role> {
     let awake = HOMES.len() - 1;
     let role = |number| {
@@ -146,7 +148,8 @@ impl Checks {
         let (awake, sleepers): (Vec<_>, Vec<_>) =
             roles.iter().partition(|role| !role.peers.is_empty());
         awake.into_iter().for_each(|role| self.start_client(role));
-        // A recovered site can forget a grant and a subscription, and a full outbox refuses a subscription.
+        // A recovered site can forget a grant and a subscription, and a full outbox
+        // refuses a subscription.
         let contest = Instant::now() + WARM_UP + world.rng().millis(0, 5_000);
         let colleagues = Colleagues::start(
             world,
@@ -350,7 +353,8 @@ impl Checks {
             .for_each(|(from, to)| self.world.links.set_cut(*from, *to, false));
     }
 
-    /// Recovers a site from a standby with this lag. If the old site returns, it has a message for a peer in its outbox.
+    /// Recovers a site from a standby with this lag. If the old site returns, it has a message for
+    /// a peer in its outbox.
     async fn recover(&self, site: SiteId, lag: Duration, returns: bool) {
         let world = &self.world;
         let standby = world.site(site).store.snapshot();

@@ -1,4 +1,5 @@
-//! Checks that memory does not grow with the length of a cut. The checker measures the whole process, so its test must run alone.
+//! Checks that memory does not grow with the length of a cut. The checker measures the whole
+//! process, so its test must run alone.
 
 use std::process::Command;
 use std::time::Duration;
@@ -15,7 +16,8 @@ const FIRST_MESSAGES: usize = 200;
 const MESSAGES: usize = 600;
 /// This variable is set in the process that runs a test alone.
 const IS_ALONE: &str = "SIMULATION_IS_ALONE";
-/// With these variables, glibc returns each freed body to the system. So gaps in the heap do not count as growth.
+/// With these variables, glibc returns each freed body to the system. So gaps in the heap do
+/// not count as growth.
 const RETURN_MEMORY: [(&str, &str); 2] = [
     ("MALLOC_MMAP_THRESHOLD_", "16384"),
     ("MALLOC_TRIM_THRESHOLD_", "0"),
@@ -77,7 +79,8 @@ async fn write(sender: &User, to: &str, numbers: std::ops::Range<usize>) {
     sleep(Duration::from_secs(2)).await;
 }
 
-/// Writes to a site that is cut off for two days. Returns the growth of the memory, as a part of the growth of the backlog.
+/// Writes to a site that is cut off for two days. Returns the growth of the memory, as a part of
+/// the growth of the backlog.
 ///
 /// # Panics
 /// The backlog does not arrive completely and in order, or it ends the session of its receiver.
@@ -97,7 +100,8 @@ pub fn memory_growth_during_a_cut() -> f64 {
         world.cut_off(MANTUA);
         sleep(Duration::from_secs(16)).await;
         write(&romeo, juliet.bare(), 0..FIRST_MESSAGES).await;
-        // The start of the nodes leaves gaps in the heap. Bodies in these gaps would not count as growth.
+        // The start of the nodes leaves gaps in the heap. Bodies in these gaps would
+        // not count as growth.
         let _filled_gaps = std::hint::black_box(vec![vec![1_u8; BODY_BYTES]; MESSAGES]);
         let before = memory_outside_stores(&world);
         let numbers = FIRST_MESSAGES..FIRST_MESSAGES + MESSAGES;

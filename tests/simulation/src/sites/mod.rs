@@ -1,4 +1,5 @@
-//! Several sites. Each is a cluster with its own network, store and gossip, and a further network connects them.
+//! Several sites. Each is a cluster with its own network, store and gossip, and a further
+//! network connects them.
 
 mod checks;
 mod colleagues;

@@ -23,7 +23,8 @@ const RECONNECTION_TIME_MAX: Duration = Duration::from_secs(15);
 /// The interval at which an administrator asks for a state.
 const POLL: Duration = Duration::from_millis(250);
 
-/// Makes the outboxes so small that a cut fills them. The answer to a client that enters a room must still fit.
+/// Makes the outboxes so small that a cut fills them. The answer to a client that enters a
+/// room must still fit.
 pub(super) fn shrink_outboxes(options: &mut Options) {
     options.links.link_bytes_max = 16 * 9_000;
     options.links.sender_bytes_max = 8_000;
@@ -63,7 +64,8 @@ impl World {
                 .sum::<usize>()
     }
 
-    /// Lets two days pass on the wall clocks, in steps of four hours, while this time passes for timers.
+    /// Lets two days pass on the wall clocks, in steps of four hours, while this time
+    /// passes for timers.
     ///
     /// Each step waits for `are_connected`.
     pub async fn pass_two_days(&self, time: Duration, are_connected: impl Fn() -> bool) {
@@ -74,7 +76,8 @@ impl World {
         }
     }
 
-    /// The number of entries that a site has not delivered to its peers. `None`: the asked node has died.
+    /// The number of entries that a site has not delivered to its peers. `None`: the
+    /// asked node has died.
     pub async fn backlog(&self, site: SiteId) -> Option<u64> {
         self.on_site(site, async move |system| {
             let mut entries = 0;
@@ -100,7 +103,8 @@ impl World {
         true
     }
 
-    /// Moves an account or a room, as `muster site move` does. The request is repeated until a site accepts it.
+    /// Moves an account or a room, as `muster site move` does. The request is repeated until
+    /// a site accepts it.
     ///
     /// # Errors
     /// The move does not end in time.
@@ -128,7 +132,8 @@ impl World {
         Err(format!("{last:?}"))
     }
 
-    /// Starts a site on new machines from a standby, as `muster site recover` does. Returns the old cluster.
+    /// Starts a site on new machines from a standby, as `muster site recover` does.
+    /// Returns the old cluster.
     ///
     /// # Panics
     /// The standby is not that of a site, or the new nodes do not become ready.

@@ -33,7 +33,8 @@ pub enum SiteFault {
     Resets(SiteId),
     /// A fault within a site.
     Inside(SiteId, Fault),
-    /// A site is lost, and recovered from a standby that lags. With the flag, the old site runs in isolation and returns.
+    /// A site is lost, and recovered from a standby that lags. With the flag, the old site runs in
+    /// isolation and returns.
     Recover(SiteId, bool),
     /// An account or a room moves to this site.
     Move(String, SiteId),
@@ -63,7 +64,8 @@ pub struct Plan {
     pub small_outboxes: bool,
     /// Nodes have two versions, and each changes its version with a restart.
     pub two_versions: bool,
-    /// The history has a wall, a journal and lists of conversations, unless it has a recovery or small outboxes.
+    /// The history has a wall, a journal and lists of conversations, unless it has a recovery
+    /// or small outboxes.
     pub platform: bool,
 }
 
@@ -142,8 +144,9 @@ impl Plan {
         }
     }
 
-    /// The options of all nodes. The traveller has no role, because the oracle demands that it resumes at each site.
-    /// A login through a branch must not resume a session that has the rights of a role (`docs/sites.md`).
+    /// The options of all nodes. The traveller has no role, because the oracle demands that it
+    /// resumes at each site. A login through a branch must not resume a session that has the rights
+    /// of a role (`docs/sites.md`).
     pub fn options(&self) -> fn() -> Options {
         match self.traveller {
             Some(0) => || runner::options_with_admins(&[]),
@@ -195,7 +198,8 @@ impl Plan {
         SITES.into_iter().any(|site| self.loses(site))
     }
 
-    /// Whether a violation with this description counts under these faults. `docs/sites.md` lists what is not promised.
+    /// Whether a violation with this description counts under these faults. `docs/sites.md` lists
+    /// what is not promised.
     pub(super) fn demands(&self, invariant: Invariant, what: &str) -> bool {
         let loses_room_traffic = self.small_outboxes;
         let is_named = |client: usize| {
@@ -205,8 +209,9 @@ impl Plan {
         // A move ends the sessions of its account.
         let is_moved =
             |client: usize| is_named(client) && self.moves(&account(&format!("u{client}")));
-        // After the death of its node, a session is detached before its client notices. The clocks can then skip four hours,
-        // and the session must expire. A resident of a healthy site has no such node.
+        // After the death of its node, a session is detached before its client notices. The
+        // clocks can then skip four hours, and the session must expire. A resident of a healthy
+        // site has no such node.
         let can_expire = |client: usize| {
             let is_inside = |fault: &SiteFault| matches!(fault, SiteFault::Inside(site, _) if *site == HOMES[client] || !self.is_resident(client));
             is_named(client)

@@ -1,4 +1,5 @@
-//! A client for scripts. It reads and acknowledges stanzas in the background, and keeps them until the script takes them.
+//! A client for scripts. It reads and acknowledges stanzas in the background, and keeps them until
+//! the script takes them.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
@@ -119,7 +120,8 @@ impl User {
         ));
     }
 
-    /// Sends a request of the type `get` or `set`, and returns the result or the error. An empty `to` is left out.
+    /// Sends a request of the type `get` or `set`, and returns the result or the error. An
+    /// empty `to` is left out.
     pub async fn ask(&self, kind: &str, to: &str, payload: &str) -> Element {
         let id = format!(
             "request-{}-",
@@ -134,7 +136,8 @@ impl User {
         self.expect(&id).await
     }
 
-    /// Enters a room, and makes a new room persistent. Returns the client's own presence in the room, or the error.
+    /// Enters a room, and makes a new room persistent. Returns the client's own presence in the
+    /// room, or the error.
     pub async fn enter(&self, room: &str, nick: &str) -> Element {
         let occupant = format!("{room}/{nick}");
         self.send(&format!(
@@ -227,7 +230,8 @@ impl User {
         self.input.elements.take()
     }
 
-    /// Asks for an acknowledgement. Returns the number of stanzas that the server has acknowledged half a second later.
+    /// Asks for an acknowledgement. Returns the number of stanzas that the server has acknowledged
+    /// half a second later.
     pub async fn acknowledged(&self) -> u32 {
         self.send("<r xmlns='urn:xmpp:sm:3'/>");
         sleep(Duration::from_millis(500)).await;

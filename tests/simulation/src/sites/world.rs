@@ -48,7 +48,8 @@ pub struct Layout {
     pub table: fn(SiteTable) -> Option<SiteTable>,
     /// Nodes have two versions, and each changes its version with a restart.
     pub two_versions: bool,
-    /// Events are printed as they happen. The variable `LOG` also switches this on, and prints the log of the nodes.
+    /// Events are printed as they happen. The variable `LOG` also switches this on, and prints
+    /// the log of the nodes.
     pub loud: bool,
 }
 
@@ -81,7 +82,8 @@ pub struct World {
     rng: Rc<RefCell<Rng>>,
 }
 
-/// Starts three sites, waits until all nodes are ready, and runs the script. Time is virtual: `tokio::time::sleep` advances it.
+/// Starts three sites, waits until all nodes are ready, and runs the script. Time is virtual:
+/// `tokio::time::sleep` advances it.
 ///
 /// # Panics
 /// The script or a node panics, or a site does not become ready.
@@ -264,8 +266,9 @@ impl World {
         environment::skip(time);
     }
 
-    /// Gives a site new machines, whose store has the content of the snapshot. The new nodes are not started.
-    /// Returns the old cluster. It continues to run and can dial other sites, but the addresses of the site lead to the new one.
+    /// Gives a site new machines, whose store has the content of the snapshot. The new nodes are
+    /// not started. Returns the old cluster. It continues to run and can dial other sites, but the
+    /// addresses of the site lead to the new one.
     pub fn replace(&self, site: SiteId, snapshot: &Snapshot) -> FaultTargets {
         note!(
             self.history,
@@ -277,7 +280,8 @@ impl World {
         std::mem::replace(&mut self.sites.borrow_mut()[usize::from(site.0)], cluster)
     }
 
-    /// Runs a function in the process of a node. `None`: the node does not run, or has died before the end.
+    /// Runs a function in the process of a node. `None`: the node does not run, or has
+    /// died before the end.
     pub async fn on_node<T: 'static>(
         &self,
         site: SiteId,
@@ -291,7 +295,8 @@ impl World {
         result.await.ok()
     }
 
-    /// Runs a function in the process of any ready node of a site. `None`: the node has died before the end.
+    /// Runs a function in the process of any ready node of a site. `None`: the node has
+    /// died before the end.
     pub async fn on_site<T: 'static>(
         &self,
         site: SiteId,
@@ -327,7 +332,8 @@ impl World {
         (0..nodes.count()).filter_map(record).collect()
     }
 
-    /// Waits until all running nodes have a record with this home. Returns whether they have it in time.
+    /// Waits until all running nodes have a record with this home. Returns whether
+    /// they have it in time.
     pub async fn wait_home(&self, address: &str, home: SiteId, time_max: Duration) -> bool {
         let records = || {
             SITES
@@ -340,7 +346,8 @@ impl World {
         .await
     }
 
-    /// Creates an account at a site, and connects a client to its first node. The client is available.
+    /// Creates an account at a site, and connects a client to its first node. The
+    /// client is available.
     ///
     /// # Panics
     /// The creation or the login fails.
@@ -359,7 +366,8 @@ impl World {
         user
     }
 
-    /// Connects a client to a node, binds the resource and enables stream management. The client sends no presence.
+    /// Connects a client to a node, binds the resource and enables stream management. The client
+    /// sends no presence.
     ///
     /// # Errors
     /// The reason why the login has failed.

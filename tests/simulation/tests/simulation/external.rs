@@ -1,5 +1,5 @@
-//! Histories with a component and the server of another domain. `SEEDS=n` sets the number of random ones, and `SEED=n`
-//! runs one and prints it.
+//! Histories with a component and the server of another domain. `SEEDS=n` sets the number of random
+//! ones, and `SEED=n` runs one and prints it.
 
 use std::time::Duration;
 
@@ -105,7 +105,8 @@ fn invariants_hold_under_random_faults() {
     }));
 }
 
-/// Regression: the entity of the other server moved on while the node of its connection was removed. It never learned of that.
+/// Regression: the entity of the other server moved on while the node of its connection was
+/// removed. It never learned of that.
 #[test]
 fn a_domain_that_moves_during_a_failover_connects_again() {
     hold(

@@ -1,4 +1,5 @@
-//! The tests that play histories of whole clusters. They are one program, because each program takes long to link.
+//! The tests that play histories of whole clusters. They are one program, because each program
+//! takes long to link.
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 

@@ -1,4 +1,5 @@
-//! Histories with a wall, a journal and unread counts. `FIRST=n` plays `SEEDS` (100) other seeds, and `SEED=n` prints one history.
+//! Histories with a wall, a journal and unread counts. `FIRST=n` plays `SEEDS` (100) other seeds,
+//! and `SEED=n` prints one history.
 
 use std::time::Duration;
 
@@ -67,7 +68,8 @@ fn invariants_hold_when_the_store_or_all_nodes_fail() {
     });
 }
 
-/// A link is cut, so lists wait for the rooms behind it. Meanwhile the node of their accounts drains.
+/// A link is cut, so lists wait for the rooms behind it. Meanwhile the node of
+/// their accounts drains.
 #[test]
 fn a_list_that_waits_for_a_room_is_answered_after_a_handover() {
     let faults = [

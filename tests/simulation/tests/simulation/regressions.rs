@@ -1,6 +1,8 @@
-//! Fixed faults at fixed times, each with some seeds. Most of them are regressions that random histories have found.
+//! Fixed faults at fixed times, each with some seeds. Most of them are regressions that random
+//! histories have found.
 //!
-//! A seed repeats a history only until the server changes. So a test of a rare case names a mark, and searches seeds that reach it.
+//! A seed repeats a history only until the server changes. So a test of a rare case names a mark,
+//! and searches seeds that reach it.
 
 use std::time::Duration;
 
@@ -8,7 +10,8 @@ use muster_cluster::{Fitness, Limits};
 use muster_simulation::races::{self, crowded, script};
 use muster_simulation::{Fault, Outcome, ScheduledFault, Script, Stall, play_script};
 
-/// The number of histories that must reach the mark of a test. A defect does not show in each of them.
+/// The number of histories that must reach the mark of a test. A defect does not
+/// show in each of them.
 const REACHING_HISTORIES: usize = 4;
 /// The number of seeds that a test tries for them.
 const SEEDS_MAX: u64 = 40;
@@ -43,7 +46,8 @@ fn hold(seed: u64, script: Script) -> Outcome {
     outcome
 }
 
-/// Plays the script with one seed after the other, until enough histories have reached the mark. None may have a violation.
+/// Plays the script with one seed after the other, until enough histories have reached the mark.
+/// None may have a violation.
 pub fn reach(mark: &str, script: &Script) {
     reach_after(0, mark, script);
 }
@@ -144,15 +148,16 @@ fn a_paused_node_commits_nothing_when_it_continues() {
     scene(3, 1_000, 6_000, Fault::Pause(0));
 }
 
-/// Regression: after the link was restored, a node without a lease was counted as a reason to wait, and waited for its
-/// own lease without end.
+/// Regression: after the link was restored, a node without a lease was counted as a reason to wait,
+/// and waited for its own lease without end.
 #[test]
 fn all_nodes_have_a_lease_after_a_link_is_restored() {
     scene(3, 4_000, 5_500, Fault::CutLink(0, 1));
     scene(3, 1_000, 5_000, Fault::CutOneWay(0, 2));
 }
 
-/// Regression: the other nodes trusted it until it had closed its links, and 2.5 seconds longer: five seconds in all.
+/// Regression: the other nodes trusted it until it had closed its links, and 2.5 seconds longer:
+/// five seconds in all.
 #[test]
 fn a_node_that_only_sends_is_removed_during_the_fault() {
     for seed in 0..6 {
@@ -162,8 +167,8 @@ fn a_node_that_only_sends_is_removed_during_the_fault() {
     }
 }
 
-/// Regression: two views followed each other before a third node had read the first. It did not know that it had to
-/// hand over slots, and the new owners waited for them.
+/// Regression: two views followed each other before a third node had read the first. It did not
+/// know that it had to hand over slots, and the new owners waited for them.
 #[test]
 fn a_missed_view_takes_effect() {
     let faults = [
@@ -180,7 +185,8 @@ fn a_missed_view_takes_effect() {
     reach("missed-view", &crowded(4, 8, 300, &faults));
 }
 
-/// Regression: a machine that was handed over waited for a confirmation by its former backup, which was dead.
+/// Regression: a machine that was handed over waited for a confirmation by its former
+/// backup, which was dead.
 #[test]
 fn a_handover_does_not_wait_for_a_dead_backup() {
     let faults = [
@@ -190,8 +196,8 @@ fn a_handover_does_not_wait_for_a_dead_backup() {
     reach_after(12, "backup-dies-during-handover", &script(4, &faults));
 }
 
-/// Regression: the new owner of a room handled new messages before it repeated the unconfirmed effects of the former
-/// owner. The receivers then took these for duplicates.
+/// Regression: the new owner of a room handled new messages before it repeated the unconfirmed
+/// effects of the former owner. The receivers then took these for duplicates.
 #[test]
 fn a_new_owner_first_repeats_unconfirmed_effects() {
     let script = Script {
@@ -207,14 +213,15 @@ fn a_new_owner_first_repeats_unconfirmed_effects() {
     );
 }
 
-/// A slot can be reassigned before its handover is complete, also back to a former owner. Calls that wait there are
-/// forwarded first.
+/// A slot can be reassigned before its handover is complete, also back to a former owner. Calls
+/// that wait there are forwarded first.
 #[test]
 fn messages_stay_in_order_while_a_slot_moves_repeatedly() {
     reach("parked-message-moves-on", &races::slot_moves_twice());
 }
 
-/// Each node on the way of an entity waited again for its pending effects, so a drain exceeded its time limit.
+/// Each node on the way of an entity waited again for its pending effects, so a drain
+/// exceeded its time limit.
 #[test]
 fn an_entity_in_transit_does_not_wait_again() {
     reach(
@@ -236,15 +243,17 @@ fn a_promoted_backup_keeps_the_order_of_messages() {
     );
 }
 
-/// Some messages of a node are stuck at an interrupted link, others have reached the next owner of the slot. Then the
-/// node dies. New owners, connections of other nodes and clients repeat all messages in order.
+/// Some messages of a node are stuck at an interrupted link, others have reached the next owner of
+/// the slot. Then the node dies. New owners, connections of other nodes and clients repeat all
+/// messages in order.
 #[test]
 fn messages_of_a_dead_node_to_two_owners_are_repeated_in_order() {
     reach("parked-message-of-dead-node", &races::sender_dies());
 }
 
-/// A slot moves twice, and its middle owner dies before the first one has sent its entities. Late entities must not replace
-/// those that the last owner has loaded, because both would continue a journal.
+/// A slot moves twice, and its middle owner dies before the first one has sent its entities.
+/// Late entities must not replace those that the last owner has loaded, because both would
+/// continue a journal.
 #[test]
 fn a_slot_waits_for_the_node_that_has_given_it_to_a_dead_owner() {
     let faults = [
@@ -262,14 +271,15 @@ fn a_slot_waits_for_the_node_that_has_given_it_to_a_dead_owner() {
     );
 }
 
-/// A node that stops has messages for a node that it does not reach, and other nodes wait for these messages.
+/// A node that stops has messages for a node that it does not reach, and other nodes wait
+/// for these messages.
 #[test]
 fn an_orderly_stop_ends_without_a_link() {
     reach("draining-node-resigns", &races::drain_without_link());
 }
 
-/// Regression: a node restored a room from the newest replica and handed it over. Then an older replica arrived from a
-/// node that had been isolated.
+/// Regression: a node restored a room from the newest replica and handed it over. Then an older
+/// replica arrived from a node that had been isolated.
 #[test]
 fn an_old_replica_does_not_replace_a_newer_state() {
     reach("replica-of-surviving-entity", &races::late_replica());
@@ -284,8 +294,8 @@ fn a_node_that_stops_keeps_its_replicas_while_another_fails() {
     );
 }
 
-/// Regression: a replica was on its way to a backup when the slot got another one. The former backup was never told to
-/// delete it, and waited for this order.
+/// Regression: a replica was on its way to a backup when the slot got another one. The former
+/// backup was never told to delete it, and waited for this order.
 #[test]
 fn two_nodes_can_stop_at_the_same_time() {
     let faults = [
@@ -304,8 +314,8 @@ fn two_nodes_can_stop_at_the_same_time() {
     reach("incomplete-replica-is-replaced", &races::slot_moves_twice());
 }
 
-/// Regression: messages that the connections of a node had sent for its former incarnation were never confirmed. So the
-/// node waited for these confirmations when it was stopped.
+/// Regression: messages that the connections of a node had sent for its former incarnation were
+/// never confirmed. So the node waited for these confirmations when it was stopped.
 #[test]
 fn a_node_that_rejoins_has_no_old_deliveries() {
     for (nodes, fault) in [
@@ -319,8 +329,8 @@ fn a_node_that_rejoins_has_no_old_deliveries() {
     }
 }
 
-/// Regression: the old owner used a view in which a node was dead. The new owner did not know that view, and took the
-/// last messages of the dead node for handled.
+/// Regression: the old owner used a view in which a node was dead. The new owner did not know that
+/// view, and took the last messages of the dead node for handled.
 #[test]
 fn a_handover_brings_the_view_that_caused_it() {
     reach(
@@ -329,8 +339,8 @@ fn a_handover_brings_the_view_that_caused_it() {
     );
 }
 
-/// Regression: a repeated message was confirmed at once because it was known, while the first copy was not replicated
-/// yet. Then that copy was lost.
+/// Regression: a repeated message was confirmed at once because it was known, while the first copy
+/// was not replicated yet. Then that copy was lost.
 #[test]
 fn a_repeated_message_is_confirmed_after_the_first_copy_is_safe() {
     let faults = [
@@ -347,8 +357,8 @@ fn a_repeated_message_is_confirmed_after_the_first_copy_is_safe() {
     );
 }
 
-/// Regression: the old owner told its backup to delete the replica of a room. The room was stuck at an interrupted
-/// link, and the old owner was removed from the cluster.
+/// Regression: the old owner told its backup to delete the replica of a room. The room was stuck at
+/// an interrupted link, and the old owner was removed from the cluster.
 #[test]
 fn a_room_survives_the_death_of_its_old_owner_during_a_handover() {
     reach(
@@ -357,15 +367,15 @@ fn a_room_survives_the_death_of_its_old_owner_during_a_handover() {
     );
 }
 
-/// A sender sent one message through a former owner and a later one directly to the next owner, which died. Both
-/// messages are repeated on different ways.
+/// A sender sent one message through a former owner and a later one directly to the next owner,
+/// which died. Both messages are repeated on different ways.
 #[test]
 fn forwarded_messages_are_repeated_before_later_ones() {
     reach("forwarded-message-is-repeated", &races::new_owner_dies());
 }
 
-/// Regression: two views followed each other, and messages that the first owner forwarded overtook the handover of the
-/// slot.
+/// Regression: two views followed each other, and messages that the first owner forwarded overtook
+/// the handover of the slot.
 #[test]
 fn forwarded_messages_follow_the_way_of_their_slot() {
     reach(
@@ -374,8 +384,9 @@ fn forwarded_messages_follow_the_way_of_their_slot() {
     );
 }
 
-/// Regression: a room's messages to a client that had left were refused, and the refusal was stuck at an interrupted
-/// link. When the owner of the account died, they were repeated to the next session with the same address.
+/// Regression: a room's messages to a client that had left were refused, and the refusal was stuck
+/// at an interrupted link. When the owner of the account died, they were repeated to the next
+/// session with the same address.
 #[test]
 fn messages_for_an_ended_session_do_not_reach_the_next_one() {
     let script = crowded(3, 10, 100, &[(500, 5_000, Fault::CutOneWay(2, 0))]);
@@ -388,7 +399,8 @@ fn messages_for_an_ended_session_do_not_reach_the_next_one() {
     );
 }
 
-/// The presence that the room sends exceeds several times what can wait for one node, and links are slow.
+/// The presence that the room sends exceeds several times what can wait for one node,
+/// and links are slow.
 #[test]
 fn many_clients_can_enter_a_room_at_once() {
     for seed in 0..6 {
@@ -413,7 +425,8 @@ fn many_clients_can_enter_a_room_at_once() {
     }
 }
 
-/// Each handover has many steps. In some histories, the node that takes the steps or one of its peers dies meanwhile.
+/// Each handover has many steps. In some histories, the node that takes the steps or one of its
+/// peers dies meanwhile.
 #[test]
 fn a_handover_in_steps_loses_nothing() {
     let limits = Limits {
@@ -477,8 +490,8 @@ fn nodes_that_all_lack_processor_time_remove_nobody_and_lose_nothing() {
     }
 }
 
-/// Regression: neither node could write the view in which one of them leaves. A third node, which reaches the store,
-/// writes it.
+/// Regression: neither node could write the view in which one of them leaves. A third node, which
+/// reaches the store, writes it.
 #[test]
 fn of_two_nodes_without_link_and_store_one_leaves() {
     let without_store = |place| (1_000, 14_000, Fault::StoreCut(place));
@@ -510,7 +523,8 @@ fn machines_that_fail_together_are_removed_by_one_view() {
     }
 }
 
-/// Regression: nodes without slots had a vote. Owners that were isolated from many of them lost their lease.
+/// Regression: nodes without slots had a vote. Owners that were isolated from many of
+/// them lost their lease.
 #[test]
 fn owners_do_not_depend_on_nodes_without_slots() {
     let millis = Duration::from_millis;
@@ -558,7 +572,8 @@ fn clients_of_a_node_without_slots_survive_the_death_of_an_owner() {
     }
 }
 
-/// Plays an outage that outlasts the time limits of the server. With a second fault, that one begins in the middle.
+/// Plays an outage that outlasts the time limits of the server. With a second fault, that one
+/// begins in the middle.
 fn outage(seed: u64, minutes: u64, fault: &Fault, second: Option<Fault>) {
     let (at, lasts) = (Duration::from_secs(10), Duration::from_secs(60 * minutes));
     let second = second.map(|fault| ScheduledFault {
@@ -643,7 +658,8 @@ fn a_node_that_is_impaired_for_a_long_time_withdraws_once_and_loses_nothing() {
     }
 }
 
-/// Regression: a moved slot started after four seconds, and its entities took the stalled messages for duplicates.
+/// Regression: a moved slot started after four seconds, and its entities took the stalled
+/// messages for duplicates.
 #[test]
 fn a_stop_waits_for_the_messages_of_a_stalled_link() {
     reach(
@@ -660,7 +676,8 @@ fn of_two_nodes_that_exchange_only_pings_one_leaves() {
     assert!(outcome.epoch > 8, "{}", outcome.history);
 }
 
-/// Regression: the node took slots again at once, so users waited for the same link again and again.
+/// Regression: the node took slots again at once, so users waited for the same
+/// link again and again.
 #[test]
 fn a_node_takes_no_slots_while_its_link_drops_large_packets() {
     let stall = Stall {
@@ -696,9 +713,11 @@ fn a_link_that_stalls_again_stays_closed_for_longer() {
     );
 }
 
-/// Node 2 is removed while node 0 drains, so node 1 has the only copies. Node 2 returns, and its link stalls again.
+/// Node 2 is removed while node 0 drains, so node 1 has the only copies. Node 2 returns, and its
+/// link stalls again.
 ///
-/// Regression: node 1 began to drain. So it left the view in place of node 2, and its sessions and rooms were lost.
+/// Regression: node 1 began to drain. So it left the view in place of node 2, and its sessions
+/// and rooms were lost.
 #[test]
 fn a_node_with_the_only_copies_drains_after_their_repair() {
     let stall = Fault::Stall(Stall {

@@ -1,6 +1,6 @@
-//! Runs thousands of histories, each from a seed. `SEED=n` runs one history and prints it, `SEEDS=n` sets their number,
-//! `FIRST=n` the first seed, and `STEP=n` the distance between two seeds.
-//! `SITES=3` chooses the histories with sites.
+//! Runs thousands of histories, each from a seed. `SEED=n` runs one history and prints it,
+//! `SEEDS=n` sets their number, `FIRST=n` the first seed, and `STEP=n` the distance between two
+//! seeds. `SITES=3` chooses the histories with sites.
 
 use std::backtrace::Backtrace;
 use std::cell::RefCell;
@@ -48,7 +48,8 @@ struct Totals {
     marks: BTreeMap<&'static str, u64>,
 }
 
-/// Runs a function. Any panic of this thread is an error, also one that a node or its runtime has caught.
+/// Runs a function. Any panic of this thread is an error, also one that a node or its
+/// runtime has caught.
 fn without_panic<T>(run: impl FnOnce() -> T) -> Result<T, Backtrace> {
     thread_local!(static FIRST: RefCell<Option<Backtrace>> = const { RefCell::new(None) });
     static HOOK: Once = Once::new();

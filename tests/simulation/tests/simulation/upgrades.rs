@@ -1,11 +1,13 @@
-//! Clusters with nodes of two versions. Each restarted node changes its version, so every history upgrades some nodes
-//! and downgrades others. Faults and invariants are the same as in all histories.
+//! Clusters with nodes of two versions. Each restarted node changes its version, so every
+//! history upgrades some nodes and downgrades others. Faults and invariants are the same
+//! as in all histories.
 
 use std::time::Duration;
 
 use muster_simulation::{Fault, ScheduledFault, Script, play_script, sites};
 
-/// The number of random histories, from the variable `SEEDS`. The scripted tests play a fraction of it.
+/// The number of random histories, from the variable `SEEDS`. The scripted tests
+/// play a fraction of it.
 fn seeds() -> u64 {
     crate::number("SEEDS").unwrap_or(20)
 }
@@ -61,7 +63,8 @@ fn invariants_hold_with_two_versions_and_faults() {
     });
 }
 
-/// One site after the other replaces its nodes by the other version. The single node of the last site stays.
+/// One site after the other replaces its nodes by the other version. The single node of
+/// the last site stays.
 #[test]
 fn sites_are_upgraded_one_at_a_time() {
     for seed in 0..seeds().div_ceil(40) {

@@ -47,7 +47,8 @@ impl Scale {
         }
     }
 
-    /// Where a value is: 0 at the lower end, 1 at the upper one. Values outside are put to the nearer end.
+    /// Where a value is: 0 at the lower end, 1 at the upper one. Values outside are put
+    /// to the nearer end.
     #[must_use]
     pub fn position(&self, value: f64) -> f64 {
         let part = if self.logarithmic {

@@ -78,7 +78,8 @@ impl Accounts {
         format!("{}/{}", self.bare(number), self.resource)
     }
 
-    /// A line for each account at a domain, as `muster user import` reads them: address, space, password.
+    /// A line for each account at a domain, as `muster user import` reads them:
+    /// address, space, password.
     #[must_use]
     pub fn file(&self, numbers: &[usize], domain: &str) -> String {
         let numbers = numbers
@@ -90,7 +91,8 @@ impl Accounts {
             .collect()
     }
 
-    /// Writes a line for each account, as `muster user import` reads them: address, space, password or keys.
+    /// Writes a line for each account, as `muster user import` reads them: address,
+    /// space, password or keys.
     ///
     /// # Errors
     /// The file cannot be written.

@@ -71,7 +71,8 @@ impl BlockingClient {
             .with_context(|| format!("{} cannot write", self.address))
     }
 
-    /// Writes XML together with the closing tag. Returns whether the server answers with nothing but its own closing tag.
+    /// Writes XML together with the closing tag. Returns whether the server answers with nothing
+    /// but its own closing tag.
     pub fn send_and_close(mut self, xml: &str) -> bool {
         self.send(&format!("{xml}</stream:stream>")).is_ok()
             && self.next(Instant::now() + ANSWER_TIME_MAX).is_err()

@@ -87,7 +87,8 @@ impl Connection {
         }
     }
 
-    /// Answers a ping (XEP-0199), unless the stream is managed. Returns whether the stanza was a ping.
+    /// Answers a ping (XEP-0199), unless the stream is managed. Returns whether the
+    /// stanza was a ping.
     pub(super) fn answer_ping(&mut self, stanza: &[u8], settings: &ClientSettings) -> bool {
         if settings.managed
             || stanza.get(1) != Some(&b'i')

@@ -161,8 +161,8 @@ impl Engine {
             });
             clients.connections[id].framer = framer;
             clients.continue_login(id);
-            // A short read has emptied the socket (epoll(7)). With TLS only the next read shows that.
-            // An end that arrived with these bytes causes no further event.
+            // A short read has emptied the socket (epoll(7)). With TLS only the next read shows
+            // that. An end that arrived with these bytes causes no further event.
             if clear && !is_closed && length < buffer.len() {
                 return;
             }

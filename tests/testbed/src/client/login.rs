@@ -1,4 +1,5 @@
-//! The steps of a client from the first byte to a bound resource (RFC 6120 §§4–7, XEP-0198 §3, XEP-0077 §3).
+//! The steps of a client from the first byte to a bound resource (RFC 6120 §§4–7,
+//! XEP-0198 §3, XEP-0077 §3).
 
 use anyhow::{Context, bail};
 use memchr::memmem::find;
@@ -57,8 +58,9 @@ pub struct ClientSettings {
     pub ack_request_interval: u32,
     /// The purpose of the connection.
     pub purpose: Purpose,
-    /// Whether a client sends requests before it has the answers to earlier ones (XEP-0305). A managed client then
-    /// waits for the server three times instead of seven, including the connection.
+    /// Whether a client sends requests before it has the answers to earlier ones
+    /// (XEP-0305). A managed client then waits for the server three times instead of seven,
+    /// including the connection.
     pub pipelines: bool,
 }
 
@@ -89,7 +91,8 @@ pub struct LoginResult {
     pub refused: Option<String>,
     /// The resumption id of a new session, if it can be resumed.
     pub id: Option<String>,
-    /// The messages that arrived between the binding and `<enabled/>`. Stream management does not count them.
+    /// The messages that arrived between the binding and `<enabled/>`. Stream management
+    /// does not count them.
     pub early_messages: Vec<Vec<u8>>,
 }
 
@@ -216,8 +219,8 @@ impl Login {
                 self.login_result.refused = Some(String::from_utf8_lossy(stanza).into_owned());
                 self.step = bind(settings, &self.account, out);
             }
-            // A client that sends requests early assumes that their features are offered. Some servers send more than
-            // was requested.
+            // A client that sends requests early assumes that their features are offered. Some
+            // servers send more than was requested.
             step @ Step::Challenge(_)
                 if settings.pipelines && starts(stanza, "<stream:features") =>
             {

@@ -1,5 +1,5 @@
-//! Thousands of XMPP clients in one thread, with one poll loop. Output is prepared once; input is split into stanzas
-//! but not parsed.
+//! Thousands of XMPP clients in one thread, with one poll loop. Output is prepared once; input is
+//! split into stanzas but not parsed.
 
 mod account;
 mod blocking;

@@ -1,5 +1,5 @@
-//! The client's side of PLAIN (RFC 4616) and SCRAM (RFC 5802). Salted passwords are cached, so the generator does not
-//! pay for PBKDF2 at each login.
+//! The client's side of PLAIN (RFC 4616) and SCRAM (RFC 5802). Salted passwords are cached, so the
+//! generator does not pay for PBKDF2 at each login.
 
 use std::collections::HashMap;
 
@@ -13,7 +13,8 @@ use openssl::sign::Signer;
 
 use super::Mechanism;
 
-/// Salted passwords by hash, password, salt and rounds. Accounts that were made with one salt share one.
+/// Salted passwords by hash, password, salt and rounds. Accounts that were made with
+/// one salt share one.
 #[derive(Default)]
 pub(super) struct SaltedPasswords(HashMap<(&'static str, String), Keys>);
 
@@ -162,8 +163,8 @@ impl SaltedPasswords {
     }
 }
 
-/// The SCRAM keys of a password in the format of `muster user import` (RFC 5803). All accounts can share them, so a million
-/// accounts need only one derivation.
+/// The SCRAM keys of a password in the format of `muster user import` (RFC 5803). All accounts can
+/// share them, so a million accounts need only one derivation.
 ///
 /// # Errors
 /// The system has no random bytes.

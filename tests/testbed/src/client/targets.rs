@@ -4,20 +4,22 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::bail;
 
-/// The number of connections from one source address before the next address is used: a third of the ports that Linux
-/// assigns.
+/// The number of connections from one source address before the next address is used: a third of
+/// the ports that Linux assigns.
 const PER_ADDRESS_MAX: usize = 10_000;
 const ADDRESSES: usize = 250;
 const SHARED_ADDRESSES: usize = 3;
 
-/// Whether clients come from many addresses in 127.0.0.0/8. This applies only to targets in that network.
+/// Whether clients come from many addresses in 127.0.0.0/8. This applies only to
+/// targets in that network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SourceAddresses {
     /// All from 127.0.0.1.
     One,
     /// Another address for each 10,000 accounts.
     Many,
-    /// Another address for each account, as in real use. The addresses repeat after 62,500 accounts.
+    /// Another address for each account, as in real use. The addresses repeat
+    /// after 62,500 accounts.
     PerAccount,
     /// Each 10,000 accounts use three addresses in turn, like phones behind a carrier's NAT.
     Shared,
@@ -26,7 +28,8 @@ pub enum SourceAddresses {
 /// Whether the two clients of a pair connect to the same node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum PairPlacement {
-    /// Client i connects to target i mod n, so the clients 2k and 2k+1 of a pair use different nodes.
+    /// Client i connects to target i mod n, so the clients 2k and 2k+1 of a pair
+    /// use different nodes.
     Apart,
     /// Client i has the target i/2 mod n.
     Together,
@@ -64,7 +67,8 @@ impl Targets {
         Ok(())
     }
 
-    /// The target of a client. Each `hop` selects another one, so that clients of a lost node spread over all others.
+    /// The target of a client. Each `hop` selects another one, so that clients of a lost node
+    /// spread over all others.
     pub(super) fn index(&self, id: usize, hop: usize) -> usize {
         let count = self.addresses.len();
         let place = match self.placement {

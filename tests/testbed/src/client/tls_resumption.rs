@@ -1,5 +1,5 @@
-//! TLS connections that resume earlier sessions (RFC 8446 §4.6.1). OpenSSL offers this only through unsafe functions,
-//! so these connections use rustls.
+//! TLS connections that resume earlier sessions (RFC 8446 §4.6.1). OpenSSL offers this only through
+//! unsafe functions, so these connections use rustls.
 
 use std::collections::HashMap;
 use std::io::{self, Read, Write};

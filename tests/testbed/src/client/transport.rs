@@ -69,9 +69,11 @@ pub(super) enum ReadResult {
 pub(super) fn connector() -> anyhow::Result<SslConnector> {
     let mut builder = SslConnector::builder(SslMethod::tls_client())?;
     builder.set_verify(SslVerifyMode::NONE);
-    // Common clients send a key share of X25519. The system's default can be P-384, which costs a server several milliseconds.
+    // Common clients send a key share of X25519. The system's default can be P-384, which costs a
+    // server several milliseconds.
     builder.set_groups_list("X25519:P-256:P-384")?;
-    // With the default store, OpenSSL would still read the system's certificate directory for each connection.
+    // With the default store, OpenSSL would still read the system's certificate directory
+    // for each connection.
     builder.set_cert_store(X509StoreBuilder::new()?.build());
     Ok(builder.build())
 }
@@ -94,7 +96,8 @@ pub(super) fn connect(target: SocketAddr, from: Option<SocketAddr>) -> io::Resul
 }
 
 impl Transport {
-    /// Begins TLS on an unencrypted connection, or continues the handshake. Returns whether it is finished.
+    /// Begins TLS on an unencrypted connection, or continues the handshake. Returns
+    /// whether it is finished.
     pub(super) fn secure(&mut self, tls: &SslConnector, domain: &str) -> io::Result<bool> {
         let step = match std::mem::replace(self, Self::Closed) {
             Self::Clear(stream) => {
@@ -143,7 +146,8 @@ impl Transport {
         resuming.handshake()
     }
 
-    /// Begins a WebSocket on an unencrypted connection, or continues its handshake. Returns whether it is finished.
+    /// Begins a WebSocket on an unencrypted connection, or continues its handshake. Returns
+    /// whether it is finished.
     pub(super) fn upgrade(&mut self, domain: &str) -> io::Result<bool> {
         match std::mem::replace(self, Self::Closed) {
             Self::Clear(stream) => {

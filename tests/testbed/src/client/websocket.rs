@@ -1,4 +1,5 @@
-//! WebSockets (RFC 6455) that carry XMPP (RFC 7395) and look like a plain stream to the rest of the client.
+//! WebSockets (RFC 6455) that carry XMPP (RFC 7395) and look like a plain stream to the
+//! rest of the client.
 
 use std::io::{self, Read, Write};
 
@@ -9,7 +10,8 @@ use super::transport::ReadResult;
 use super::{Frame, Framer};
 
 const FRAMING: &str = "urn:ietf:params:xml:ns:xmpp-framing";
-/// The first byte of a final text frame. The mask is all zeros, so it changes nothing (RFC 6455 §5.3).
+/// The first byte of a final text frame. The mask is all zeros, so it changes
+/// nothing (RFC 6455 §5.3).
 const TEXT: u8 = 0x81;
 const PONG: u8 = 0x8a;
 const MASKED: u8 = 0x80;

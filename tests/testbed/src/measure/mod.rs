@@ -1,4 +1,5 @@
-//! Measurements: CPU time and memory of processes, latencies, and lost, repeated or reordered messages.
+//! Measurements: CPU time and memory of processes, latencies, and lost, repeated or
+//! reordered messages.
 
 mod latency;
 mod order;

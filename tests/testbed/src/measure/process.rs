@@ -70,7 +70,8 @@ impl Processes {
         self.0.is_empty()
     }
 
-    /// User and system time so far, of all of them and of their children, those that ended included.
+    /// User and system time so far, of all of them and of their children, those
+    /// that ended included.
     #[must_use]
     pub fn cpu(&self) -> Duration {
         let ticks: u64 = self.family().iter().filter_map(|pid| cpu_ticks(*pid)).sum();

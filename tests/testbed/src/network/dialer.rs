@@ -1,5 +1,5 @@
-//! Finds the node that opened a connection. On loopback a connection shows only a port; `/proc/net/tcp` shows the
-//! process (proc(5)).
+//! Finds the node that opened a connection. On loopback a connection shows only a port;
+//! `/proc/net/tcp` shows the process (proc(5)).
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};

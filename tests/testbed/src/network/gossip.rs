@@ -1,5 +1,5 @@
-//! Forwards gossip between nodes. Each node has a public socket here. A datagram leaves through the socket of its
-//! sender, so answers take the same way back.
+//! Forwards gossip between nodes. Each node has a public socket here. A datagram leaves through the
+//! socket of its sender, so answers take the same way back.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,7 +38,8 @@ impl GossipProxy {
     pub(super) async fn serve(self, to: usize, state: watch::Receiver<State>) {
         let mut datagram = vec![0; DATAGRAM_BYTES_MAX];
         loop {
-            // An error belongs to an earlier datagram to a dead node, so the socket is still usable.
+            // An error belongs to an earlier datagram to a dead node, so the
+            // socket is still usable.
             let Ok((length, from)) = self.sockets[to].recv_from(&mut datagram).await else {
                 tokio::task::yield_now().await;
                 continue;

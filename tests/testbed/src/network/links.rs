@@ -1,5 +1,5 @@
-//! Forwards links to one node. It accepts connections at the node's public address, finds the dialling node, and delays
-//! or holds bytes.
+//! Forwards links to one node. It accepts connections at the node's public address, finds the
+//! dialling node, and delays or holds bytes.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -50,7 +50,8 @@ impl LinkProxy {
                 let pids = self.pids.lock().expect("the lock is not poisoned").clone();
                 let (node, ends, state) = (self.node, self.ends, state.clone());
                 connections.spawn(async move {
-                    // The lookup is slow on a machine with many connections, so it must not block the other links.
+                    // The lookup is slow on a machine with many connections, so it must not
+                    // block the other links.
                     let found = tokio::task::spawn_blocking(move || dialer::find(from, &pids));
                     if let Ok(Some(dialer)) = found.await {
                         join(near, dialer, node, ends, state).await;

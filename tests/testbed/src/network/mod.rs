@@ -1,5 +1,5 @@
-//! All connections between nodes. Each direction of each pair can be open, delayed or held. A held connection is a
-//! black hole: nothing is refused, and nothing arrives.
+//! All connections between nodes. Each direction of each pair can be open, delayed or held. A held
+//! connection is a black hole: nothing is refused, and nothing arrives.
 
 mod dialer;
 mod gossip;
@@ -140,8 +140,8 @@ impl Network {
             .send_modify(|state| state.flows[from][to] = link_state);
     }
 
-    /// Holds one direction of the connection that has carried the most bytes. Under load, that connection carries the
-    /// messages. Pings, gossip and new connections still pass.
+    /// Holds one direction of the connection that has carried the most bytes. Under load, that
+    /// connection carries the messages. Pings, gossip and new connections still pass.
     ///
     /// # Errors
     /// The nodes have no connection.

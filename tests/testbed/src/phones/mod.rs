@@ -1,4 +1,5 @@
-//! Users who behave like those of phones. The benchmarks and the counts of the simulation send the same stanzas.
+//! Users who behave like those of phones. The benchmarks and the counts of the simulation
+//! send the same stanzas.
 
 pub mod population;
 pub mod stanzas;

@@ -12,10 +12,12 @@ const CONTACTS: usize = 50;
 pub const ROOMS: usize = 5;
 /// The users in each room.
 pub const MEMBERS: usize = 20;
-/// A multiple of this number of users is divided into equal groups, which share no contact and no room.
+/// A multiple of this number of users is divided into equal groups, which share no
+/// contact and no room.
 pub const GROUP_USERS: usize = 200;
 
-/// Users with a phone and a desktop each. User p has the account p, the phone 2p and the desktop 2p + 1.
+/// Users with a phone and a desktop each. User p has the account p, the phone 2p and
+/// the desktop 2p + 1.
 #[derive(Clone, Debug)]
 pub struct Population {
     /// The accounts of the users.
@@ -31,7 +33,8 @@ pub struct Population {
 }
 
 impl Population {
-    /// Users with 50 contacts and five rooms of 20. Fewer users have as many contacts and members as is possible.
+    /// Users with 50 contacts and five rooms of 20. Fewer users have as many contacts and
+    /// members as is possible.
     ///
     /// # Errors
     /// The number is below four, or the users do not fill their rooms.
@@ -68,7 +71,8 @@ impl Population {
         })
     }
 
-    /// The contacts of a user: the neighbours in a ring of the group, in turn a later and an earlier one.
+    /// The contacts of a user: the neighbours in a ring of the group, in turn a later
+    /// and an earlier one.
     pub fn contacts(&self, user: usize) -> Vec<usize> {
         let (first, group) = (user - user % self.group, self.group);
         let both_sides = |distance: usize| {

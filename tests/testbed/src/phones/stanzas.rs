@@ -1,4 +1,5 @@
-//! The stanzas of a device: scripts for the first use of an account and for a login, messages, and answers.
+//! The stanzas of a device: scripts for the first use of an account and for a login,
+//! messages, and answers.
 
 use std::cell::RefCell;
 
@@ -55,7 +56,8 @@ impl Part {
         format!("use-{}-{number}", self as usize)
     }
 
-    /// The part and the number of its message, from the first such id in a stanza. A carbon copy has it in an inner element.
+    /// The part and the number of its message, from the first such id in a stanza. A carbon copy
+    /// has it in an inner element.
     pub fn find(stanza: &str) -> Option<(Self, usize)> {
         stanza.split("use-").skip(1).find_map(|id| {
             let (part, number) = id.split(['\'', '"']).next()?.split_once('-')?;
@@ -96,7 +98,8 @@ pub enum Action {
 /// A text that an answer must contain, and the number of its occurrences.
 pub type Expected = (&'static str, usize);
 
-/// The steps of a device. A device sends all actions of a step together, and then waits for their answers.
+/// The steps of a device. A device sends all actions of a step together, and then waits
+/// for their answers.
 pub type Script = Vec<Vec<Action>>;
 
 fn request(kind: &'static str, to: &str, payload: String) -> Action {
@@ -274,8 +277,9 @@ pub fn first_use(population: &Population, device: ClientId) -> Script {
         .collect()
 }
 
-/// One of the three rounds in which users become contacts: a request, its approval with a request in return, and the second
-/// approval. Only one of two users acts in a round, because ejabberd can lose one of two concurrent changes of a roster item.
+/// One of the three rounds in which users become contacts: a request, its approval with a request
+/// in return, and the second approval. Only one of two users acts in a round, because ejabberd can
+/// lose one of two concurrent changes of a roster item.
 pub fn subscriptions(population: &Population, device: ClientId, round: usize) -> Script {
     let kinds: &[&str] = [
         &["subscribe"][..],
@@ -356,7 +360,8 @@ pub fn login(population: &Population, device: ClientId) -> Script {
     ]
 }
 
-/// A login that only prepares a device for messages. It announces no capabilities, so the server sends no keys and avatars.
+/// A login that only prepares a device for messages. It announces no capabilities, so the server
+/// sends no keys and avatars.
 pub fn short_login(population: &Population, device: ClientId) -> Script {
     let carbons = request("set", "", "<enable xmlns='urn:xmpp:carbons:2'/>".into());
     vec![
@@ -421,7 +426,8 @@ pub fn visit(room: &str) -> Script {
     ]
 }
 
-/// Makes a phone active for a moment, so that it gets the stanzas that the server has held back (XEP-0352).
+/// Makes a phone active for a moment, so that it gets the stanzas that the server has
+/// held back (XEP-0352).
 pub fn wake(population: &Population, _: ClientId) -> Script {
     vec![
         vec![

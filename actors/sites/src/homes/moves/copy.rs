@@ -1,6 +1,7 @@
 //! Copies the data of a moving address to its new home.
 //!
-//! The data crosses as notices in the log of the address. So a new home that is recovered within the replay period gets it again.
+//! The data crosses as notices in the log of the address. So a new home that is recovered within
+//! the replay period gets it again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -91,7 +92,8 @@ impl Request for ReadCopySizes {
 }
 
 impl Homes {
-    /// Sends one round of data, and waits for its confirmation. Returns the next position, or none if all was sent before.
+    /// Sends one round of data, and waits for its confirmation. Returns the next position, or none
+    /// if all was sent before.
     pub(super) async fn send_rows(
         self: &Arc<Self>,
         entry: &HomeEntry,
@@ -186,7 +188,8 @@ impl Homes {
                 is_complete: false,
             },
         );
-        // A replayed log can bring a copy after a later change of the record. The copy is needed only if this site is the home.
+        // A replayed log can bring a copy after a later change of the record. The copy is needed
+        // only if this site is the home.
         let is_home = found
             .record()
             .is_some_and(|it| it.home == self.options.sites.me() && it.state != HomeState::Removed);
@@ -308,7 +311,8 @@ impl Homes {
         Ok(())
     }
 
-    /// The condition that the copy is still in this state. While this node pauses, another one can finish the move.
+    /// The condition that the copy is still in this state. While this node pauses, another one
+    /// can finish the move.
     async fn require_incoming(
         self: &Arc<Self>,
         address: &BareJid,
@@ -360,7 +364,8 @@ impl Homes {
         }
     }
 
-    /// Ends the wait of a recovered site for the data of an address, if no other site has that data in its log.
+    /// Ends the wait of a recovered site for the data of an address, if no other site has
+    /// that data in its log.
     pub(super) async fn abandon_copy(
         self: &Arc<Self>,
         entry: &HomeEntry,
@@ -402,7 +407,8 @@ impl Homes {
         Ok(is_unchecked || theirs == Some(self.sizes_of(&entry.address).await?))
     }
 
-    /// The sizes of the parts that are not empty. So a table that only one site knows stops a move only if it has data.
+    /// The sizes of the parts that are not empty. So a table that only one site knows stops a move
+    /// only if it has data.
     async fn sizes_of(&self, address: &BareJid) -> Result<BTreeMap<String, u64>, HomeError> {
         let sizes = Part::all(address).into_iter().filter_map(|part| {
             let name = part.table.name.to_owned();
@@ -452,7 +458,8 @@ impl Homes {
         Ok(self.write_unfenced(writes.collect()).await?)
     }
 
-    /// The room that a move has stored. It is valid only until this site has released the held stanzas.
+    /// The room that a move has stored. It is valid only until this site has
+    /// released the held stanzas.
     pub(crate) async fn moved_room(
         &self,
         address: &BareJid,

@@ -1,4 +1,5 @@
-//! The files that moved accounts have left at this site. Sent messages have their URLs, so the files end with the site.
+//! The files that moved accounts have left at this site. Sent messages have their URLs, so the
+//! files end with the site.
 
 use std::sync::Arc;
 
@@ -69,7 +70,8 @@ impl Homes {
         .await
     }
 
-    /// The days until all files have expired that moved accounts have left at a site. Only the primary site may ask.
+    /// The days until all files have expired that moved accounts have left at a site. Only the
+    /// primary site may ask.
     ///
     /// # Errors
     /// That site or its store does not answer.

@@ -1,11 +1,14 @@
-//! Holds the stanzas for a moving address, and delivers them after the move: once, and before all newer ones.
+//! Holds the stanzas for a moving address, and delivers them after the move: once, and
+//! before all newer ones.
 //!
-//! The site first delivers most of its log. Then every node *pauses*: it keeps new stanzas in memory for a moment. The site
-//! delivers the rest and marks the record as active. Each node then sends what it has kept, before it routes anything directly.
+//! The site first delivers most of its log. Then every node *pauses*: it keeps new stanzas in
+//! memory for a moment. The site delivers the rest and marks the record as active. Each node then
+//! sends what it has kept, before it routes anything directly.
 //!
-//! A pause has a time limit, because the delivery of the log can wait for a paused stanza. So the site stores a token before the
-//! pause, and the store accepts the active record only with that token. A node removes the token before it writes to the log again.
-//! A node that has joined during the move can have missed the pause, so it also removes the token before its first write.
+//! A pause has a time limit, because the delivery of the log can wait for a paused stanza. So the
+//! site stores a token before the pause, and the store accepts the active record only with that
+//! token. A node removes the token before it writes to the log again. A node that has joined during
+//! the move can have missed the pause, so it also removes the token before its first write.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +49,8 @@ use crate::{Homes, LocalSite};
 const ENTRIES_PER_PAGE: usize = 64;
 /// The usual size of the entries of one notice, in bytes.
 const PAGE_BYTES: usize = 1 << 20;
-/// A node that has not heard of the end of a move for this time makes that attempt fail, and writes to the log again.
+/// A node that has not heard of the end of a move for this time makes that attempt fail, and
+/// writes to the log again.
 const PAUSE_TIME_MAX: Duration = Duration::from_secs(10);
 /// The interval at which a node tries to end a pause while the store fails.
 const CANCEL_INTERVAL: Duration = Duration::from_secs(1);
@@ -69,7 +73,8 @@ pub(in crate::homes) struct Gate {
     incarnation: Option<Incarnation>,
 }
 
-/// The owner of the token of a pause in [`LOCK`]. It has the slot of the record, because a batch is atomic only within a slot.
+/// The owner of the token of a pause in [`LOCK`]. It has the slot of the record, because a batch is
+/// atomic only within a slot.
 fn token_name(address: &BareJid) -> String {
     lock_in_slot(
         Slot::of(index_of(address).as_bytes()),
@@ -162,7 +167,8 @@ impl SiteNotice for HeldEntries {
 }
 
 impl Homes {
-    /// Keeps a stanza or an order until its receiver has moved. The completion is settled when this site has stored it.
+    /// Keeps a stanza or an order until its receiver has moved. The completion is settled when this
+    /// site has stored it.
     pub(crate) fn hold_for_move(
         self: &Arc<Self>,
         address: &BareJid,
@@ -262,7 +268,8 @@ impl Homes {
         }
     }
 
-    /// Merges a stored record into the memory of this node. At the end of a move, the paused stanzas go first.
+    /// Merges a stored record into the memory of this node. At the end of a move, the
+    /// paused stanzas go first.
     pub(in crate::homes) fn learn_record(self: &Arc<Self>, entry: &HomeEntry) {
         let (
             registry,
@@ -334,7 +341,8 @@ impl Homes {
             sleep(WRITE_CHECK_INTERVAL).await;
         }
 
-        // An expired pause can have removed an earlier token, and would then end without making this attempt fail.
+        // An expired pause can have removed an earlier token, and would then end without making
+        // this attempt fail.
         writing.strong_count() <= 1 && began < until
     }
 
@@ -419,7 +427,8 @@ impl Homes {
             .as_ref()
             .filter(|entry| entry.record.state == HomeState::Releasing);
         if releasing.is_some_and(|entry| entry.record.home == self.options.sites.me()) {
-            // The entity continues with its occupants and its timers. It ignores an answer that it has not asked for.
+            // The entity continues with its occupants and its timers. It ignores an answer that it
+            // has not asked for.
             let answer = Stanza::iq(IqType::Result, "load", None).with_from(address.to_domain());
             let load = |done| {
                 self.router.route_here(
@@ -486,7 +495,8 @@ impl Homes {
         }
     }
 
-    /// Passes on the first entries of the log, and removes them. Returns the number of entries that were read.
+    /// Passes on the first entries of the log, and removes them. Returns the number of
+    /// entries that were read.
     async fn release_page(
         self: &Arc<Self>,
         address: &BareJid,
@@ -548,7 +558,8 @@ impl Homes {
         Ok(page.len())
     }
 
-    /// Delivers held entries at the home. As for an inbox, the id of each message is stored with it, so none arrives twice.
+    /// Delivers held entries at the home. As for an inbox, the id of each message is stored with
+    /// it, so none arrives twice.
     async fn deliver_held(
         self: &Arc<Self>,
         notice: HeldEntries,
@@ -686,7 +697,8 @@ mod tests {
     use super::*;
     use crate::testing;
 
-    /// Runs a test on a node that has paused with one stanza. The test gets the condition of the pause.
+    /// Runs a test on a node that has paused with one stanza. The test gets the
+    /// condition of the pause.
     fn with_paused_stanza(test: impl AsyncFnOnce(&Arc<Homes>, HomeEntry, Write)) {
         actix_rt::System::new().block_on(async {
             let local = testing::site().await;

@@ -1,6 +1,7 @@
 //! Moves of accounts and rooms between sites: their start, their cancellation, and their status.
 //!
-//! The owner of the address's slot does the work at each site. [`muster_proto::site::homes::moves`] lists the steps.
+//! The owner of the address's slot does the work at each site.
+//! [`muster_proto::site::homes::moves`] lists the steps.
 
 pub(crate) mod copy;
 pub(crate) mod files;
@@ -38,7 +39,8 @@ enum MoveCommand {
     Status,
 }
 
-/// A command of an administrator for the home of an address. Another site answers with the home that it knows.
+/// A command of an administrator for the home of an address. Another site answers with the
+/// home that it knows.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ControlMove {
     address: BareJid,
@@ -269,12 +271,14 @@ impl Homes {
         self.decide(address, cancel).await
     }
 
-    /// Begins to move an account or a room to another site, from its home or the primary site. The move is stored when this returns.
+    /// Begins to move an account or a room to another site, from its home or the primary site. The
+    /// move is stored when this returns.
     ///
     /// A repeated call changes nothing. [`Homes::move_status`] shows the progress.
     ///
     /// # Errors
-    /// The address does not exist, another move of it is in progress, a site is unreachable, or versions differ.
+    /// The address does not exist, another move of it is in progress, a site is unreachable,
+    /// or versions differ.
     pub async fn move_address(
         &self,
         address: &BareJid,
@@ -283,7 +287,8 @@ impl Homes {
         self.control_move(address, MoveCommand::Start(to)).await
     }
 
-    /// Cancels the move of an address, unless the new home has taken over. The status shows which site keeps the address.
+    /// Cancels the move of an address, unless the new home has taken over. The status shows which
+    /// site keeps the address.
     ///
     /// # Errors
     /// The address does not exist, or its home is unreachable.

@@ -36,7 +36,8 @@ const REST_TIME_MAX: Duration = Duration::from_secs(10);
 /// The clients of a moving account have this long to acknowledge their last stanzas.
 const ACK_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// The marker of a move. The asked site holds new stanzas for the address, and answers when the home has all earlier ones.
+/// The marker of a move. The asked site holds new stanzas for the address, and answers when the
+/// home has all earlier ones.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct DrainLogs(HomeEntry);
 
@@ -66,7 +67,8 @@ impl Request for DrainLogs {
 }
 
 impl Homes {
-    /// Starts the task for an address, if this node owns its slot. A running task looks at the address again.
+    /// Starts the task for an address, if this node owns its slot. A running task looks at
+    /// the address again.
     pub(in crate::homes) fn wake_move(self: &Arc<Self>, address: &BareJid) {
         if !self.holds_address(address) || self.moves.lock().insert(address.clone(), true).is_some()
         {
@@ -191,7 +193,8 @@ impl Homes {
                 self.set_move(address, &found, record, moving).await?;
             }
             _ => {
-                // While this node pauses, another one can finish the move, and the address can return.
+                // While this node pauses, another one can finish the move, and the
+                // address can return.
                 self.erase_copy(&entry, found.condition(address)).await?;
                 self.set_move(address, &found, None, None).await?;
             }
@@ -256,11 +259,13 @@ impl Homes {
                         }),
                     )
                 } else {
-                    // The last stanzas from the old home must precede the first ones from the new home.
+                    // The last stanzas from the old home must precede the first ones
+                    // from the new home.
                     self.refresh_sites().await?;
                     let confirmed = |site| self.logs.await_confirmed(site, partition_of(address));
                     try_join_all(self.other_sites().into_iter().map(confirmed)).await?;
-                    // A mark can follow the start of the move. At the new home, no command would remove it.
+                    // A mark can follow the start of the move. At the new home, no
+                    // command would remove it.
                     if self.is_in_maintenance(address).await? {
                         return self.stop_move(address).await.map(drop);
                     }
@@ -280,7 +285,8 @@ impl Homes {
         self.set_move(address, found, record, moving).await
     }
 
-    /// Stores the progress of a move, unless the move has changed since `seen`. Without a new record, the old one stays.
+    /// Stores the progress of a move, unless the move has changed since `seen`. Without a new
+    /// record, the old one stays.
     pub(in crate::homes) async fn set_move(
         self: &Arc<Self>,
         address: &BareJid,
@@ -322,7 +328,8 @@ impl Homes {
         tracing::debug!(jid = %self.accounts.redacted(address), %error, is_noted, "a step of a move will be repeated");
     }
 
-    /// Waits until the other sites know this record, and its home has handled all earlier entries of their logs.
+    /// Waits until the other sites know this record, and its home has handled all earlier
+    /// entries of their logs.
     pub(super) async fn drain_logs(&self, entry: &HomeEntry) -> Result<(), HomeError> {
         self.refresh_sites().await?;
 
@@ -367,7 +374,8 @@ impl Homes {
         (registry, self.router.slot_of(&entry.address).1)
     }
 
-    /// Asks the connected clients of an account for acknowledgements, until they have acknowledged all stanzas.
+    /// Asks the connected clients of an account for acknowledgements, until they have
+    /// acknowledged all stanzas.
     async fn await_client_acks(self: &Arc<Self>, entry: &HomeEntry) {
         let (registry, slot) = self.registry_of(entry);
         loop {
@@ -392,7 +400,8 @@ impl Homes {
         }
     }
 
-    /// Ends the streams, and waits until the entity has no unfinished work. Returns the answer to [`Call::ReportRest`], if it runs.
+    /// Ends the streams, and waits until the entity has no unfinished work. Returns the answer to
+    /// [`Call::ReportRest`], if it runs.
     async fn bring_to_rest(
         self: &Arc<Self>,
         entry: &HomeEntry,
@@ -426,7 +435,8 @@ impl Homes {
         ))
     }
 
-    /// Removes the entity of an address from the memory of this node. Returns whether it has ended, together with its replicas.
+    /// Removes the entity of an address from the memory of this node. Returns whether it has ended,
+    /// together with its replicas.
     pub(in crate::homes) async fn evict(&self, entry: &HomeEntry) -> bool {
         let (registry, slot) = self.registry_of(entry);
         // An arriving slot can still bring the entity.

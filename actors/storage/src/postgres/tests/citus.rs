@@ -21,7 +21,8 @@ const MOVE: &str = "SELECT citus_move_shard_placement(shardid, source, target, '
 /// Enough logs for all shards.
 const LOGS: u64 = 500;
 
-/// Queries and a scan find all writes from before, during and after the move of a shard. Does nothing without Citus.
+/// Queries and a scan find all writes from before, during and after the move of a shard. Does
+/// nothing without Citus.
 pub(crate) async fn a_move_loses_no_write(config: &Config) {
     let client = Server::new(config).unwrap().connect().await.unwrap();
     if !citus::is_distributed(&client).await.unwrap() {
@@ -69,7 +70,8 @@ pub(crate) async fn a_move_loses_no_write(config: &Config) {
     assert_eq!((found, store.take_rollback()), (rounds.get() * LOGS, None));
 }
 
-/// A session reads nothing from a worker that still runs after the coordinator has replaced it. Does nothing without Citus.
+/// A session reads nothing from a worker that still runs after the coordinator has replaced it.
+/// Does nothing without Citus.
 ///
 /// The new address names the same server in another spelling.
 pub(crate) async fn a_replaced_worker_answers_no_query(config: &Config) {

@@ -1,4 +1,5 @@
-//! Groups of requests, and writers that meet. A transaction of the test holds the writers at a known point.
+//! Groups of requests, and writers that meet. A transaction of the test holds the
+//! writers at a known point.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -98,7 +99,8 @@ fn collected_messages_share_a_transaction_and_pass_no_earlier_query() {
             Duration::from_secs(60),
         ));
         let (client, keys) = (connect(&server).await, archives(40));
-        // The query waits for the lock on the first connection. The last connection is the shared one.
+        // The query waits for the lock on the first connection. The last connection
+        // is the shared one.
         let (blocked, free): (Vec<_>, Vec<_>) = keys
             .iter()
             .partition(|key| slots::slot(key).0.is_multiple_of(4));

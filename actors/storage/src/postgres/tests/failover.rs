@@ -12,7 +12,8 @@ use super::{config, put, start_server};
 use crate::contract::{self, StoreUnderTest, all, document, log};
 use crate::{AsynchronousStandby, Batch, Config};
 
-/// Connects a client to the first server that runs. Like PgBouncer, it keeps the client's connection when that server ends.
+/// Connects a client to the first server that runs. Like PgBouncer, it keeps the client's
+/// connection when that server ends.
 async fn pool(mut client: TcpStream, servers: [SocketAddr; 2]) -> std::io::Result<()> {
     let length = client.read_u32().await?;
     let (mut login, mut is_logged_in) = (vec![0; length as usize - 4], false);

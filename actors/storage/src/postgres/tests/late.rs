@@ -1,4 +1,5 @@
-//! Statements that exceed the timeout: behind a lock, without a standby, and on a connection that hangs.
+//! Statements that exceed the timeout: behind a lock, without a standby, and on a
+//! connection that hangs.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -117,7 +118,8 @@ fn commits_that_wait_for_a_standby_keep_their_connections_and_are_never_confirme
             (0, false)
         );
 
-        // After this cancellation PostgreSQL reports success. The repeated write must wait for the standby again.
+        // After this cancellation PostgreSQL reports success. The repeated write must wait for
+        // the standby again.
         let cancel = format!(
             "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE {committing} AND query LIKE '%muster_write%'"
         );

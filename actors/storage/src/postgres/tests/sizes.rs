@@ -8,11 +8,13 @@ use super::{config, connect, number, open, start_server};
 use crate::CompressedArchives;
 use crate::contract::{self, StoreUnderTest};
 
-/// The limit for the six rows of a message, with their share of the indexes and of the free space in pages.
+/// The limit for the six rows of a message, with their share of the indexes and of the
+/// free space in pages.
 const BYTES_MAX: u64 = 1_800;
 const SENDERS: u64 = 10;
-/// Each sender has one message a minute, each time to another contact. So no messages share a key in the index of tags.
-/// An archive must outgrow its first page of the primary key, whose free space would count otherwise.
+/// Each sender has one message a minute, each time to another contact. So no messages share a key
+/// in the index of tags. An archive must outgrow its first page of the primary key, whose free
+/// space would count otherwise.
 const MINUTES: u64 = 200;
 /// A time in 2020. That year has one table, so empty pages count little.
 const FIRST_ID: u64 = 1_600_000_000_000_000;

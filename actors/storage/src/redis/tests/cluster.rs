@@ -120,8 +120,8 @@ fn one_address_finds_a_cluster_and_a_failed_server_blocks_no_other() {
             store.write(put(&format!("{n}@x"), "1")).await.unwrap();
         }
         servers[2].redis.kill();
-        // The first round detects the failure. Later requests are refused at once, or served as if nothing had
-        // happened.
+        // The first round detects the failure. Later requests are refused at once, or served as if
+        // nothing had happened.
         for round in 0..3 {
             let writes: Vec<_> = (0..100)
                 .map(|n| store.write(put(&format!("{n}@x"), "2")))

@@ -1,4 +1,5 @@
-//! Tests of the Redis store against real servers: the contract, restarts, outages, and each topology.
+//! Tests of the Redis store against real servers: the contract, restarts, outages,
+//! and each topology.
 
 mod cluster;
 pub(crate) mod fixture;
@@ -98,7 +99,8 @@ fn acknowledged_writes_survive_a_restart_of_redis() {
             .await
             .unwrap();
         server.redis.kill();
-        // Requests that are made while Redis restarts are served afterwards, so no caller notices a quick restart.
+        // Requests that are made while Redis restarts are served afterwards, so no caller
+        // notices a quick restart.
         let (query, write) = (StoreUnderTest(store.clone()), store.write(put("b@x", "x")));
         server.resume();
         assert_eq!(write.await, Ok(()));

@@ -1,5 +1,5 @@
-//! Outages of a real Redis under load. Every acknowledged write must be there, once and in order, and finally all
-//! writes.
+//! Outages of a real Redis under load. Every acknowledged write must be there, once and in order,
+//! and finally all writes.
 
 use std::process::Command;
 
@@ -21,7 +21,8 @@ fn account(n: u64) -> String {
     format!("{n}@x")
 }
 
-/// Each account in turn appends rising ids and writes the same ids to a document, until the load is stopped.
+/// Each account in turn appends rising ids and writes the same ids to a document, until
+/// the load is stopped.
 async fn load(store: &Arc<dyn Storage>, until: impl Future<Output = ()>) -> Vec<u64> {
     let stop = std::cell::Cell::new(false);
     let writers = (0..ACCOUNTS).map(|n| {
@@ -143,7 +144,8 @@ fn redis_stopped_and_woken_under_load_does_nothing_twice_and_nothing_late() {
 
 #[test]
 fn acknowledged_writes_that_redis_lost_are_repeated() {
-    // Kept in memory only: a restart goes back to the last SAVE, as a fail-over goes back to what the replica had.
+    // Kept in memory only: a restart goes back to the last SAVE, as a fail-over goes back to
+    // what the replica had.
     let mut server = Fixture::start(&["appendonly no"]);
     contract::run(async {
         let store = retrying(&Config {

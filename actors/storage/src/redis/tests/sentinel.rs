@@ -1,8 +1,8 @@
 //! A master, a replica and a sentinel: the store survives a failover.
 //!
-//! The case that once failed: a master was suspended for longer than its sentinel waits, but for less time than a
-//! connection does. It still accepted writes after it continued, until the sentinel made it a replica some ten seconds
-//! later, and these writes were lost.
+//! The case that once failed: a master was suspended for longer than its sentinel waits, but for
+//! less time than a connection does. It still accepted writes after it continued, until the
+//! sentinel made it a replica some ten seconds later, and these writes were lost.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -95,7 +95,8 @@ fn a_replaced_master_is_left_and_its_writes_are_replayed() {
         let store =
             RetryingStorage::new(open(&config).await, 1 << 20, Duration::from_secs(60)).unwrap();
         let store: Arc<dyn Storage> = Arc::new(store);
-        // The sentinel cannot demote this master, so the master accepts writes however long the test takes.
+        // The sentinel cannot demote this master, so the master accepts writes however
+        // long the test takes.
         master
             .command(&["ACL", "SETUSER", "default", "-slaveof", "-replicaof"])
             .unwrap();

@@ -1,4 +1,5 @@
-//! The credentials with which a removed account returns. They revive nothing that was revoked, and drop no protection.
+//! The credentials with which a removed account returns. They revive nothing that was revoked, and
+//! drop no protection.
 
 use jid::BareJid;
 use muster_proto::accounts::records::TOTP;
@@ -58,7 +59,8 @@ impl Restore<'_> {
             plan.note(address, NEEDS_LINK);
         }
 
-        // Only the directory or the login service checks an external user, so a new password would not protect the account.
+        // Only the directory or the login service checks an external user, so a new password would
+        // not protect the account.
         let has_binding = former
             .as_ref()
             .map_or(!was_removed || saved.external.is_none(), |former| {

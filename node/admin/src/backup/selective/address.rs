@@ -1,7 +1,7 @@
 //! Writes the missing records of one account, room or node. A dry run only counts them.
 //!
-//! An address exists by one record: the credentials, the document of the room, or the state of the node. That record comes last.
-//! So the next run begins an interrupted address again.
+//! An address exists by one record: the credentials, the document of the room, or the state of the
+//! node. That record comes last. So the next run begins an interrupted address again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,15 +33,16 @@ use super::{Restore, tables};
 use crate::backup::create::unexpired;
 use crate::backup::{BackupError, refused};
 
-/// The time for which the creation of an account waits for a lock. The lock of a dead process expires within a minute.
+/// The time for which the creation of an account waits for a lock. The lock of a dead process
+/// expires within a minute.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(120);
 /// The pause between two attempts of that creation.
 const LOCK_PAUSE: Duration = Duration::from_millis(100);
 
 /// The reason of the references that last while an address is written.
 const PROVISIONAL: &str = "restore";
-/// The beginnings of the nodes with the keys of devices (XEP-0384). A saved list can name a revoked device.
-/// Each app publishes its own keys again at its next login.
+/// The beginnings of the nodes with the keys of devices (XEP-0384). A saved list can name a revoked
+/// device. Each app publishes its own keys again at its next login.
 const DEVICE_NODES: [&str; 2] = ["urn:xmpp:omemo:", "eu.siacs.conversations.axolotl"];
 
 /// The restore of one address.
@@ -120,7 +121,8 @@ impl AddressRestore<'_> {
         self.erase_outdated().await?;
         let rights = self.missing_rights().await?;
 
-        // A removal closes its account, and then reads the references. So it finds this address, or the check finds no account.
+        // A removal closes its account, and then reads the references. So it finds this address, or
+        // the check finds no account.
         let mut names = rights.names();
         names.retain(|name| {
             name != address && restore.is_local(name) && !restore.returning.contains(name)
@@ -165,7 +167,8 @@ impl AddressRestore<'_> {
         self.write_listings().await
     }
 
-    /// Erases the data that nodes derive from the rest, or all that an interrupted run has left under a free name.
+    /// Erases the data that nodes derive from the rest, or all that an interrupted run has left
+    /// under a free name.
     async fn erase_outdated(&self) -> Result<(), BackupError> {
         if self.restore.is_dry_run {
             return Ok(());
@@ -482,7 +485,8 @@ impl AddressRestore<'_> {
         self.write_counted(FEATURES.table, writes).await
     }
 
-    /// Builds the indexes by which the removal of another account finds its rights here. A node has written its own.
+    /// Builds the indexes by which the removal of another account finds its rights here. A node
+    /// has written its own.
     async fn write_indexes(&self) -> Result<(), BackupError> {
         let restore = self.restore;
         if restore.is_dry_run || self.kind == HostKind::PubSub {
@@ -522,7 +526,8 @@ impl AddressRestore<'_> {
                 .await
             {
                 Ok(()) => return Ok(()),
-                // A killed run can have left the lock of the domain's quota. Each attempt waits some seconds for it.
+                // A killed run can have left the lock of the domain's quota. Each attempt waits
+                // some seconds for it.
                 Err(AccountError::Busy) if began.elapsed() < LOCK_WAIT_MAX => {
                     sleep(LOCK_PAUSE).await
                 }

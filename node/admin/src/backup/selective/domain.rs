@@ -1,4 +1,5 @@
-//! The data of a domain apart from its addresses: its record, its settings, its rules and its groups.
+//! The data of a domain apart from its addresses: its record, its settings, its
+//! rules and its groups.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +25,8 @@ fn failed(id: &GroupId, error: &GroupError) -> BackupError {
 }
 
 impl Restore<'_> {
-    /// Restores the record, the settings and the rules of a domain. `record` is its saved record if the cluster lacks the domain.
+    /// Restores the record, the settings and the rules of a domain. `record` is its saved record if
+    /// the cluster lacks the domain.
     pub(super) async fn domain(
         &self,
         name: &str,
@@ -161,8 +163,8 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Restores the missing groups of the chosen domains, and the memberships of the `accepted` accounts.
-    /// `accepted` has the addresses that were not refused.
+    /// Restores the missing groups of the chosen domains, and the memberships of the `accepted`
+    /// accounts. `accepted` has the addresses that were not refused.
     pub(super) async fn groups(
         &self,
         accepted: &BTreeSet<BareJid>,

@@ -179,7 +179,8 @@ impl Restore<'_> {
         }
 
         let key = self.target.read(FEATURES.get(address, KEY_STATE)).await?;
-        // An older backup can have an unused room without a key. Only the mark of an interrupted restore identifies it.
+        // An older backup can have an unused room without a key. Only the mark of an interrupted
+        // restore identifies it.
         let is_same = match saved.json(KEY_STATE) {
             Some(saved) => key == Some(saved),
             None => self
@@ -225,7 +226,8 @@ impl Restore<'_> {
             || name.node().is_some() && self.holders.domains.contains_key(name.domain().as_str())
     }
 
-    /// Those of these names whose saved account neither exists nor returns. A right for such a name would reach another person.
+    /// Those of these names whose saved account neither exists nor returns. A right for such a name
+    /// would reach another person.
     pub(super) async fn gone(
         &self,
         names: &BTreeSet<BareJid>,

@@ -1,8 +1,10 @@
-//! Restores some accounts, rooms or domains from a backup, while nodes may run. `docs/backup.md` describes the rules.
+//! Restores some accounts, rooms or domains from a backup, while nodes may run. `docs/backup.md`
+//! describes the rules.
 //!
-//! The same code runs twice. The first run writes nothing, and finds the addresses that lack something. A dry run ends there.
-//! The second run takes only these addresses into [maintenance](muster_proto::maintenance), checks their holders again, and
-//! writes what is missing. Nothing present is replaced, so the same command continues an interrupted restore.
+//! The same code runs twice. The first run writes nothing, and finds the addresses that lack
+//! something. A dry run ends there. The second run takes only these addresses into
+//! [maintenance](muster_proto::maintenance), checks their holders again, and writes what is
+//! missing. Nothing present is replaced, so the same command continues an interrupted restore.
 
 mod access;
 mod address;
@@ -49,11 +51,12 @@ pub struct Selection {
     pub is_dry_run: bool,
 }
 
-/// Restores the parts of a selection that the cluster lacks. `config` has the stored domains and settings.
+/// Restores the parts of a selection that the cluster lacks. `config` has the stored
+/// domains and settings.
 ///
 /// # Errors
-/// A chosen name is not in the backup or has a new holder, or a quota is too small: then nothing was written.
-/// After a failure of the store or the cluster, the same call continues.
+/// A chosen name is not in the backup or has a new holder, or a quota is too small: then nothing
+/// was written. After a failure of the store or the cluster, the same call continues.
 pub async fn restore(
     config: &Config,
     installation: &dyn Installation,
@@ -128,7 +131,8 @@ struct Candidate {
 struct Survey {
     plan: Plan,
     candidates: Vec<Candidate>,
-    /// The existing addresses that lack something, or that an interrupted run has left in maintenance.
+    /// The existing addresses that lack something, or that an interrupted run has
+    /// left in maintenance.
     incomplete: BTreeSet<BareJid>,
 }
 
@@ -181,7 +185,8 @@ impl Restore<'_> {
         self.target.begin().await?;
         self.domains(&mut plan).await?;
 
-        // The free names stay out of service until the end, because their rights and contacts refer to each other.
+        // The free names stay out of service until the end, because their rights and contacts
+        // refer to each other.
         let free = Vec::from_iter(self.returning.iter().cloned());
         self.target.begin_maintenance(&free).await?;
         for candidate in candidates.iter_mut().filter(|it| it.holder == Holder::None) {
@@ -224,7 +229,8 @@ impl Restore<'_> {
         Ok(plan)
     }
 
-    /// Gives existing addresses their missing data. Their sessions end, and can return at once afterwards.
+    /// Gives existing addresses their missing data. Their sessions end, and can return
+    /// at once afterwards.
     async fn complete(
         &self,
         candidates: &mut [&mut Candidate],
@@ -361,7 +367,8 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Stores writes, unless this run writes nothing. Those to the records of `owner` take effect together, after the others.
+    /// Stores writes, unless this run writes nothing. Those to the records of `owner` take effect
+    /// together, after the others.
     async fn write(&self, owner: &str, writes: Vec<Write>) -> Result<(), BackupError> {
         if !self.is_dry_run {
             self.target.write(owner, writes);

@@ -1,6 +1,7 @@
 //! Reads the records of the chosen addresses from a verified backup.
 //!
-//! A backup has its records in no useful order. So the chosen ones go to a temporary file, and memory holds one position for each owner and table.
+//! A backup has its records in no useful order. So the chosen ones go to a temporary file, and
+//! memory holds one position for each owner and table.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
@@ -58,7 +59,8 @@ impl VerifiedBackup {
 
 /// The holders of names at the time of the backup.
 pub(super) struct SavedHolders {
-    /// The generations of the accounts that have one. Only a name that had an earlier account has an entry.
+    /// The generations of the accounts that have one. Only a name that had an earlier
+    /// account has an entry.
     generations: HashMap<String, u64>,
     /// The time at which each domain was added. `None`: the configuration file had the domain.
     pub(super) domains: BTreeMap<String, Option<u64>>,
@@ -155,7 +157,8 @@ struct Extent {
 }
 
 impl Extent {
-    /// The size of the link that precedes each extent in the file. It is the previous extent of the same owner and table.
+    /// The size of the link that precedes each extent in the file. It is the previous extent of the
+    /// same owner and table.
     const LINK_BYTES: u64 = 16;
     /// The link of a first extent.
     const NONE: Self = Self { start: 0, end: 0 };
@@ -177,8 +180,8 @@ struct LastExtent {
 
 /// The chosen records, by the address, the domain or the group that they belong to.
 ///
-/// An address also has its fields in the lists of its domain. Its rows of [`ORDERS`] are its items in the rosters of
-/// other accounts, by the owner of the roster.
+/// An address also has its fields in the lists of its domain. Its rows of [`ORDERS`] are its items
+/// in the rosters of other accounts, by the owner of the roster.
 pub(super) struct SavedRecords {
     file: File,
     extents: BTreeMap<String, Vec<LastExtent>>,
@@ -277,7 +280,8 @@ impl SavedRecords {
     }
 }
 
-/// Writes the temporary file. A row is its id, the lengths of its field and its value, and these two.
+/// Writes the temporary file. A row is its id, the lengths of its field and its
+/// value, and these two.
 struct Spool<'a> {
     output: BufWriter<&'a File>,
     length: u64,
@@ -285,7 +289,8 @@ struct Spool<'a> {
 }
 
 impl Spool<'_> {
-    /// Adds a record for each chosen owner that needs it. Returns whether its own record owner is one of them.
+    /// Adds a record for each chosen owner that needs it. Returns whether its own record
+    /// owner is one of them.
     fn select(&mut self, record: &Record<'_>, scope: &Scope) -> Result<bool, BackupError> {
         let Some(table) = catalogue::find(record.collection) else {
             return Ok(false);
@@ -397,7 +402,8 @@ impl Read for ExtentReader<'_> {
 pub(super) struct Rows<'a>(BufReader<ExtentReader<'a>>);
 
 impl Rows<'_> {
-    /// A batch ends at this number of rows, or at so many bytes. Users' writes wait behind it in the store.
+    /// A batch ends at this number of rows, or at so many bytes. Users' writes wait
+    /// behind it in the store.
     const BATCH_ROWS_MAX: usize = 256;
     const BATCH_BYTES_MAX: usize = 256 << 10;
 

@@ -104,7 +104,8 @@ fn not_saved(name: &str) -> BackupError {
     ))
 }
 
-/// Checks that a domain of the cluster is the one in the backup. The operator alone writes the configuration file.
+/// Checks that a domain of the cluster is the one in the backup. The operator alone writes the
+/// configuration file.
 async fn check_holder(
     domain: &Domain,
     saved: &SavedHolders,

@@ -25,10 +25,11 @@ pub(super) fn is_derived(table: &Table) -> bool {
     is_erased(table) && (!table.backup || table.name == ARCHIVE_SIZE.name)
 }
 
-/// Whether the table has data of an address: a removal erases it, and a move between sites copies it.
+/// Whether the table has data of an address: a removal erases it, and a move
+/// between sites copies it.
 ///
-/// The tables that logins change move last, and the tables that give access to an account have a flag. Neither returns.
-/// Nor do subscription requests, because the removal has refused them.
+/// The tables that logins change move last, and the tables that give access to an account have a
+/// flag. Neither returns. Nor do subscription requests, because the removal has refused them.
 pub(super) fn is_data(table: &Table) -> bool {
     let has_access_flag = table
         .flags
@@ -43,8 +44,8 @@ pub(super) fn is_data(table: &Table) -> bool {
         && table.name != REQUESTS.name
 }
 
-/// Whether an account removes values from the table when it has handled them: its waiting messages, and its list of chats.
-/// An existing account does not get these again.
+/// Whether an account removes values from the table when it has handled them: its waiting messages,
+/// and its list of chats. An existing account does not get these again.
 pub(super) fn is_consumed(table: &Table) -> bool {
     let is_beside_archive = table.flags.contains(&Flag::WithArchives) && table.shape != Shape::Log;
 
@@ -64,7 +65,8 @@ pub(super) fn is_read_for_address(table: &Table) -> bool {
     is_data(table) || [CREDENTIALS.name, TOTP.name, UPLOADS.name].contains(&table.name)
 }
 
-/// Whether the restore of a domain needs the domain's record in this table. The other tables are indexes and queues.
+/// Whether the restore of a domain needs the domain's record in this table. The other tables are
+/// indexes and queues.
 pub(super) fn is_read_for_domain(table: &Table) -> bool {
     [SETTINGS.name, GROUPS.name, UPLOADS.name].contains(&table.name)
 }

@@ -39,7 +39,8 @@ impl Restore<'_> {
         Ok(paths)
     }
 
-    /// Takes these files from the queues of deletions. The removal of an account has put them there.
+    /// Takes these files from the queues of deletions. The removal of an account
+    /// has put them there.
     pub(super) async fn keep_files(
         &self,
         paths: &BTreeSet<String>,
@@ -87,7 +88,8 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Copies those of these files that the backup has and the store of files lacks. Returns their number.
+    /// Copies those of these files that the backup has and the store of files lacks.
+    /// Returns their number.
     pub(super) async fn copy_files(&self, mut paths: BTreeSet<String>) -> Result<u64, BackupError> {
         paths.retain(|path| self.saved.uploads.get(path) == Some(&true));
         let locations =

@@ -1,7 +1,9 @@
-//! One import or restore uses a store at a time. Its first write takes the lock, so a run without changes writes nothing.
+//! One import or restore uses a store at a time. Its first write takes the lock, so a run without
+//! changes writes nothing.
 //!
-//! Each batch requires that the lock still has this holder. So a paused command writes nothing after another one has taken over.
-//! The heartbeat only tells the next command whether it may take over.
+//! Each batch requires that the lock still has this holder. So a paused command writes
+//! nothing after another one has taken over. The heartbeat only tells the next command
+//! whether it may take over.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -21,7 +23,8 @@ table! {
     /// The random number of the command that has taken the lock last.
     HOLDER: Document<u64> = "import-lock", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;
-    /// The last sign of life of that command, in milliseconds since 1970. The command removes it at its end.
+    /// The last sign of life of that command, in milliseconds since 1970. The command
+    /// removes it at its end.
     HEARTBEAT: Document<u64> = "import-heartbeat", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;
 }
@@ -38,7 +41,8 @@ pub(super) struct CommandLock {
     own: Cell<Option<u64>>,
     /// Held while the lock is taken.
     taking: Mutex<()>,
-    /// Held while a batch is sent. On several servers, two batches with the same condition could refuse each other.
+    /// Held while a batch is sent. On several servers, two batches with the same condition could
+    /// refuse each other.
     sending: Mutex<()>,
 }
 
@@ -49,7 +53,8 @@ fn other_command() -> ImportError {
 }
 
 impl Target<'_> {
-    /// Fails if another command is running. The run of a request waits instead, because that can be its earlier run.
+    /// Fails if another command is running. The run of a request waits instead, because that can
+    /// be its earlier run.
     pub(super) async fn await_other_command(&self) -> Result {
         while self.is_other_command_running().await? {
             if self.installation.is_run_current().is_none() {
@@ -83,7 +88,8 @@ impl Target<'_> {
 
     /// Fails if this is the run of a request that was stopped or taken over.
     ///
-    /// The check follows the reading of the previous holder. So a late run cannot take the lock from the run that has replaced it.
+    /// The check follows the reading of the previous holder. So a late run cannot take the lock
+    /// from the run that has replaced it.
     async fn check_run(&self) -> Result {
         let Some(is_current) = self.installation.is_run_current() else {
             return Ok(());
@@ -96,7 +102,8 @@ impl Target<'_> {
         }
     }
 
-    /// Prepares writes: takes the lock, and finds out whether nodes run. Returns `false` in a dry run.
+    /// Prepares writes: takes the lock, and finds out whether nodes run. Returns
+    /// `false` in a dry run.
     ///
     /// # Errors
     /// The store has failed, or another command has started meanwhile.
@@ -173,7 +180,8 @@ impl Target<'_> {
         self.jobs.borrow().iter().map(write).collect()
     }
 
-    /// Stores the heartbeat and the progress while this command has the lock. Returns only if that fails.
+    /// Stores the heartbeat and the progress while this command has the lock. Returns
+    /// only if that fails.
     pub(super) async fn keep_reporting(&self) -> ImportError {
         loop {
             sleep(INTERVAL).await;

@@ -1,4 +1,5 @@
-//! Takes addresses out of service, and returns them: the writer's side of [`muster_proto::maintenance`].
+//! Takes addresses out of service, and returns them: the writer's side of
+//! [`muster_proto::maintenance`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,14 +50,17 @@ impl Target<'_> {
         self.is_dry_run || self.marks.borrow().contains_key(address)
     }
 
-    /// Takes accounts, rooms or publish-subscribe nodes out of service, whether they exist or not. Their sessions end.
+    /// Takes accounts, rooms or publish-subscribe nodes out of service, whether they exist or not.
+    /// Their sessions end.
     ///
-    /// Afterwards no node has their data in memory, writes it, or creates or removes such an account. Administrators can still
-    /// change credentials, so the command replaces these by compare-and-set. Concurrent calls share their round trips.
-    /// An address that gets a [`Target::site_refusal`] stays in service, and the command must not write it.
+    /// Afterwards no node has their data in memory, writes it, or creates or removes such an
+    /// account. Administrators can still change credentials, so the command replaces these by
+    /// compare-and-set. Concurrent calls share their round trips. An address that gets a
+    /// [`Target::site_refusal`] stays in service, and the command must not write it.
     ///
     /// # Errors
-    /// The domain is unknown, is being removed, or has an interrupted job of another kind. Or no node confirms, or the store has failed.
+    /// The domain is unknown, is being removed, or has an interrupted job of another kind. Or no
+    /// node confirms, or the store has failed.
     pub async fn begin_maintenance(&self, addresses: &[BareJid]) -> Result {
         let is_decided = |address: &BareJid| self.may_write(address) || self.is_refused(address);
         let is_done = || addresses.iter().all(is_decided);
@@ -105,7 +109,8 @@ impl Target<'_> {
         }
 
         for some in addresses.chunks(CONCURRENT_MAX) {
-            // A load is several queries. One that began before the last write must end while it still finds the mark.
+            // A load is several queries. One that began before the last write must end while it
+            // still finds the mark.
             if self.has_nodes().await? {
                 let marks = try_join_all(some.iter().map(|address| self.mark_of(address))).await?;
                 let request = |(address, mark): (&BareJid, Option<Mark>)| {
@@ -154,8 +159,9 @@ impl Target<'_> {
 
     /// Stores the queued writes, and returns all addresses of this run to service.
     ///
-    /// `is_complete` decides about the addresses that an interrupted run of this kind has left, and that this run has not changed.
-    /// Returns the domains in which such addresses stay in maintenance.
+    /// `is_complete` decides about the addresses that an interrupted run of this kind has
+    /// left, and that this run has not changed. Returns the domains in which such addresses
+    /// stay in maintenance.
     ///
     /// # Errors
     /// No node confirms, or the store has failed.
@@ -179,7 +185,8 @@ impl Target<'_> {
         Ok(unfinished)
     }
 
-    /// Returns the chosen addresses of a domain to service. Removes its job and returns `true` if no others remain.
+    /// Returns the chosen addresses of a domain to service. Removes its job and returns `true`
+    /// if no others remain.
     pub(crate) async fn finish_domain(
         &self,
         domain: &str,
@@ -289,7 +296,8 @@ impl Target<'_> {
         );
         self.send(self.job_writes(false)).await?;
 
-        // The erasure of a domain waits for its job. An erasure that has not seen this job has begun before this query.
+        // The erasure of a domain waits for its job. An erasure that has not seen this job has
+        // begun before this query.
         let is_stored = self
             .host
             .options()
@@ -319,7 +327,8 @@ impl Target<'_> {
 
     /// Stores the marks, and waits until they are in force.
     ///
-    /// Work that has begun before a mark can erase it with the other states. So a mark counts only if it is still there afterwards.
+    /// Work that has begun before a mark can erase it with the other states. So a mark counts only
+    /// if it is still there afterwards.
     async fn mark(&self, addresses: &[BareJid]) -> Result {
         let mut open = addresses.to_vec();
         for _ in 0..ATTEMPTS_MAX {
@@ -370,7 +379,8 @@ impl Target<'_> {
         )))
     }
 
-    /// The mark with this id, if the store still has it. The result says whether the address is new.
+    /// The mark with this id, if the store still has it. The result says whether
+    /// the address is new.
     async fn confirmed_mark(&self, address: &BareJid, id: u64) -> Result<Option<Mark>> {
         let Some(mark) = self
             .read(Mark::select(address))
@@ -400,7 +410,8 @@ impl Target<'_> {
         }))
     }
 
-    /// Waits for a creation or a removal that has begun before the mark was stored. Each later one finds the mark.
+    /// Waits for a creation or a removal that has begun before the mark was stored. Each later
+    /// one finds the mark.
     async fn await_name_lock(&self, address: &BareJid) -> Result {
         let began = Instant::now();
         while self.read(LOCK.raw().get(address)).await?.is_some() {
@@ -414,7 +425,8 @@ impl Target<'_> {
         Ok(())
     }
 
-    /// Stores requests, and waits until nodes have confirmed or refused them, or until it is certain that no node runs.
+    /// Stores requests, and waits until nodes have confirmed or refused them, or until it is
+    /// certain that no node runs.
     async fn ask_nodes(&self, requests: Vec<MaintenanceRequest>, question: RequestState) -> Result {
         let without_nodes = || {
             if question == RequestState::Begin {
@@ -473,7 +485,8 @@ impl Target<'_> {
         Ok(())
     }
 
-    /// Removes the confirmed and the refused requests from `open`, which has the addresses by their fields.
+    /// Removes the confirmed and the refused requests from `open`, which has the
+    /// addresses by their fields.
     ///
     /// Repeats the requests that have failed, and returns the error of one.
     async fn read_answers(
@@ -523,7 +536,8 @@ impl Target<'_> {
         Ok(failure)
     }
 
-    /// Notes the epoch if no node runs. The next nodes then load all data from the store, and not from the snapshots of their stop.
+    /// Notes the epoch if no node runs. The next nodes then load all data from the store, and not
+    /// from the snapshots of their stop.
     pub(super) async fn look_for_nodes(&self) -> Result {
         let epoch = self.epoch().await?;
         let (register, lock) = (self.storage.register(), self.installation.process_lock());

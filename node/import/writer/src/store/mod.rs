@@ -1,14 +1,18 @@
-//! The store as an import or a restore uses it: beside running nodes, at a pace that yields to users, and with patience during an outage.
+//! The store as an import or a restore uses it: beside running nodes, at a pace that yields to
+//! users, and with patience during an outage.
 //!
-//! Nodes keep accounts and rooms in memory, so a command changes only addresses that are in [maintenance](muster_proto::maintenance).
-//! It talks only to the store, so the death of a node does not stop it. The work inside [`Target::run`] has these steps:
+//! Nodes keep accounts and rooms in memory, so a command changes only addresses that are in
+//! [maintenance](muster_proto::maintenance). It talks only to the store, so the death of a node
+//! does not stop it. The work inside [`Target::run`] has these steps:
 //!
-//! 1. [`Target::begin_maintenance`]. Whatever the command has read about these addresses before can be out of date.
+//! 1. [`Target::begin_maintenance`]. Whatever the command has read about these addresses before can
+//!    be out of date.
 //! 2. [`Target::read`], [`Target::write`], [`Target::flush`] and [`Target::set_progress`].
 //! 3. [`Target::finish`], which returns the addresses to service.
 //!
-//! If the command fails or dies, its addresses stay in maintenance. The same command continues, or [`crate::cancel`] gives the work up.
-//! A backup has the marks and the jobs, so an address with a mark in a backup can be incomplete there.
+//! If the command fails or dies, its addresses stay in maintenance. The same command continues, or
+//! [`crate::cancel`] gives the work up. A backup has the marks and the jobs, so an address with a
+//! mark in a backup can be incomplete there.
 
 mod lock;
 mod maintenance;
@@ -43,11 +47,13 @@ use crate::jobs::{Job, JobKind};
 
 /// The owner of records that belong to no address. No address has a space.
 pub(super) const OWNER: &str = "muster import";
-/// The interval at which the command reports its progress, asks for the delay of users, and repeats a failed request.
+/// The interval at which the command reports its progress, asks for the delay of users, and
+/// repeats a failed request.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The command ends if the store is unavailable for this time.
 const OUTAGE_TIME_MAX: Duration = Duration::from_secs(120);
-/// The number of writes after which a batch is full while nodes run. The writes of users can wait for one batch.
+/// The number of writes after which a batch is full while nodes run. The writes of users can
+/// wait for one batch.
 const SHARED_BATCH_WRITES: usize = 256;
 /// The same while no node runs.
 const EXCLUSIVE_BATCH_WRITES: usize = 16_384;
@@ -72,7 +78,8 @@ pub struct Target<'a> {
     unmarked: RefCell<BTreeSet<BareJid>>,
     /// Held during such a round.
     marking: Mutex<()>,
-    /// The next writes to indexes. They are stored first, because a batch is atomic only within a slot.
+    /// The next writes to indexes. They are stored first, because a batch is atomic
+    /// only within a slot.
     indexes: RefCell<Vec<Write>>,
     /// The next batches, each for one owner.
     batches: RefCell<Vec<Vec<Write>>>,
@@ -163,9 +170,11 @@ impl<'a> Target<'a> {
         self.percent.set(percent.min(100) as u8);
     }
 
-    /// Queues writes. Those to keys of `owner` take effect together, after all others. They cannot change the mark of `owner`.
+    /// Queues writes. Those to keys of `owner` take effect together, after all others. They cannot
+    /// change the mark of `owner`.
     ///
-    /// An `owner` that is an address must be in maintenance. The other keys must be indexes, which no node keeps in memory.
+    /// An `owner` that is an address must be in maintenance. The other keys must be indexes, which
+    /// no node keeps in memory.
     pub fn write(&self, owner: &str, writes: Vec<Write>) {
         if self.is_dry_run {
             return;
@@ -197,10 +206,12 @@ impl<'a> Target<'a> {
             .extend((!own.is_empty()).then_some(own));
     }
 
-    /// Stores the queued writes in small batches, and pauses while users wait. Only one call may run at a time.
+    /// Stores the queued writes in small batches, and pauses while users wait. Only one call
+    /// may run at a time.
     ///
     /// # Errors
-    /// The store has failed, another command has taken over, or the owner of some writes is not in maintenance.
+    /// The store has failed, another command has taken over, or the owner of some writes is
+    /// not in maintenance.
     pub async fn flush(&self) -> Result {
         let (indexes, batches) = (self.indexes.take(), self.batches.take());
         if indexes.is_empty() && batches.is_empty() {
@@ -252,7 +263,8 @@ impl<'a> Target<'a> {
         Ok(())
     }
 
-    /// Runs a query, and waits for a store that is unavailable. The query does not see queued writes.
+    /// Runs a query, and waits for a store that is unavailable. The query does not
+    /// see queued writes.
     ///
     /// # Errors
     /// The store has failed, or a value is damaged.

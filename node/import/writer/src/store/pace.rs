@@ -1,4 +1,5 @@
-//! Slows the command down while users wait. The command asks for their delay through the store, and any node answers.
+//! Slows the command down while users wait. The command asks for their delay through the store,
+//! and any node answers.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -10,7 +11,8 @@ use tokio::time::{Instant, sleep};
 use super::{INTERVAL, Target};
 use crate::Result;
 
-/// The last answer counts for this time. Overloaded nodes answer late, and stopped nodes must not slow the command for ever.
+/// The last answer counts for this time. Overloaded nodes answer late, and stopped nodes must not
+/// slow the command for ever.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The delay of users as this command knows it.
@@ -33,7 +35,8 @@ impl Pace {
 }
 
 impl Target<'_> {
-    /// Reads the answer of the nodes. Returns the write of the next question, unless one is still open.
+    /// Reads the answer of the nodes. Returns the write of the next question, unless
+    /// one is still open.
     pub(super) async fn read_delay(&self) -> Result<Option<Write>> {
         match self
             .read(MAINTENANCE_REQUESTS.get(CLUSTER, DELAY_FIELD))

@@ -1,7 +1,8 @@
 //! At a site, a command changes only the addresses whose home is this site.
 //!
-//! The command leaves out the names that the store shows at another home. For all others, the node that confirms the maintenance
-//! asks the registrar. While an address has its mark, it does not move, and its name is not released.
+//! The command leaves out the names that the store shows at another home. For all others, the node
+//! that confirms the maintenance asks the registrar. While an address has its mark, it does not
+//! move, and its name is not released.
 
 use jid::BareJid;
 use muster_actors::now;
@@ -29,16 +30,19 @@ impl Target<'_> {
         self.sites.is_some()
     }
 
-    /// Whether the store belongs to another site than the primary one. It then has only copies of domains and groups.
+    /// Whether the store belongs to another site than the primary one. It then has only copies of
+    /// domains and groups.
     pub fn is_branch(&self) -> bool {
         self.sites
             .as_ref()
             .is_some_and(|table| table.me != SiteId::PRIMARY)
     }
 
-    /// Why this site must not change an address, as a text for the operator. A cluster that is no site refuses none.
+    /// Why this site must not change an address, as a text for the operator. A cluster that is no
+    /// site refuses none.
     ///
-    /// A name that seems free can still be refused by [`Target::begin_maintenance`], so the caller asks again afterwards.
+    /// A name that seems free can still be refused by [`Target::begin_maintenance`], so the caller
+    /// asks again afterwards.
     ///
     /// # Errors
     /// The store has failed.
@@ -95,7 +99,8 @@ impl Target<'_> {
         }
     }
 
-    /// The write that lets this site release the name, if the maintenance has left no account or room there.
+    /// The write that lets this site release the name, if the maintenance has left no
+    /// account or room there.
     pub(super) fn name_check(&self, address: &BareJid) -> Option<Write> {
         self.is_site().then(|| stored::check(address, now()))
     }

@@ -33,8 +33,9 @@ impl Claims {
         }
     }
 
-    /// Whether the issuer marks the token as an access token. `None`: the token has no mark.
-    /// The marks are those of RFC 9068 §2.1, of RFC 7662 §2.2, and the claims `typ` and `token_use` of some providers.
+    /// Whether the issuer marks the token as an access token. `None`: the token has no mark. The
+    /// marks are those of RFC 9068 §2.1, of RFC 7662 §2.2, and the claims `typ` and `token_use`
+    /// of some providers.
     pub(super) fn is_marked_for_access(&self, header: Option<&Header>) -> Option<bool> {
         let media_type = header
             .and_then(|header| header.typ.as_deref())
@@ -58,7 +59,8 @@ impl Claims {
             .reduce(|a, b| a && b)
     }
 
-    /// Checks that this is an access token that permits a chat session. An ID token has our audience too, but no scope.
+    /// Checks that this is an access token that permits a chat session. An ID token has our
+    /// audience too, but no scope.
     pub(super) fn check_access(
         &self,
         header: Option<&Header>,

@@ -7,7 +7,8 @@ use muster_proto::token_bucket::{Rate, TokenBucket};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The age at which a document is fetched again. So a withdrawn key is accepted for this time at most.
+/// The age at which a document is fetched again. So a withdrawn key is accepted for
+/// this time at most.
 const AGE_MAX: Duration = Duration::from_secs(300);
 /// The age up to which a document is used while its issuer is unavailable.
 const OUTAGE_AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
@@ -50,7 +51,8 @@ impl<T> Default for Fetched<T> {
 }
 
 impl<T> Fetched<T> {
-    /// The document. It is fetched first if it is old or does not suffice. Simultaneous callers share one fetch.
+    /// The document. It is fetched first if it is old or does not suffice. Simultaneous
+    /// callers share one fetch.
     ///
     /// # Errors
     /// The last fetch has failed, and no earlier document suffices.

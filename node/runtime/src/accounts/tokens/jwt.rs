@@ -33,7 +33,8 @@ impl JwtIssuer {
         Ok(issuer)
     }
 
-    /// The keys of the secret file or the key file. Each login reads the file, so new keys need no restart.
+    /// The keys of the secret file or the key file. Each login reads the file, so new
+    /// keys need no restart.
     fn local_keys(&self) -> Option<Result<Keys, String>> {
         let Jwt {
             secret_file,

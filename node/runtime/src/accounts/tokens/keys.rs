@@ -1,6 +1,7 @@
 //! The keys that verify tokens, and the check of a JWT against them (RFC 7517, RFC 7519, RFC 8725).
 //!
-//! The key decides which algorithms are allowed. The header of a token only chooses among them, and its URLs are ignored.
+//! The key decides which algorithms are allowed. The header of a token only chooses among them, and
+//! its URLs are ignored.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::errors::ErrorKind;
@@ -20,7 +21,8 @@ use muster_config::accounts::SECRET_BYTES_MIN;
 
 /// The size of the smallest RSA key (RFC 7518 §3.3).
 const RSA_BITS_MIN: u32 = 2_048;
-/// The sizes of the largest modulus and exponent. They decide the cost of a verification, which any client can cause.
+/// The sizes of the largest modulus and exponent. They decide the cost of a verification, which
+/// any client can cause.
 const RSA_BITS_MAX: u32 = 8_192;
 const RSA_EXPONENT_BITS_MAX: i32 = 32;
 /// The number of entries of a JWK set that are examined, including unusable ones.
@@ -39,7 +41,8 @@ struct Key {
     key: DecodingKey,
 }
 
-/// The values that a token must have. A token with an audience is refused if none is expected (RFC 7519 §4.1.3).
+/// The values that a token must have. A token with an audience is refused if none is expected
+/// (RFC 7519 §4.1.3).
 #[derive(Clone, Copy)]
 pub(super) struct Expected<'a> {
     pub(super) issuer: Option<&'a str>,
@@ -70,7 +73,8 @@ impl Keys {
         )
     }
 
-    /// Reads public keys: a JWK set, one JWK, or keys and certificates as PEM. Keys for other purposes are skipped.
+    /// Reads public keys: a JWK set, one JWK, or keys and certificates as PEM. Keys for other
+    /// purposes are skipped.
     pub(super) fn of_public(text: &str) -> Result<Self, String> {
         if let Ok(json) = serde_json::from_str::<Value>(text) {
             let keys = json["keys"]

@@ -1,4 +1,5 @@
-//! Tokens as a source of accounts: those of an OpenID provider, and JWTs that the operator's own service signs.
+//! Tokens as a source of accounts: those of an OpenID provider, and JWTs that the operator's
+//! own service signs.
 
 mod claims;
 mod fetched;
@@ -106,7 +107,8 @@ impl AccountSource for TokenSource {
         }
     }
 
-    /// A client chooses SCRAM if it is offered, and a JWT cannot be sent with SCRAM. Device passwords can.
+    /// A client chooses SCRAM if it is offered, and a JWT cannot be sent with SCRAM.
+    /// Device passwords can.
     fn serves(&self, _: Hash) -> bool {
         self.has_scram
     }
@@ -199,7 +201,8 @@ impl TokenVerifier for TokenSource {
 struct PublishedKeys(Fetched<Keys>);
 
 impl PublishedKeys {
-    /// The claims of a valid token. A token of an unknown key causes a new fetch, because the issuer may have a new key.
+    /// The claims of a valid token. A token of an unknown key causes a new fetch, because the
+    /// issuer may have a new key.
     async fn verify(
         &self,
         client: &WebClient,

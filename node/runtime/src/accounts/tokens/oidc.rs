@@ -1,4 +1,5 @@
-//! An OpenID provider: its access tokens, and the authorisation code flow (OpenID Connect Core §3.1).
+//! An OpenID provider: its access tokens, and the authorisation code flow (OpenID
+//! Connect Core §3.1).
 
 use std::sync::Arc;
 
@@ -241,7 +242,8 @@ impl OpenIdProvider {
         }
     }
 
-    /// The user of verified claims. If they lack the name, the UserInfo endpoint has it (OpenID Connect Core §5.3).
+    /// The user of verified claims. If they lack the name, the UserInfo endpoint has it (OpenID
+    /// Connect Core §5.3).
     async fn user(
         &self,
         metadata: &Metadata,

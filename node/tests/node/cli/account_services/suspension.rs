@@ -1,4 +1,5 @@
-//! A disabled account keeps its credentials and its subject, and only the revocation of all access erases credentials.
+//! A disabled account keeps its credentials and its subject, and only the revocation of all access
+//! erases credentials.
 
 use super::*;
 

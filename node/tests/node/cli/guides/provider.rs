@@ -18,7 +18,8 @@ fn steps<const N: usize>(heading: &str) -> [&'static str; N] {
         .unwrap_or_else(|_| panic!("\"{heading}\" does not have {N} blocks of commands"))
 }
 
-/// The data of the customer's old server (XEP-0227): two contacts, and an archived message of Juliet.
+/// The data of the customer's old server (XEP-0227): two contacts, and an archived
+/// message of Juliet.
 fn old_server() -> String {
     let user = |name: &str, contact: &str, archive: &str| {
         format!(
@@ -328,6 +329,7 @@ fn a_provider_gets_through_its_first_month_while_another_domain_stays_online() {
     provider.collect_bundle();
     provider.write_invoices();
 
-    // The nodes return a restored account to its contacts in the background, so this check comes last.
+    // The nodes return a restored account to its contacts in the background, so
+    // this check comes last.
     wait_until(|| provider.romeo_lists_juliet());
 }

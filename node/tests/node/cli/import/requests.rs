@@ -1,4 +1,5 @@
-//! Imports and restores that the API starts and a node runs. Each command here is one call of the API.
+//! Imports and restores that the API starts and a node runs. Each command here is
+//! one call of the API.
 //!
 //! `api::roles`, `api::scopes`, `api::helpdesk` and `api::billing` check who may call these routes.
 
@@ -54,7 +55,8 @@ impl Server {
             .to_owned()
     }
 
-    /// Sends a request whose work waits for the name of the last user, until [`Server::release_name`].
+    /// Sends a request whose work waits for the name of the last user, until
+    /// [`Server::release_name`].
     fn begin_request(&self, words: &str) {
         let expiry = Timestamp(muster_actors::now().0 + 60_000);
         self.write(LOCK.put(address(USERS - 1), &(expiry, ClusterTime::default(), 1)));

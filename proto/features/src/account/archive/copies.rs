@@ -1,5 +1,5 @@
-//! Rooms and gateways send a copy of a private message to each client of a user. The archive takes the first copy, and the
-//! other copies get the same id.
+//! Rooms and gateways send a copy of a private message to each client of a user. The archive takes
+//! the first copy, and the other copies get the same id.
 
 use std::collections::VecDeque;
 
@@ -8,7 +8,8 @@ use muster_proto::stanza::{Facts, Stanza};
 
 use crate::hash;
 
-/// The number of copies that an account remembers. The copies of one message arrive directly after each other.
+/// The number of copies that an account remembers. The copies of one message arrive
+/// directly after each other.
 const COPIES_MAX: usize = 64;
 /// The time in which all copies of a message arrive, in microseconds.
 const COPIES_MICROS_MAX: u64 = 60_000_000;
@@ -27,7 +28,8 @@ struct Arrival {
     id: u64,
 }
 
-/// The id of the message in the archive: the id of an earlier copy to another client, or else `new`.
+/// The id of the message in the archive: the id of an earlier copy to another
+/// client, or else `new`.
 pub(super) fn id_for(session: &mut Session, message: &Stanza, new: u64) -> u64 {
     let may_have_copies = message.facts.contains(Facts::MUC_USER)
         || message.id.is_some() && session.resources.len() > 1;

@@ -20,7 +20,8 @@ const OCCUPANTS_MAX: usize = 256;
 /// The id of a query for the blocked occupants of a local room.
 const FIND_ID: &str = "blocked-occupants";
 
-/// Occupants whose presence has shown a blocked real address: the address in the room, and the real one.
+/// Occupants whose presence has shown a blocked real address: the address in the
+/// room, and the real one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct BlockedOccupants(#[serde(deserialize_with = "super::prepared")] Vec<(Jid, Jid)>);
 
@@ -50,8 +51,8 @@ pub(super) fn is_blocked_occupant(session: &Session, occupant: &Jid) -> bool {
     real_address(session, occupant).is_some_and(|real| is_blocked(session, real))
 }
 
-/// The newest occupants of remote rooms whose presence has shown a real address. A later block applies to them.
-/// Local rooms need no such list, because the account can ask them.
+/// The newest occupants of remote rooms whose presence has shown a real address. A later block
+/// applies to them. Local rooms need no such list, because the account can ask them.
 #[derive(Clone, Debug, Default)]
 struct RemoteOccupants(BlockedOccupants);
 
@@ -91,8 +92,8 @@ fn shown_address(presence: &Stanza) -> Option<Jid> {
     x.as_ref().and_then(|x| addresses(x, "jid").next())
 }
 
-/// Selects the presence that [`record_occupant`] needs, for an account without an actor.
-/// It has the sorted hashes of the blocked addresses and occupants. A collision only starts the actor.
+/// Selects the presence that [`record_occupant`] needs, for an account without an actor. It has the
+/// sorted hashes of the blocked addresses and occupants. A collision only starts the actor.
 pub(crate) struct OccupantFilter(Box<[u32]>);
 
 impl OccupantFilter {
@@ -177,7 +178,8 @@ pub(super) fn block_known_occupants(cx: &mut Cx<'_, '_>, new: &Blocked) {
     }
 }
 
-/// Answers an account with the occupants that some addresses cover. Their presence has shown the user these addresses.
+/// Answers an account with the occupants that some addresses cover. Their presence has shown the
+/// user these addresses.
 pub(super) fn find_in_room(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let user = iq
         .from

@@ -1,6 +1,8 @@
-//! Bookmarks for the rooms that shared groups grant. They are ordinary items, so the user can change and delete them.
+//! Bookmarks for the rooms that shared groups grant. They are ordinary items, so the user can
+//! change and delete them.
 //!
-//! An account gets and loses them while it has a client, so a change of a group causes no work for offline members.
+//! An account gets and loses them while it has a client, so a change of a group causes no work
+//! for offline members.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{load, node, replace, room_of, rooms, view};
 
-/// The granted rooms that the account has handled. `true`: the server has added the bookmark, and removes it again.
+/// The granted rooms that the account has handled. `true`: the server has added the bookmark,
+/// and removes it again.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct GrantedRooms(BTreeMap<BareJid, bool>);
 
@@ -48,7 +51,8 @@ pub(super) fn follow_groups(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
     if node(cx.session, ns::BOOKMARKS).is_some() {
         return update(cx);
     }
-    // A new node would hide the bookmarks that an older client has stored, so these are converted first.
+    // A new node would hide the bookmarks that an older client has stored, so these
+    // are converted first.
     load(cx, |cx, snapshot| {
         let Ok(snapshot) = snapshot else { return };
         let storage = view(cx, &snapshot);
@@ -62,8 +66,9 @@ pub(super) fn follow_groups(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
     });
 }
 
-/// Gives the user name to the granted bookmarks without a nickname, because older clients do not enter a room without one.
-/// The items stay without it, so that newer clients use the user's display name.
+/// Gives the user name to the granted bookmarks without a nickname, because older clients do
+/// not enter a room without one. The items stay without it, so that newer clients use the
+/// user's display name.
 pub(super) fn with_nicknames(cx: &Cx<'_, '_>, mut storage: Element) -> Element {
     let (granted, name) = (
         handled(cx),

@@ -1,4 +1,5 @@
-//! The rule as tables: the format that is written, its access model, the format that is read, and the reader.
+//! The rule as tables: the format that is written, its access model, the format that is
+//! read, and the reader.
 
 mod bookmarks;
 mod profiles;
@@ -166,7 +167,8 @@ impl Fixture {
         }
     }
 
-    /// Juliet sends a request to her account, which must succeed. Returns all that her client has received.
+    /// Juliet sends a request to her account, which must succeed. Returns all that her
+    /// client has received.
     fn set(&mut self, payload: &str) -> String {
         self.says(Owner, &format!("<iq type='set' id='s'>{payload}</iq>"));
         let heard = self.hears(Owner);
@@ -192,7 +194,8 @@ impl Fixture {
         self.hears(role)
     }
 
-    /// The client of a reader asks for the events of these nodes (XEP-0163 §4.2). Returns what it has received before any query.
+    /// The client of a reader asks for the events of these nodes (XEP-0163 §4.2). Returns what it
+    /// has received before any query.
     fn wants(&mut self, role: Role, nodes: &[&str]) -> String {
         use base64::Engine;
         use sha1::Digest;

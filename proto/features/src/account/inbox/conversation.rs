@@ -1,4 +1,5 @@
-//! The rules for the last message and the unread messages of one conversation (XEP-0430 §4). Chats and rooms share them.
+//! The rules for the last message and the unread messages of one conversation (XEP-0430 §4). Chats
+//! and rooms share them.
 
 use std::collections::VecDeque;
 
@@ -107,7 +108,8 @@ impl Conversation {
         }
     }
 
-    /// Applies an update to the conversation of `user`. Messages must come in the order of the archive.
+    /// Applies an update to the conversation of `user`. Messages must come in the
+    /// order of the archive.
     pub fn apply(&mut self, Update { id, author, kind }: Update, user: Hash) {
         // Apps show a correction without an original as a new message (XEP-0308 §4).
         let kind = match kind {

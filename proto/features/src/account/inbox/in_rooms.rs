@@ -1,4 +1,5 @@
-//! A room counts the unread messages of a user from the end of its archive. All users share one summary of that end.
+//! A room counts the unread messages of a user from the end of its archive. All users share one
+//! summary of that end.
 
 use std::sync::{Arc, Weak};
 
@@ -21,7 +22,8 @@ const UNREAD_MAX: usize = 100;
 const SCANNED_MAX: usize = 2_000;
 /// The number of requests that can wait for a scan. Further ones get an error.
 const WAITING_MAX: usize = 10_000;
-/// A room reads its archive again after this time, because retention and administrators remove messages.
+/// A room reads its archive again after this time, because retention and
+/// administrators remove messages.
 const CACHED_MILLIS: u64 = 60_000;
 
 /// The end of the archive.
@@ -148,7 +150,8 @@ fn needed(updates: &[Update]) -> Option<usize> {
     messages.nth(UNREAD_MAX - 1).map(|(at, _)| at + 1)
 }
 
-/// Retractions and markers are left out, because the archive has tombstones and the account has the position.
+/// Retractions and markers are left out, because the archive has tombstones and the
+/// account has the position.
 fn update_of(room: &Room, id: u64, xml: &[u8]) -> Option<Update> {
     let element = codecs::element(&HISTORY, &room.address, id, xml)?;
     let kind = UpdateKind::of(&Stanza::from_element(&element).ok()?, &element)?;

@@ -1,7 +1,9 @@
-//! The stored index of an account's chats. It derives from the archive, and a refresh reads only the entries after its cursor.
+//! The stored index of an account's chats. It derives from the archive, and a refresh reads only
+//! the entries after its cursor.
 //!
-//! One batch stores the changed chats together with the cursor and the totals. So each message counts once, also after a failover.
-//! A read position that the archive does not show waits in [`PENDING`] for the next refresh.
+//! One batch stores the changed chats together with the cursor and the totals. So each message
+//! counts once, also after a failover. A read position that the archive does not show waits in
+//! [`PENDING`] for the next refresh.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Formatter};
@@ -20,7 +22,8 @@ use super::conversation::{Conversation, Update, UpdateKind, hash};
 use super::{is_room, peer_of, positions, query};
 
 table! {
-    /// The cursor and the totals. Without them, as after a restore, a refresh builds the index again.
+    /// The cursor and the totals. Without them, as after a restore, a refresh
+    /// builds the index again.
     TOTALS: Document<Totals> = "conversation-totals", Codec::JSON,
     owner: Account, removal: Erase, moved: Yes, readers: None, damaged: Skip, backup: false, flags: [WithArchives];
     /// The chats, by peer.
@@ -42,19 +45,22 @@ pub(super) const ALL: &str = "a";
 pub(super) const UNREAD: &str = "u";
 /// The number of entries in one read.
 const BATCH: usize = 128;
-/// The batches of a refresh for a request, and of any other. An entity cannot move meanwhile. The next refresh continues.
+/// The batches of a refresh for a request, and of any other. An entity cannot move meanwhile. The
+/// next refresh continues.
 pub(super) const REQUEST_BATCHES_MAX: u32 = 200;
 pub(super) const BACKGROUND_BATCHES_MAX: u32 = 8;
 /// The number of callers that can wait for the next refresh. Further ones get an error.
 const WAITING_MAX: usize = 256;
-/// An account keeps the newest read positions of rooms up to this size, which suffices for about 30,000 rooms.
+/// An account keeps the newest read positions of rooms up to this size, which suffices for
+/// about 30,000 rooms.
 const ROOM_POSITIONS_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// The stored size of a read position without the address of its room.
 const POSITION_BYTES: usize = 20;
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Totals {
-    /// A random number for each build of the index. Only the read position of a chat outlasts its generation.
+    /// A random number for each build of the index. Only the read position of a chat
+    /// outlasts its generation.
     generation: u64,
     /// The number of stored batches.
     version: u64,
@@ -130,7 +136,8 @@ pub(super) fn pending_write(account: &BareJid, peer: Jid, id: u64, kind: UpdateK
     )
 }
 
-/// Lets the next refresh build an inconsistent index again. Returns the error for the present request.
+/// Lets the next refresh build an inconsistent index again. Returns the error for
+/// the present request.
 pub(super) fn discard(cx: &mut Cx<'_, '_>) -> StanzaError {
     cx.step.persist(vec![TOTALS.clear(&cx.session.address)]);
     busy()
@@ -159,7 +166,8 @@ impl Debug for Waiting {
     }
 }
 
-/// Continues when the index includes all earlier messages and read positions. An account runs one refresh at a time.
+/// Continues when the index includes all earlier messages and read positions. An account runs one
+/// refresh at a time.
 pub(super) fn refresh(
     cx: &mut Cx<'_, '_>,
     batches_max: u32,
@@ -219,7 +227,8 @@ impl Refresh {
         );
     }
 
-    /// Reads the pending updates before it sets the end, so the index has their messages when they apply.
+    /// Reads the pending updates before it sets the end, so the index has their
+    /// messages when they apply.
     fn read_pending(self, cx: &mut Cx<'_, '_>) {
         self.read(
             PENDING.all(&cx.session.address),
@@ -298,7 +307,8 @@ impl Refresh {
         );
     }
 
-    /// Removes those of the `limit` oldest chats whose last message the archive does not have any more.
+    /// Removes those of the `limit` oldest chats whose last message the archive does
+    /// not have any more.
     fn remove_expired(self, limit: usize, cx: &mut Cx<'_, '_>) {
         let first = ARCHIVE.size(
             &cx.session.address,
@@ -345,7 +355,8 @@ impl Refresh {
         });
     }
 
-    /// Applies updates to the chats with these peers, and stores the result in one batch with `writes`.
+    /// Applies updates to the chats with these peers, and stores the result in one
+    /// batch with `writes`.
     fn apply(
         self,
         updates: Vec<(String, Update)>,
@@ -363,7 +374,8 @@ impl Refresh {
             move |mut refresh, chats, cx| {
                 let (totals, mut chats) =
                     (&mut refresh.snapshot.totals, BTreeMap::from_iter(chats));
-                // A batch of the former owner has reached the store after this refresh has read the totals.
+                // A batch of the former owner has reached the store after this refresh
+                // has read the totals.
                 if chats.values().any(|chat| {
                     chat.generation == totals.generation && chat.version > totals.version
                 }) {
@@ -445,7 +457,8 @@ fn update_of(cx: &Cx<'_, '_>, id: u64, xml: &[u8]) -> Option<(String, Update)> {
     ))
 }
 
-/// Applies updates to one chat and to the totals. Returns the writes of the chat and of its places in [`ORDER`].
+/// Applies updates to one chat and to the totals. Returns the writes of the chat and of its
+/// places in [`ORDER`].
 fn update_chat(
     account: &BareJid,
     peer: &str,

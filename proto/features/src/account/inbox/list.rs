@@ -1,4 +1,5 @@
-//! One page of conversations, newest first (XEP-0430 §3.1, XEP-0059). It merges a page of the chats with the rooms.
+//! One page of conversations, newest first (XEP-0430 §3.1, XEP-0059). It merges a page of the
+//! chats with the rooms.
 
 use std::cmp::Reverse;
 
@@ -342,7 +343,8 @@ impl ListQuery {
     }
 }
 
-/// Continues with the shown message of a conversation. `Ok(None)`: it was removed, or the user blocks its author in a room.
+/// Continues with the shown message of a conversation. `Ok(None)`: it was removed, or the user
+/// blocks its author in a room.
 fn read_message(
     cx: &mut Cx<'_, '_>,
     peer: Jid,

@@ -1,7 +1,9 @@
-//! Inbox (XEP-0430): a user's conversations with their unread counts, for clients, the API and notifications.
+//! Inbox (XEP-0430): a user's conversations with their unread counts, for clients, the API
+//! and notifications.
 //!
-//! The archives are the only source of messages, so a message adds no write to its transaction. Chats have a stored index
-//! (`index.rs`), and rooms count on request (`in_rooms.rs`). The feature needs `archive.inbox`.
+//! The archives are the only source of messages, so a message adds no write to its transaction.
+//! Chats have a stored index (`index.rs`), and rooms count on request (`in_rooms.rs`). The feature
+//! needs `archive.inbox`.
 
 mod conversation;
 mod in_rooms;
@@ -30,7 +32,8 @@ pub use index::erasure_writes;
 pub(super) use notices::on_member_copy;
 pub(super) use rooms::{has_cached_count, on_room_message};
 
-/// On average, one in this number of messages refreshes the index. So a request has few entries to read.
+/// On average, one in this number of messages refreshes the index. So a request has
+/// few entries to read.
 const REFRESHED_EVERY: u64 = 32;
 
 /// XEP-0430.
@@ -65,9 +68,11 @@ fn on_event(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     }
 }
 
-/// Continues with the number of the user's unread messages in all chats and rooms, usually in a later step.
+/// Continues with the number of the user's unread messages in all chats and rooms,
+/// usually in a later step.
 ///
-/// `None`: the feature is off, the store or a room has failed, or the index is being built. A failover loses the continuation.
+/// `None`: the feature is off, the store or a room has failed, or the index is being built. A
+/// failover loses the continuation.
 pub fn unread_total(
     cx: &mut Cx<'_, '_>,
     then: impl FnOnce(&mut Cx<'_, '_>, Option<u32>) + Send + 'static,
@@ -87,7 +92,8 @@ pub fn unread_total(
     });
 }
 
-/// An administrator has removed the message with this id from the account's archive, so it does not count any more.
+/// An administrator has removed the message with this id from the account's archive, so it does
+/// not count any more.
 pub fn on_removed(cx: &mut Cx<'_, '_>, id: u64, message: &Stanza) {
     if let Some(peer) =
         peer_of(cx, message).filter(|peer| is_enabled(cx) && !is_room(peer, cx.step))
@@ -133,7 +139,8 @@ fn is_room(address: &Jid, env: &Env<'_>) -> bool {
         && env.options.conference(address.domain().as_str()).is_some()
 }
 
-/// The address of a message's conversation. It is bare, except for a private message in a room (XEP-0490 §4.1).
+/// The address of a message's conversation. It is bare, except for a private message in a
+/// room (XEP-0490 §4.1).
 fn peer_of(cx: &Cx<'_, '_>, message: &Stanza) -> Option<Jid> {
     let peer = message
         .from
@@ -186,7 +193,8 @@ fn query<T: 'static>(
 
 type OnJoined<T> = Box<dyn FnOnce(&mut Cx<'_, '_>, T) + Send>;
 
-/// The common result of concurrent operations. Each operation has one reference, and the last one continues.
+/// The common result of concurrent operations. Each operation has one reference, and the
+/// last one continues.
 struct Join<T>(Mutex<(T, OnJoined<T>)>);
 
 impl<T> Join<T> {

@@ -1,7 +1,7 @@
 //! Notices that tell open apps of changed conversations.
 //!
-//! A notice is a headline with one unknown element, which other clients ignore. It forwards no message, because some clients
-//! show a `<body/>` at any depth.
+//! A notice is a headline with one unknown element, which other clients ignore. It forwards no
+//! message, because some clients show a `<body/>` at any depth.
 
 use jid::BareJid;
 use minidom::Element;

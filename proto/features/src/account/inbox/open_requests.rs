@@ -1,6 +1,8 @@
-//! The requests of clients that wait for rooms. A failover or a handover loses their continuations, and the client does not repeat them.
+//! The requests of clients that wait for rooms. A failover or a handover loses their continuations,
+//! and the client does not repeat them.
 //!
-//! Each request needs a response (RFC 6120 §8.2.3). So the requests are replicated, and get a temporary error after a time limit.
+//! Each request needs a response (RFC 6120 §8.2.3). So the requests are replicated, and get a
+//! temporary error after a time limit.
 
 use jid::Jid;
 use muster_proto::hooks::{Cx, State};

@@ -145,7 +145,8 @@ impl ReadRequest {
         );
     }
 
-    /// Moves the position forward, and tells the devices. `found` has the position and the newest id of the conversation.
+    /// Moves the position forward, and tells the devices. `found` has the position and the newest
+    /// id of the conversation.
     fn advance(self, found: Result<Option<(u64, u64)>, StanzaError>, cx: &mut Cx<'_, '_>) {
         let Self { iq, peer, id } = self;
         let id = match found {

@@ -1,4 +1,5 @@
-//! Rooms as conversations. An account stores only its read positions, and asks each room for the count.
+//! Rooms as conversations. An account stores only its read positions, and asks each
+//! room for the count.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -35,7 +36,8 @@ type RoomAnswer = Result<Option<Entry>, StanzaError>;
 struct Cache {
     until: Option<ClusterTime>,
     answers: BTreeMap<BareJid, (u64, RoomAnswer)>,
-    /// The number of room messages so far. An answer can lack a message that has arrived since its request.
+    /// The number of room messages so far. An answer can lack a message that has arrived
+    /// since its request.
     messages: u64,
 }
 
@@ -75,7 +77,8 @@ pub(in crate::account) fn has_cached_count(session: &Session, room: &BareJid) ->
         .is_some_and(|cache| cache.answers.contains_key(room))
 }
 
-/// The rooms of this server that the user belongs to. Strangers can grant memberships, so these come last.
+/// The rooms of this server that the user belongs to. Strangers can grant memberships,
+/// so these come last.
 fn candidates(cx: &Cx<'_, '_>, memberships: Vec<BareJid>) -> Vec<BareJid> {
     let (session, mut seen) = (&*cx.session, BTreeSet::new());
     let entered = session

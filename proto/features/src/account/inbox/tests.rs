@@ -61,7 +61,8 @@ impl Fixture {
         }
     }
 
-    /// A group makes Juliet, Romeo and these further users members of the hall. Only Romeo enters it.
+    /// A group makes Juliet, Romeo and these further users members of the hall.
+    /// Only Romeo enters it.
     fn with_hall(others: usize) -> Self {
         let (mut it, id) = (Self::new(), GroupId::new("capulet.lit", "House"));
         let rooms = [HALL.parse().unwrap()].into();
@@ -141,7 +142,8 @@ impl Fixture {
         );
     }
 
-    /// A page as `name:unread:body … total/unread/all-unread`, or the condition of an error. The second value is its last key.
+    /// A page as `name:unread:body … total/unread/all-unread`, or the condition of an error. The
+    /// second value is its last key.
     fn page(&mut self, attributes: &str, set: &str) -> (String, String) {
         self.world.hears(self.juliet);
         let request = format!(

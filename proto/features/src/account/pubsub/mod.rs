@@ -1,4 +1,5 @@
-//! Personal Eventing Protocol (XEP-0163) and Publish-Subscribe (XEP-0060). [`muster_proto::pubsub`] has the rules of nodes.
+//! Personal Eventing Protocol (XEP-0163) and Publish-Subscribe (XEP-0060). [`muster_proto::pubsub`]
+//! has the rules of nodes.
 
 use muster_proto::handler;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Filter, HookPoint, Hooks, Spec, Verdict};
@@ -36,7 +37,8 @@ impl Feature for Pep {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Account, &ACCOUNT_FEATURES);
-        // Some clients check the features of the domain before they use OMEMO or store private data.
+        // Some clients check the features of the domain before they use OMEMO or
+        // store private data.
         for features in [
             &[ns::PUBSUB][..],
             &COMMON_FEATURES,

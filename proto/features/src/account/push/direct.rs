@@ -1,6 +1,7 @@
 //! Registrations without an app server: the node sends to APNs, FCM or Web Push.
 //!
-//! Such a registration names the user's own domain as its app server. Its options are those of MongooseIM.
+//! Such a registration names the user's own domain as its app server. Its options are
+//! those of MongooseIM.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -40,7 +41,8 @@ pub(super) fn disco_form(domain: &Domain) -> Option<Form> {
 /// Reads the options of `<enable/>`.
 ///
 /// # Errors
-/// `forbidden` for a guest, `feature-not-implemented` for a service without settings, and `bad-request` for an invalid field.
+/// `forbidden` for a guest, `feature-not-implemented` for a service without settings, and
+/// `bad-request` for an invalid field.
 pub(super) fn parse(cx: &Cx<'_, '_>, enable: &Element) -> Result<Device, StanzaError> {
     if cx.session.anonymous {
         return Err(Condition::Forbidden.text("These notifications need an account."));
@@ -134,7 +136,8 @@ fn key(form: &Form, field: &str, bytes: usize) -> Result<String, StanzaError> {
         .ok_or_else(|| invalid(field, &format!("{bytes} bytes in base64url")))
 }
 
-/// Finds the mistakes that need no DNS. The node checks the addresses of the host for each connection.
+/// Finds the mistakes that need no DNS. The node checks the addresses of the host
+/// for each connection.
 fn is_endpoint(url: &str, options: &Options) -> bool {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let authority = rest.split(['/', '?']).next().unwrap_or_default();
@@ -155,7 +158,8 @@ fn is_endpoint(url: &str, options: &Options) -> bool {
             .all(|byte| byte.is_ascii_graphic() && byte != b'\\')
 }
 
-/// The notification for `messages` new stanzas, without the unread count. Its data has the members of an encrypted notification.
+/// The notification for `messages` new stanzas, without the unread count. Its data has the members
+/// of an encrypted notification.
 pub(super) fn build(
     cx: &Cx<'_, '_>,
     id: String,

@@ -1,7 +1,8 @@
 //! Tigase's encrypted notifications, in the format of Prosody's `mod_cloud_notify_encrypted`.
 //!
-//! Siskin and Snikket for iOS show the content of a notification without connecting. Only the app has the key.
-//! iOS rings for each notification of type `voip`, so a call that is late or has ended becomes a usual notification.
+//! Siskin and Snikket for iOS show the content of a notification without connecting. Only the app
+//! has the key. iOS rings for each notification of type `voip`, so a call that is late or has ended
+//! becomes a usual notification.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use minidom::Element;
@@ -31,7 +32,8 @@ pub(super) const FEATURES: &[&str] = &[
 const JINGLE_MESSAGE: &str = "urn:xmpp:jingle-message:0";
 /// A longer text is cut to this number of bytes.
 const TEXT_BYTES_MAX: usize = 255;
-/// Bytes of the encrypted content in base64, unless the app names a limit. Apple takes 4,096 bytes in all.
+/// Bytes of the encrypted content in base64, unless the app names a limit. Apple takes
+/// 4,096 bytes in all.
 const CONTENT_BYTES_MAX: usize = 3_000;
 /// The time after its arrival in which a call can make a phone ring, in milliseconds.
 const RING_MILLIS: u64 = 30_000;
@@ -141,7 +143,8 @@ impl Alert {
     }
 }
 
-/// The stanza that a notification shows after one more stanza: a ringing call, or else the newest visible one.
+/// The stanza that a notification shows after one more stanza: a ringing call, or else the
+/// newest visible one.
 pub(super) fn next_shown(shown: Option<Alert>, new: &Alert, now: ClusterTime) -> Option<Alert> {
     let rings = |alert: &Alert| alert.ringing_call(now).is_some();
     if new.count > 0 && (rings(new) || !shown.as_ref().is_some_and(rings)) {
@@ -221,7 +224,8 @@ impl Encryption {
         }))
     }
 
-    /// The element that replaces the summary. `None`: the alert has no preview, or the content is too large.
+    /// The element that replaces the summary. `None`: the alert has no preview, or the
+    /// content is too large.
     pub(super) fn element(
         &self,
         alert: &Alert,
@@ -245,8 +249,9 @@ impl Encryption {
 
     /// Returns the IV, and the ciphertext followed by its tag.
     ///
-    /// GCM is insecure if one IV encrypts two contents. A failover or a restored backup could repeat a counter, and one step has
-    /// only one random number. So the IV is a keyed hash of the content. The random number only hides that two contents are equal.
+    /// GCM is insecure if one IV encrypts two contents. A failover or a restored backup could
+    /// repeat a counter, and one step has only one random number. So the IV is a keyed hash of the
+    /// content. The random number only hides that two contents are equal.
     pub(super) fn encrypt(
         &self,
         mut content: Vec<u8>,

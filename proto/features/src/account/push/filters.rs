@@ -1,6 +1,7 @@
 //! Tigase's filters of notifications: the app lists muted conversations, and a rule for each room.
 //!
-//! As in Prosody's `mod_cloud_notify_filters`, a room that is not listed keeps the rule of the server.
+//! As in Prosody's `mod_cloud_notify_filters`, a room that is not listed keeps the
+//! rule of the server.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,8 @@ enum Rule {
 pub(super) struct Filters(BTreeMap<BareJid, Rule>);
 
 impl Filters {
-    /// Reads the children of `<enable/>`. An invalid entry is skipped, because Siskin gives up push after an error.
+    /// Reads the children of `<enable/>`. An invalid entry is skipped, because Siskin gives up
+    /// push after an error.
     ///
     /// # Errors
     /// `policy-violation`: the filters exceed [`BYTES_MAX`].

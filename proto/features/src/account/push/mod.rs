@@ -1,8 +1,10 @@
-//! Push Notifications (XEP-0357): the server wakes a device through the server of its app, or directly.
+//! Push Notifications (XEP-0357): the server wakes a device through the server of
+//! its app, or directly.
 //!
-//! Each important stanza causes at most one notification for each device, and the decision starts when the stanza arrives at the
-//! account. A device without a session, without a connection or with an inactive client is notified at once. Any other device is
-//! notified unless it confirms the stanza in time. Programs get the event `push_needed` by the same rule.
+//! Each important stanza causes at most one notification for each device, and the decision starts
+//! when the stanza arrives at the account. A device without a session, without a connection or with
+//! an inactive client is notified at once. Any other device is notified unless it confirms the
+//! stanza in time. Programs get the event `push_needed` by the same rule.
 
 mod direct;
 mod encrypted;
@@ -220,7 +222,8 @@ pub fn has_registrations(session: &Session) -> bool {
     !registrations::all(session).is_empty()
 }
 
-/// Whether an app server ends a registration by this message (§8). Such a message is not for the user.
+/// Whether an app server ends a registration by this message (§8). Such a message
+/// is not for the user.
 pub(super) fn ends_registration(session: &Session, message: &Stanza) -> bool {
     registrations::ended_by(session, message).is_some()
 }
@@ -233,7 +236,8 @@ pub(super) fn registration_of(session: &Session, client: &Resource) -> Option<u6
         .map(|known| known.number)
 }
 
-/// The registrations of a device whose session had this address and this registration. The app may have changed either.
+/// The registrations of a device whose session had this address and this registration. The app may
+/// have changed either.
 pub(super) fn registrations_of(session: &Session, jid: &FullJid, number: u64) -> Vec<u64> {
     let own = registrations::all(session)
         .iter()
@@ -246,7 +250,8 @@ pub(super) fn wants_all(session: &Session, number: u64, room: &BareJid) -> bool 
     registrations::find(session, number).is_some_and(|known| known.filters.wants_all(room))
 }
 
-/// Notifies a sleeping device of a stanza from one of its rooms, if the stanza needs a notification.
+/// Notifies a sleeping device of a stanza from one of its rooms, if the stanza
+/// needs a notification.
 pub(super) fn notify_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64, stanza: &Stanza) {
     let Some(alert) = Alert::of(stanza, cx.session, cx.step) else {
         return;
@@ -261,7 +266,8 @@ pub(super) fn notify_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64, st
     }
 }
 
-/// Notifies a member of a room's message. `occupants` has the registrations of each device that gets the message itself.
+/// Notifies a member of a room's message. `occupants` has the registrations of each device that
+/// gets the message itself.
 pub(super) fn notify_member(cx: &mut Cx<'_, '_>, message: &Stanza, occupants: &[Vec<u64>]) {
     let Some(alert) = Alert::of(message, cx.session, cx.step).filter(|_| cx.session.exists) else {
         return;
@@ -291,7 +297,8 @@ pub(super) fn wake_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64) {
         .for_each(|number| outbox::send(cx, number, &[], None));
 }
 
-/// Writes the event `push_needed`, if a program gets it and the account is enabled. `client` is a resource.
+/// Writes the event `push_needed`, if a program gets it and the account is enabled.
+/// `client` is a resource.
 pub fn emit_push_needed(cx: &mut Cx<'_, '_>, client: Option<&str>, reason: Reason, alert: &Alert) {
     if cx.session.is_disabled() {
         return;
@@ -376,7 +383,8 @@ fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[SessionId]) {
     }
 }
 
-/// Whether devices that did not get a stanza can get it later: as a carbon copy, from the archive or from the offline store.
+/// Whether devices that did not get a stanza can get it later: as a carbon copy, from the archive
+/// or from the offline store.
 fn is_for_all_devices(cx: &Cx<'_, '_>, stanza: &Stanza, recipients: &[SessionId]) -> bool {
     let facts = stanza.facts;
     match stanza.kind {

@@ -1,7 +1,7 @@
 //! Sends notifications (XEP-0357 §7), and repeats them until the app server accepts them (§7.1).
 //!
-//! The outbox keeps only the newest notification of each registration, because that one wakes the device for all earlier stanzas.
-//! It is replicated and not stored.
+//! The outbox keeps only the newest notification of each registration, because that one wakes the
+//! device for all earlier stanzas. It is replicated and not stored.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -40,7 +40,8 @@ const RATE: Rate = Rate {
 const DELAY_MILLIS: u64 = 10_000;
 /// The pauses after errors.
 const RETRY: Backoff = Backoff::millis(2_000, 300_000);
-/// The first and the longest wait for an answer. It is long, because the device may have been woken.
+/// The first and the longest wait for an answer. It is long, because the device
+/// may have been woken.
 const RESPONSE_TIMEOUT: Backoff = Backoff::millis(120_000, 3_600_000);
 /// The same for a direct notification. The node answers sooner, unless it has died.
 const DIRECT_TIMEOUT: Backoff = Backoff::millis(20_000, 60_000);
@@ -48,8 +49,9 @@ const DIRECT_TIMEOUT: Backoff = Backoff::millis(20_000, 60_000);
 const RETRY_SECONDS_MAX: u32 = 3_600;
 /// The senders that a notification remembers. With more, it is repeated whatever the user blocks.
 const SENDERS_MAX: usize = 16;
-/// The conditions by which an app server rejects a registration, unless the error has the type `wait`.
-/// Other conditions, such as `service-unavailable` and `internal-server-error`, also occur during an outage.
+/// The conditions by which an app server rejects a registration, unless the error has the type
+/// `wait`. Other conditions, such as `service-unavailable` and `internal-server-error`, also
+/// occur during an outage.
 const PERMANENT_ERRORS: [Condition; 10] = [
     Condition::FeatureNotImplemented,
     Condition::Forbidden,
@@ -63,7 +65,8 @@ const PERMANENT_ERRORS: [Condition; 10] = [
     Condition::SubscriptionRequired,
 ];
 
-/// Selects the rate limit of a notification. Each combination has its own limit, so that no flood delays the call of a contact.
+/// Selects the rate limit of a notification. Each combination has its own limit, so that no flood
+/// delays the call of a contact.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
     pub(super) sender: Relation,
@@ -81,7 +84,8 @@ pub(super) struct Notification {
     registration: u64,
     /// The number of stanzas that it announces. With 0, it wakes the app without an alert.
     messages: u32,
-    /// The senders of all stanzas since the last accepted notification. Empty: they are unknown, or too many.
+    /// The senders of all stanzas since the last accepted notification. Empty: they are
+    /// unknown, or too many.
     #[serde(default)]
     senders: BTreeSet<Jid>,
     /// The stanza that an encrypted or direct notification shows.
@@ -152,7 +156,8 @@ pub(super) fn cancel(cx: &mut Cx<'_, '_>, registration: u64) {
     }
 }
 
-/// A registration has a new token. Its notification is sent again, and the answer for the old token is ignored.
+/// A registration has a new token. Its notification is sent again, and the answer for the
+/// old token is ignored.
 pub(super) fn resend(cx: &mut Cx<'_, '_>, registration: u64) {
     if let Some(old) = find(cx.session, registration) {
         put(
@@ -175,9 +180,11 @@ pub(super) fn remove_orphans(cx: &mut Cx<'_, '_>) {
     orphans.into_iter().for_each(|number| cancel(cx, number));
 }
 
-/// Notifies a registration of new stanzas, or only wakes its app. The notification replaces one that waits.
+/// Notifies a registration of new stanzas, or only wakes its app. The notification
+/// replaces one that waits.
 ///
-/// A silent notification takes over the count of an unanswered alert, because that alert can still fail.
+/// A silent notification takes over the count of an unanswered alert, because that
+/// alert can still fail.
 pub(super) fn send(
     cx: &mut Cx<'_, '_>,
     registration: u64,
@@ -300,7 +307,8 @@ pub(super) fn retry(cx: &mut Cx<'_, '_>) {
     }
 }
 
-/// The element `<notification/>`. The app server can read neither the text nor the sender of a stanza.
+/// The element `<notification/>`. The app server can read neither the text nor the
+/// sender of a stanza.
 fn payload(cx: &Cx<'_, '_>, target: &Registration, notification: &Notification) -> Element {
     let messages = notification.messages;
     let shown = notification
@@ -387,7 +395,8 @@ fn publish(cx: &mut Cx<'_, '_>, target: &Registration, notification: Notificatio
     cx.step.route(iq);
 }
 
-/// Gives a notification to the node, with the number of all unread messages. A call does not wait for that number.
+/// Gives a notification to the node, with the number of all unread messages. A call does not
+/// wait for that number.
 fn send_directly(cx: &mut Cx<'_, '_>, registration: u64, mut push: DirectPush) {
     let is_call = push.urgency == Urgency::Call;
     let send = move |cx: &mut Cx<'_, '_>, unread: Option<u32>| {
@@ -458,7 +467,8 @@ pub(super) fn on_response(cx: &mut Cx<'_, '_>, answer: &Stanza) -> Verdict {
         }
         (_, Some(notification)) => {
             let seconds = error.map_or(0, |error| error.retry_seconds.min(RETRY_SECONDS_MAX));
-            // The jitter follows the pause that the service has asked for, which is the same for many accounts.
+            // The jitter follows the pause that the service has asked for, which is the same
+            // for many accounts.
             let pause = Duration::from_secs(seconds.into())
                 + RETRY.pause(notification.retries, cx.step.random);
             let due = cx.step.now.after(pause);

@@ -1,4 +1,5 @@
-//! The registrations of an account (XEP-0357 §5, §6, §8). Each belongs to a device and outlives its sessions.
+//! The registrations of an account (XEP-0357 §5, §6, §8). Each belongs to a device and
+//! outlives its sessions.
 
 use jid::{FullJid, Jid};
 use minidom::Element;
@@ -64,7 +65,8 @@ pub(super) struct Registrations(Vec<Registration>);
 pub(super) enum Change {
     /// Adds a registration, or replaces those with its number or its device token.
     Enable(Registration),
-    /// Removes the registration of this service and node. Without a node, removes all of the service.
+    /// Removes the registration of this service and node. Without a node, removes
+    /// all of the service.
     Disable(Jid, Option<String>),
     /// Removes the registrations with these numbers.
     Revoke(Vec<u64>),
@@ -190,7 +192,8 @@ fn parse(
         .then(|| direct::parse(cx, enable).map(Box::new))
         .transpose()?;
     let options = options.filter(|_| !is_direct);
-    // A direct registration needs no node. Without one, a new token replaces that of the same resource and service.
+    // A direct registration needs no node. Without one, a new token replaces that of the same
+    // resource and service.
     let is_same = |known: &&Registration| {
         known.service == service
             && known.node == node
@@ -306,7 +309,8 @@ fn describe(registrations: &[Registration]) -> Element {
     }))
 }
 
-/// Removes the registration that was unused for the longest time, if the list is full. A device in use keeps its registration.
+/// Removes the registration that was unused for the longest time, if the list is full. A device in
+/// use keeps its registration.
 fn evict_unused(cx: &mut Cx<'_, '_>) -> Result<(), StanzaError> {
     if all(cx.session).len() < REGISTRATIONS_MAX {
         return Ok(());

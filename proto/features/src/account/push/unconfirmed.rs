@@ -1,8 +1,9 @@
 //! The important stanzas that a connected, active client has not confirmed yet.
 //!
-//! A managed client confirms a stanza by its acknowledgement (XEP-0198). Any other client gets a ping (XEP-0199) after the
-//! stanza. The answer or any other stanza of that client shows that it is awake, and counts as the confirmation. The list is
-//! replicated, so its deadlines survive a failover.
+//! A managed client confirms a stanza by its acknowledgement (XEP-0198). Any other client gets
+//! a ping (XEP-0199) after the stanza. The answer or any other stanza of that client shows that
+//! it is awake, and counts as the confirmation. The list is replicated, so its deadlines
+//! survive a failover.
 
 use muster_proto::hooks::{Cx, State};
 use muster_proto::machine::{ClusterTime, SessionId, ToSocket};
@@ -31,8 +32,8 @@ pub(super) struct Entry {
     due: ClusterTime,
 }
 
-/// The entries of a client, oldest first. Acknowledged entries stay until the next entry or timer, so an acknowledgement costs
-/// nothing.
+/// The entries of a client, oldest first. Acknowledged entries stay until the next entry or timer,
+/// so an acknowledgement costs nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Unconfirmed(Vec<Entry>);
 
@@ -76,7 +77,8 @@ fn entries(client: &Resource) -> (&[Entry], &[Entry]) {
     all.split_at(all.iter().rposition(is_acked).map_or(0, |last| last + 1))
 }
 
-/// Waits until a client confirms the stanzas that it was sent. `is_queued`: the new stanza waits behind stored messages.
+/// Waits until a client confirms the stanzas that it was sent. `is_queued`: the new stanza waits
+/// behind stored messages.
 pub(super) fn add(cx: &mut Cx<'_, '_>, sid: SessionId, alert: Alert, is_queued: bool) {
     let Some(client) = cx.session.resource(sid) else {
         return;
@@ -86,7 +88,8 @@ pub(super) fn add(cx: &mut Cx<'_, '_>, sid: SessionId, alert: Alert, is_queued: 
     let number = match &client.managed {
         Some(managed) => {
             if alert.is_call() {
-                // The connection requests an acknowledgement at once, also if it has just requested one.
+                // The connection requests an acknowledgement at once, also if it has
+                // just requested one.
                 cx.step
                     .socket(client.socket, ToSocket::ReportWritten(REPORT_ID));
             }
@@ -133,7 +136,8 @@ pub(super) fn take(cx: &mut Cx<'_, '_>, sid: SessionId) -> Vec<Alert> {
     alerts
 }
 
-/// Removes the acknowledged entries of a client. Returns whether another entry has missed its deadline.
+/// Removes the acknowledged entries of a client. Returns whether another entry has
+/// missed its deadline.
 pub(super) fn is_overdue(cx: &mut Cx<'_, '_>, sid: SessionId) -> bool {
     let Some((acked, open)) = cx.session.resource(sid).map(entries) else {
         return false;

@@ -1,4 +1,5 @@
-//! Finds a mention of a user in a room message: a reference (XEP-0372 §3.2), or the nickname as a word in the body.
+//! Finds a mention of a user in a room message: a reference (XEP-0372 §3.2), or the nickname as
+//! a word in the body.
 
 use jid::{BareJid, Jid};
 use minidom::Element;
@@ -53,7 +54,8 @@ fn has_word(text: &str, word: &str) -> bool {
         .any(|(at, _)| !joins(&text[..at], word) && !joins(word, &text[at + word.len()..]))
 }
 
-/// Whether a character continues a word. Thai, Lao and East Asian scripts put no spaces around a name.
+/// Whether a character continues a word. Thai, Lao and East Asian scripts put no
+/// spaces around a name.
 fn is_letter(c: char) -> bool {
     (c.is_alphanumeric() || c == '_')
         && !matches!(c, '\u{e00}'..='\u{eff}' | '\u{2e80}'..='\u{d7ff}')

@@ -1,7 +1,8 @@
-//! The rooms that the clients of an account are in, and which of their messages cause a notification.
+//! The rooms that the clients of an account are in, and which of their messages
+//! cause a notification.
 //!
-//! The account learns a nickname from the presence that the room sends, and the type of the room from service discovery.
-//! It does so only if a device has a push registration.
+//! The account learns a nickname from the presence that the room sends, and the type of the room
+//! from service discovery. It does so only if a device has a push registration.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +29,8 @@ pub(super) struct Occupancy {
     pub(super) nick: String,
     /// The room is members-only or non-anonymous.
     pub(super) is_private: bool,
-    /// The room is persistent and belongs to this site. It stores the device, so the hourly check does not load it.
+    /// The room is persistent and belongs to this site. It stores the device, so the hourly
+    /// check does not load it.
     #[serde(default)]
     pub(super) is_stored: bool,
 }
@@ -62,8 +64,8 @@ impl Occupancy {
             .is_some_and(|nick| nick.as_str() == self.nick)
     }
 
-    /// The rule for a sleeping device: each message of another user in a private group, and mentions in a public room.
-    /// The registration of the device can ask for each message.
+    /// The rule for a sleeping device: each message of another user in a private group, and
+    /// mentions in a public room. The registration of the device can ask for each message.
     pub(super) fn should_notify(
         &self,
         session: &Session,
@@ -161,7 +163,8 @@ pub(super) enum OwnPresence {
 }
 
 impl OwnPresence {
-    /// Reads an available or unavailable presence. Only a presence that can be the occupant's own is parsed.
+    /// Reads an available or unavailable presence. Only a presence that can be the
+    /// occupant's own is parsed.
     pub(super) fn read(presence: &Stanza, occupancy: Option<&Occupancy>) -> Option<Self> {
         let from = presence.from.as_ref()?;
         let occupancy = occupancy.filter(|occupancy| occupancy.has_nick_of(from));
@@ -184,7 +187,8 @@ impl OwnPresence {
         Some(match (occupancy, item("nick")) {
             (None, _) => {
                 let nick = from.resource().filter(|_| has("110"))?.to_string();
-                // Each occupant of a members-only room has an affiliation. Status 100: the room is non-anonymous.
+                // Each occupant of a members-only room has an affiliation. Status 100: the
+                // room is non-anonymous.
                 let is_private = has("100") || item("affiliation").is_some_and(|it| it != "none");
                 Self::Joined(Occupancy {
                     nick,
@@ -212,7 +216,8 @@ pub(super) fn set(
     let Some(client) = cx.session.resource(sid) else {
         return;
     };
-    // Rooms that never confirmed a departure are removed, so the limits of directed presence bound the occupancies.
+    // Rooms that never confirmed a departure are removed, so the limits of directed presence
+    // bound the occupancies.
     let occupancies = client
         .features
         .get::<Occupancies>()
@@ -249,7 +254,8 @@ pub(super) fn set(
     }
 }
 
-/// A client has sent a stanza. At the first registration the account looks for the rooms that its clients joined before.
+/// A client has sent a stanza. At the first registration the account looks for the rooms that its
+/// clients joined before.
 pub(super) fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     let is_enable = stanza
         .payload
@@ -266,7 +272,8 @@ pub(super) fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
             .map(Jid::to_bare)
             .collect();
         for room in rooms {
-            // The session can end before the answer. A local room is known without it, and counts as private until then.
+            // The session can end before the answer. A local room is known without it, and counts
+            // as private until then.
             if cx.step.options.conference(room.domain().as_str()).is_some() {
                 for (sid, nick) in untracked_clients(cx.session, &room) {
                     set(
@@ -286,7 +293,8 @@ pub(super) fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     }
 }
 
-/// The sessions and nicknames of the clients that have sent presence to this room, and have no occupancy there.
+/// The sessions and nicknames of the clients that have sent presence to this room, and have
+/// no occupancy there.
 fn untracked_clients(session: &Session, room: &BareJid) -> Vec<(SessionId, String)> {
     let is_new = |it: &&Resource| {
         it.features
@@ -308,7 +316,8 @@ fn untracked_clients(session: &Session, room: &BareJid) -> Vec<(SessionId, Strin
         .collect()
 }
 
-/// Updates the occupancies from a stanza to the account. Returns whether the stanza answers a query of this module.
+/// Updates the occupancies from a stanza to the account. Returns whether the stanza answers a
+/// query of this module.
 pub(super) fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &Stanza) -> bool {
     let Some(from) = &stanza.from else {
         return false;
@@ -366,7 +375,8 @@ fn on_presence(cx: &mut Cx<'_, '_>, presence: &Stanza, from: &Jid) {
     }
 }
 
-/// Asks a room for its features (XEP-0045 §6.4). No continuation waits, so the answer also reaches a new owner.
+/// Asks a room for its features (XEP-0045 §6.4). No continuation waits, so the answer also
+/// reaches a new owner.
 fn query(cx: &mut Cx<'_, '_>, room: BareJid, id: &str) {
     let iq = Stanza::iq(IqType::Get, id, Some(&el("query", ns::DISCO_INFO)));
     cx.step

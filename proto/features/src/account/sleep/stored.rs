@@ -1,7 +1,7 @@
 //! The part of the sleep that survives a restart of all nodes.
 //!
-//! A restart ends every session. So the store has the sleepers, and each client with a registration as the sleeper that it
-//! would become. Local rooms store these occupants too.
+//! A restart ends every session. So the store has the sleepers, and each client with a registration
+//! as the sleeper that it would become. Local rooms store these occupants too.
 
 use jid::BareJid;
 use muster_proto::hooks::{Cx, FEATURES, State};

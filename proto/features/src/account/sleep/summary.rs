@@ -1,4 +1,5 @@
-//! The rooms of an account that is not in memory. They tell which stanzas cannot cause a notification.
+//! The rooms of an account that is not in memory. They tell which stanzas cannot
+//! cause a notification.
 
 use jid::{FullJid, Jid};
 use muster_proto::classify::{Content, classify};
@@ -16,7 +17,8 @@ struct Rooms {
     devices: usize,
     /// From this date on, the account must do its own check.
     until: Timestamp,
-    /// The address of each sleeper, and its rooms. Each line is an occupant address, which can follow [`WANTS_ALL`] and [`STORED`].
+    /// The address of each sleeper, and its rooms. Each line is an occupant address, which can
+    /// follow [`WANTS_ALL`] and [`STORED`].
     sleepers: Box<[(FullJid, Box<str>)]>,
     blocked: OccupantFilter,
 }
@@ -32,7 +34,8 @@ struct SleepingOccupant<'a> {
     address: &'a str,
     room: &'a str,
     nick: &'a str,
-    /// A message needs no mention to cause a notification, or to change a cached number of unread messages.
+    /// A message needs no mention to cause a notification, or to change a cached number
+    /// of unread messages.
     wants_all: bool,
     /// The room needs no self-ping.
     is_stored: bool,

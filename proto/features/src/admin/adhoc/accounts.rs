@@ -99,7 +99,8 @@ impl<M: Responder> Command<M> for AddUser {
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let (address, password) = (account_in(&call, form)?, password_in(form)?);
-        // After a failover, only this query tells an older account from the one that the former owner has created.
+        // After a failover, only this query tells an older account from the one that the former
+        // owner has created.
         cx.step.query(
             AccountQuery::exists(&address),
             move |_, exists, step| match exists {

@@ -77,8 +77,9 @@ impl Call {
         }
     }
 
-    /// Continues an execution. The client must have an open form of this command that has not expired. A host keeps no sessions
-    /// and accepts any id. That grants nothing, because each step checks the permission.
+    /// Continues an execution. The client must have an open form of this command that has not
+    /// expired. A host keeps no sessions and accepts any id. That grants nothing, because each step
+    /// checks the permission.
     pub(super) fn resume(
         cx: &Cx<'_, '_, impl Responder>,
         iq: &Stanza,
@@ -188,7 +189,8 @@ impl Call {
         self.answer("completed", [result], step);
     }
 
-    /// Completes the command with a result, and with a warning if the parts of some sites are missing.
+    /// Completes the command with a result, and with a warning if the parts of some
+    /// sites are missing.
     pub(super) fn report_of_sites(
         &self,
         result: Element,

@@ -1,5 +1,5 @@
-//! Commands that disable accounts and enable them again (XEP-0133 §4.3, §4.4). A disabled account keeps its data, but
-//! no client can log in to it.
+//! Commands that disable accounts and enable them again (XEP-0133 §4.3, §4.4). A disabled account
+//! keeps its data, but no client can log in to it.
 
 use muster_proto::accounts::Operation;
 use muster_proto::form::Form;

@@ -1,4 +1,5 @@
-//! Ad-Hoc Commands (XEP-0050): each command has one form, is filled in once, and checks the requester's permission.
+//! Ad-Hoc Commands (XEP-0050): each command has one form, is filled in once, and checks the
+//! requester's permission.
 //!
 //! A client that is asked for a form gets a session id. Only this client can use it, and only once.
 
@@ -31,9 +32,11 @@ use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
 use self::call::{Call, OpenCommands};
 use crate::is_own;
 
-/// A command that the server offers. It runs at the session of a local requester, and at the host for all others.
+/// A command that the server offers. It runs at the session of a local requester, and at the
+/// host for all others.
 trait Command<M: Responder> {
-    /// Whether this account may run the command at that domain. By default, only administrators may.
+    /// Whether this account may run the command at that domain. By default, only
+    /// administrators may.
     fn is_allowed_for(&self, account: &Requester, domain: &Domain, env: &Env<'_>) -> bool {
         env.options.administers(account, &domain.name)
     }
@@ -322,8 +325,8 @@ fn bad_request(detail: &str) -> StanzaError {
     StanzaError::from(Condition::BadRequest).detail(detail, ns::COMMANDS)
 }
 
-/// Refuses a form that names an account with more rights than the requester has. The command itself refuses malformed
-/// addresses and those of other domains.
+/// Refuses a form that names an account with more rights than the requester has. The command itself
+/// refuses malformed addresses and those of other domains.
 fn authorize(
     requester: &Requester,
     scope: Scope,
@@ -346,8 +349,8 @@ fn authorize(
     Ok(())
 }
 
-/// Writes the audit log of a command. `forms` are the offered and the submitted form, so the log also names the entries
-/// that a list loses.
+/// Writes the audit log of a command. `forms` are the offered and the submitted form, so the log
+/// also names the entries that a list loses.
 fn write_audit(
     requester: &Requester,
     command: &str,

@@ -1,4 +1,5 @@
-//! Commands for notices to users (XEP-0133 §4.23 to §4.28): announcements, the message of the day, the welcome message.
+//! Commands for notices to users (XEP-0133 §4.23 to §4.28): announcements, the message of the day,
+//! the welcome message.
 
 use muster_proto::form::{Field, FieldKind, Form};
 use muster_proto::hooks::{Cx, Responder};

@@ -1,4 +1,5 @@
-//! Commands that list connected users (XEP-0133 §4.15 to §4.17, §4.20 to §4.22). Every node of every site is asked.
+//! Commands that list connected users (XEP-0133 §4.15 to §4.17, §4.20 to §4.22). Every node of
+//! every site is asked.
 
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::hooks::{Cx, Responder};

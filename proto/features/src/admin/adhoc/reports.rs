@@ -57,7 +57,8 @@ pub(super) fn list_form(title: &str) -> Form {
     form(title, "Fill out this form to request the list.").field(number)
 }
 
-/// The number of items that the submitted form asks for. It is limited, because the list is sent as one stanza.
+/// The number of items that the submitted form asks for. It is limited, because the list is
+/// sent as one stanza.
 pub(super) fn max_items(form: &Form) -> Result<usize, StanzaError> {
     let Some(number) = form.filled("max_items").filter(|it| *it != "none") else {
         return Ok(LIST_MAX);
@@ -73,7 +74,8 @@ fn result() -> Form {
     Form::new(FormKind::Result, ns::ADMIN)
 }
 
-/// Queries the stores of the sites, and completes the command with the result of `show`. `show` returns `None` for an unexpected type of reply.
+/// Queries the stores of the sites, and completes the command with the result of `show`. `show`
+/// returns `None` for an unexpected type of reply.
 fn report(cx: &mut Cx<'_, '_, impl Responder>, call: Call, form: Select<Element, impl Into<Read>>) {
     cx.step
         .gather(form, move |_, gathered, step| match gathered {

@@ -13,13 +13,15 @@ struct Sequence {
     failures: Vec<String>,
     /// One of the failures does not exclude that its change is saved.
     is_unknown: bool,
-    /// Unconfirmed changes, and the unknown accounts of a repeated removal. A former owner may have removed those.
+    /// Unconfirmed changes, and the unknown accounts of a repeated removal. A former owner may
+    /// have removed those.
     warnings: Vec<String>,
     success: &'static str,
     call: Call,
 }
 
-/// Starts the operation. The answer has the text `success` if the operation succeeds for all accounts.
+/// Starts the operation. The answer has the text `success` if the operation
+/// succeeds for all accounts.
 pub(super) fn run(
     operation: Operation,
     accounts: Vec<BareJid>,

@@ -1,4 +1,5 @@
-//! Commands that edit lists (XEP-0133 §4.11, §4.12, §4.29): blocked addresses, permitted addresses, and administrators.
+//! Commands that edit lists (XEP-0133 §4.11, §4.12, §4.29): blocked addresses, permitted addresses,
+//! and administrators.
 
 use std::collections::BTreeSet;
 
@@ -62,7 +63,8 @@ fn result(var: &str, values: impl IntoIterator<Item = String>) -> Option<Element
     })
 }
 
-/// Stores a field of the settings at the primary site, and answers when it is in force on every node.
+/// Stores a field of the settings at the primary site, and answers when it is in
+/// force on every node.
 pub(super) fn change(
     call: Call,
     field: &'static str,
@@ -133,7 +135,8 @@ impl<M: Responder> Command<M> for EditList {
         if self.field == "blocked" && list.contains(call.domain()) {
             return Err(bad_request("bad-payload").text("This is the server's own domain."));
         }
-        // An administrator from the configuration is not stored, and so loses the right when the operator removes the name.
+        // An administrator from the configuration is not stored, and so loses the right when the
+        // operator removes the name.
         let domain = cx
             .step
             .options

@@ -1,4 +1,5 @@
-//! Commands that report on accounts in use (XEP-0133 §4.9, §4.10). They ask the session of each account.
+//! Commands that report on accounts in use (XEP-0133 §4.9, §4.10). They ask the
+//! session of each account.
 
 use std::collections::BTreeSet;
 
@@ -29,8 +30,9 @@ pub(super) struct LastLogin;
 /// Reports the statistics of one account.
 pub(super) struct Statistics;
 
-/// Reports the last login and the clients of an account (see [`ns::ACCOUNT`]). The request comes from the session of a local
-/// administrator, or from the host on behalf of an administrator at another server.
+/// Reports the last login and the clients of an account (see [`ns::ACCOUNT`]). The request
+/// comes from the session of a local administrator, or from the host on behalf of an
+/// administrator at another server.
 pub(super) fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let (options, domain) = (cx.step.options, cx.session.address.domain().as_str());
     let may_ask = |from: &jid::Jid| {
@@ -60,7 +62,8 @@ struct AccountReport {
     clients: Vec<String>,
 }
 
-/// Asks an account, and continues with the answer. `None`: the account does not exist, or does not answer.
+/// Asks an account, and continues with the answer. `None`: the account does not exist,
+/// or does not answer.
 fn query_account<M: Responder>(
     account: &BareJid,
     session: &mut M,
@@ -169,7 +172,8 @@ impl<M: Responder> Command<M> for Statistics {
         );
         let account =
             Field::new(FieldKind::JidSingle, "accountjid").label("The Jabber ID for statistics");
-        // XEP-0133 §4.10 names the first field. Some clients fill in the second one, as in the other commands.
+        // XEP-0133 §4.10 names the first field. Some clients fill in the second one, as in
+        // the other commands.
         let alternative = Field::new(FieldKind::JidMulti, "accountjids").label("Or enter it here");
         Some(form.field(account).field(alternative))
     }

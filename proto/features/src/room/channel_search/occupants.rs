@@ -1,6 +1,8 @@
-//! Each open public room writes its number of occupants to the store, where a search on any node finds it.
+//! Each open public room writes its number of occupants to the store, where a search on
+//! any node finds it.
 //!
-//! A room writes only a number that has changed. A lower number waits briefly, because a client that logs in again leaves and returns.
+//! A room writes only a number that has changed. A lower number waits briefly, because a client
+//! that logs in again leaves and returns.
 
 use std::time::Duration;
 
@@ -12,15 +14,16 @@ use muster_proto::store::QueueState;
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use serde::{Deserialize, Serialize};
 
-/// The rate limit for the writes of one room. Further changes are written together after [`DELAY_MS`].
+/// The rate limit for the writes of one room. Further changes are written together
+/// after [`DELAY_MS`].
 const WRITES: Rate = Rate {
     tokens: 12,
     period: Duration::from_secs(60),
 };
 /// The wait of a lower number, and of a number that exceeds the rate limit.
 const DELAY_MS: u64 = 5_000;
-/// A stored number expires after this time, because a room can be lost with its nodes. A room writes it again after half of the
-/// time.
+/// A stored number expires after this time, because a room can be lost with its nodes. A room
+/// writes it again after half of the time.
 const VALID_MS: u64 = 3_600_000;
 
 /// The last write of a room, and the time of the next one.

@@ -1,4 +1,5 @@
-//! The HTTP API removes one message with its corrections from the archive of an account. In a room, it uses moderation (XEP-0425).
+//! The HTTP API removes one message with its corrections from the archive of an account. In a room,
+//! it uses moderation (XEP-0425).
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,8 @@ use muster_proto::store::Page;
 use super::{Search, in_accounts, retracted, tombstone};
 use crate::account::inbox;
 
-/// Answers `<remove id='…'/>` when the tombstone is stored. The id is one that queries return, so an import can have brought it.
+/// Answers `<remove id='…'/>` when the tombstone is stored. The id is one that queries return, so
+/// an import can have brought it.
 pub(super) fn remove(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let request = iq
         .child("remove", ns::INSPECTION)

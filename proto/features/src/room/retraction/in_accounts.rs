@@ -1,5 +1,5 @@
-//! The last retracted messages of an account's conversations. The account refuses each later correction of them, and clients
-//! do not get them from the offline store.
+//! The last retracted messages of an account's conversations. The account refuses each later
+//! correction of them, and clients do not get them from the offline store.
 
 use std::collections::VecDeque;
 
@@ -33,7 +33,8 @@ impl State for RetractedIds {
     }
 }
 
-/// The ids in the archive of the messages that administrators have removed, oldest first. No sender can displace them.
+/// The ids in the archive of the messages that administrators have removed, oldest first. No sender
+/// can displace them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RemovedIds(VecDeque<u64>);
 
@@ -49,7 +50,8 @@ impl State for RemovedIds {
     }
 }
 
-/// A hash of an id, and of the sender and the receiver of this message. Occupants of a room differ by their nicknames.
+/// A hash of an id, and of the sender and the receiver of this message. Occupants of a room differ
+/// by their nicknames.
 fn reference(message: &Stanza, id: &str) -> String {
     let [from, to] =
         [&message.from, &message.to].map(|jid| jid.as_ref().map_or("", |jid| jid.as_str()));
@@ -105,7 +107,8 @@ fn is_direct(message: &Stanza) -> bool {
     )
 }
 
-/// Remembers the retraction of any sender while messages wait. Unacknowledged messages count, because they can be stored later.
+/// Remembers the retraction of any sender while messages wait. Unacknowledged messages count,
+/// because they can be stored later.
 pub(super) fn on_incoming(cx: &mut Cx<'_, '_>, message: &Stanza) {
     let Some(id) = retracted_id(message).filter(|_| is_direct(message)) else {
         return;
@@ -122,8 +125,9 @@ pub(super) fn on_incoming(cx: &mut Cx<'_, '_>, message: &Stanza) {
     }
 }
 
-/// Whether a delayed message was retracted, or corrects such a message. The retraction passes, because the client can have the
-/// message from the archive. Version 0.3 of XEP-0424 names a message by its `origin-id`.
+/// Whether a delayed message was retracted, or corrects such a message. The retraction passes,
+/// because the client can have the message from the archive. Version 0.3 of XEP-0424 names a
+/// message by its `origin-id`.
 pub(super) fn is_withheld(session: &Session, message: &Stanza) -> bool {
     let is_named =
         |id: Option<&str>| id.is_some_and(|id| is_known(session, &reference(message, id)));

@@ -1,4 +1,5 @@
-//! Retraction in rooms: tombstones replace all versions of a message, and the room refuses later corrections of it.
+//! Retraction in rooms: tombstones replace all versions of a message, and the room refuses later
+//! corrections of it.
 
 use std::collections::VecDeque;
 
@@ -73,7 +74,8 @@ fn target(room: &Room, message: &Stanza) -> Option<Target> {
     })
 }
 
-/// Refuses a correction of a removed message, and a retraction by a user who has read too much of the archive.
+/// Refuses a correction of a removed message, and a retraction by a user who has read too
+/// much of the archive.
 fn check(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
     if may_have(message, "replace")
         && let Some(author) = cx.room.author_of(message)
@@ -114,14 +116,16 @@ fn retract(cx: &mut RoomCx<'_, '_>, target: Target, retracted: Element, retries:
     versions::find(cx, target.clone(), move |cx, found| match found {
         Ok((_, versions)) => drop(remove(cx, versions, &retracted)),
         Err(error) if error.condition == Condition::ItemNotFound || retries == 0 => {}
-        // The search is repeated when the earlier writes are stored, because then the store is available again.
+        // The search is repeated when the earlier writes are stored, because then the store
+        // is available again.
         Err(_) => cx.step.persist_then(vec![], move |room, step| {
             retract(&mut RoomCx { room, step }, target, retracted, retries - 1);
         }),
     });
 }
 
-/// Replaces the versions of a message by tombstones with this element. Returns the ids of those that were no tombstones before.
+/// Replaces the versions of a message by tombstones with this element. Returns the ids of those
+/// that were no tombstones before.
 pub fn remove(cx: &mut RoomCx<'_, '_>, versions: Vec<Version>, retracted: &Element) -> Vec<u64> {
     // Most corrections name the original, so its ids are forgotten last.
     let names = versions

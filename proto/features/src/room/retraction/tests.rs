@@ -410,7 +410,8 @@ fn a_flood_of_retractions_reads_the_archive_a_limited_number_of_times() {
 
 #[test]
 fn only_its_author_retracts_a_private_message_of_an_occupant() {
-    // The occupant id of the message, the nickname and the occupant id of the retraction, and whether the message stays.
+    // The occupant id of the message, the nickname and the occupant id of the retraction, and
+    // whether the message stays.
     for (author, nick, id, stays) in [
         ("", "R", "", false),
         ("", "T", "", true),

@@ -1,7 +1,9 @@
-//! Finds all versions of a message in the archive of a room: the original and its corrections (XEP-0308).
+//! Finds all versions of a message in the archive of a room: the original and its
+//! corrections (XEP-0308).
 //!
-//! A correction names an earlier message of its author. Some clients name the original, others the previous correction. The
-//! archive has no index of these references, so the search reads back to the original and then forward to the newest message.
+//! A correction names an earlier message of its author. Some clients name the original, others the
+//! previous correction. The archive has no index of these references, so the search reads back to
+//! the original and then forward to the newest message.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -35,14 +37,16 @@ pub struct Version {
     pub names: Vec<String>,
     /// The message that it corrects, as a [`reference()`].
     pub corrects: Option<String>,
-    /// The parts that its tombstone keeps. `None`: the message is a tombstone already, or a notice of the room.
+    /// The parts that its tombstone keeps. `None`: the message is a tombstone already, or a
+    /// notice of the room.
     pub tombstone_base: Option<Stanza>,
 }
 
 /// The message that a user wants to remove.
 #[derive(Clone)]
 pub struct Target {
-    /// Its id in the archive. Recent messages are also found by the ids that their authors gave them.
+    /// Its id in the archive. Recent messages are also found by the ids that their
+    /// authors gave them.
     pub id: String,
     /// The [`author`] that the message must have, unless a moderator asks.
     pub author: Option<String>,
@@ -54,7 +58,8 @@ pub struct Target {
 pub type SearchResult = Result<(u64, Vec<Version>), StanzaError>;
 type Continuation = Box<dyn FnOnce(&mut RoomCx<'_, '_>, SearchResult) + Send>;
 
-/// Identifies the author of a message across nicknames: the occupant id, or the name under which the server wrote.
+/// Identifies the author of a message across nicknames: the occupant id, or the name under
+/// which the server wrote.
 pub fn author(message: &Element) -> &str {
     let id = message
         .get_child("occupant-id", ns::OCCUPANT_ID)
@@ -108,7 +113,8 @@ impl Version {
     }
 }
 
-/// The head of a message and the elements that the room has added. A retraction loses its text, but still names its target (§6).
+/// The head of a message and the elements that the room has added. A retraction loses its text, but
+/// still names its target (§6).
 fn tombstone_base(room: &Room, message: &Element) -> Option<Stanza> {
     let is_room = |address: Option<&str>| address == Some(room.address.as_str());
     let retract = message.get_child("retract", ns::RETRACT);
@@ -207,7 +213,8 @@ fn find_entry(
     });
 }
 
-/// The newest recent message that has this id from its author. An id that several authors have used names nothing.
+/// The newest recent message that has this id from its author. An id that several authors have
+/// used names nothing.
 fn by_own_id(room: &Room, target: &Target) -> Option<(u64, Element)> {
     let may_have = |message: &Stanza| {
         message.id.as_deref() == Some(&target.id)
@@ -247,7 +254,8 @@ struct Search {
 }
 
 impl Search {
-    /// For each message, the index of its first known version. The second value is that of the named message.
+    /// For each message, the index of its first known version. The second value is that of
+    /// the named message.
     fn originals(&self) -> (Vec<usize>, usize) {
         let (mut by_name, mut originals) = (BTreeMap::new(), Vec::new());
         for (index, message) in self.messages.iter().enumerate() {
@@ -264,7 +272,8 @@ impl Search {
         (originals, of_named)
     }
 
-    /// The newest messages are read last, so no correction arrives between the search and the removal.
+    /// The newest messages are read last, so no correction arrives between the
+    /// search and the removal.
     fn run(mut self, cx: &mut RoomCx<'_, '_>) {
         let newest = cx.room.newest_message_id();
         let mut page = Page {

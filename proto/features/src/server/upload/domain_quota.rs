@@ -1,4 +1,5 @@
-//! The bytes that all users of a domain may upload together. The [`Host`] of the domain counts them.
+//! The bytes that all users of a domain may upload together. The [`Host`] of the
+//! domain counts them.
 //!
 //! A domain of the configuration file without this quota counts nothing.
 
@@ -15,7 +16,8 @@ use muster_proto::xml::{Build, el};
 
 use super::{UploadSlotGranted, UploadUsage, size};
 
-/// The element of a request from a session to the host. It has the attribute `bytes`, and perhaps `refund`.
+/// The element of a request from a session to the host. It has the attribute `bytes`,
+/// and perhaps `refund`.
 pub(super) const REQUEST: &str = "upload";
 
 /// The usage while its writes to the store are not complete, and the number of these writes.
@@ -37,7 +39,8 @@ impl UploadUsage {
     }
 }
 
-/// Counts a slot for the domain of the account, and then runs `grant`. If that returns `false`, the bytes are refunded.
+/// Counts a slot for the domain of the account, and then runs `grant`. If that returns `false`, the
+/// bytes are refunded.
 pub(super) fn charge(
     cx: &mut Cx<'_, '_>,
     iq: Stanza,
@@ -70,7 +73,8 @@ pub(super) fn charge(
     );
 }
 
-/// Answers the request of a session. A client cannot send it, because its own session answers requests to a host.
+/// Answers the request of a session. A client cannot send it, because its own session answers
+/// requests to a host.
 pub(super) fn count(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let name = cx.session.address.to_string();
     let is_own = iq
@@ -145,7 +149,8 @@ fn exceeded(domain: &str, quota: u64, days_max: u64) -> StanzaError {
     ))
 }
 
-/// The bytes of the uploads that have not expired, as the quota of a domain or of an account counts them.
+/// The bytes of the uploads that have not expired, as the quota of a domain or of an
+/// account counts them.
 pub fn used_bytes(owner: &str, upload: &Upload, now: Timestamp) -> Select<u64> {
     let since = day(now).saturating_sub(upload.days_max);
     stored_usage(owner).map(move |usage| usage.sum_since(since))

@@ -23,7 +23,8 @@ fn put(world: &mut World, group: &Group) {
     finish(groups::put(&world.host(), &id(&group.name), group)).unwrap();
 }
 
-/// Adds members, whose accounts are created if needed. Their names are their local parts in capitals.
+/// Adds members, whose accounts are created if needed. Their names are their local
+/// parts in capitals.
 fn add(world: &mut World, group: &str, names: &[impl AsRef<str>]) -> MemberChanges {
     let member = |name: &str| Member {
         address: bare(name),
@@ -78,7 +79,8 @@ fn answer(world: &mut World, client: Client, xml: &str) -> String {
     heard(world, client)
 }
 
-/// The roster as a client gets it: a line for each item with its address, subscription, name and groups.
+/// The roster as a client gets it: a line for each item with its address,
+/// subscription, name and groups.
 fn roster(world: &mut World, client: Client) -> Vec<String> {
     world.says(
         client,

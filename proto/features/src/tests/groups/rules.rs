@@ -1,4 +1,5 @@
-//! Delivery rules, mostly with the files of `docs/rules`. Ann and Amy are in research, Bob is in trading, and Cat is in neither.
+//! Delivery rules, mostly with the files of `docs/rules`. Ann and Amy are in research, Bob is in
+//! trading, and Cat is in neither.
 
 use muster_proto::accounts::stored::ACCOUNTS;
 use muster_proto::ns::{MAM, MUC, MUC_OWNER, MUC_USER, PUBSUB};

@@ -16,7 +16,8 @@ fn repeated_joins_are_rate_limited_for_each_user() {
         assert_eq!(seen, if is_refused { 0 } else { 2 });
         !is_refused
     };
-    // Six times are everybody's own. The room has four presences more for such users in ten seconds.
+    // Six times are everybody's own. The room has four presences more for such
+    // users in ten seconds.
     assert_eq!((0..20).filter(|_| comes_and_goes(&mut scene)).count(), 10);
     scene.enter(WITCH, "witch");
     scene.world.wait(60);

@@ -433,7 +433,8 @@ fn a_newcomer_gets_as_much_history_as_it_wants() {
 #[test]
 #[ignore = "slow: make test-all"]
 fn the_history_of_an_existing_room_follows_the_default_and_the_limit() {
-    // The room owner's choice, then the default and the limit of the service, and the messages that a newcomer gets.
+    // The room owner's choice, then the default and the limit of the service, and the messages
+    // that a newcomer gets.
     for (choice, steps) in [
         ("", [(50, 2, 2), (3, 100, 3), (60, 100, 60)]),
         ("50", [(50, 2, 2), (3, 100, 50), (60, 100, 50)]),

@@ -97,7 +97,8 @@ fn only_an_error_that_says_that_the_client_is_gone_removes_it() {
 
 #[test]
 fn a_refused_private_message_and_a_temporary_error_remove_nobody() {
-    // The number of private messages, the id and the type of the error, and whether the occupant leaves.
+    // The number of private messages, the id and the type of the error, and whether
+    // the occupant leaves.
     for (private, id, kind, leaves) in [
         (1, "p0", "cancel", false),
         (300, "p0", "cancel", false),

@@ -1,5 +1,5 @@
-//! Conversations with a room. All users come from another domain, so they receive exactly what the room sends. At every
-//! step the test compares the state with that of a replica.
+//! Conversations with a room. All users come from another domain, so they receive exactly what the
+//! room sends. At every step the test compares the state with that of a replica.
 
 mod administering;
 mod archiving;
@@ -245,8 +245,8 @@ fn decline(to: &str) -> String {
     )
 }
 
-/// A stanza in one line: `+nick affiliation/role jid [codes] <others>` for presence, `-nick …` for its end,
-/// `nick: body`, `nick sets subject`, `result id children`, `kind error condition`.
+/// A stanza in one line: `+nick affiliation/role jid [codes] <others>` for presence, `-nick …` for
+/// its end, `nick: body`, `nick sets subject`, `result id children`, `kind error condition`.
 fn brief(stanza: &Stanza) -> String {
     let element = stanza.to_element();
     let nick = stanza

@@ -1,4 +1,5 @@
-//! Outsiders learn nothing of a room's content, and occupants of an anonymous room learn no real addresses.
+//! Outsiders learn nothing of a room's content, and occupants of an anonymous room learn
+//! no real addresses.
 
 use super::registering::register;
 use super::*;

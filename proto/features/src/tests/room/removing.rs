@@ -16,7 +16,8 @@ fn moderation(id: &str) -> String {
     )
 }
 
-/// Hag writes four versions with `gap` other messages between them. Returns their ids in the archive.
+/// Hag writes four versions with `gap` other messages between them. Returns their
+/// ids in the archive.
 fn room_with_versions(persistent: &str, history: &str, gap: usize) -> (Scene, [String; 4]) {
     let mut scene = Scene::open(&[(PERSISTENT, persistent), ("muc#maxhistoryfetch", history)]);
     scene.world.options.archive_search = true;

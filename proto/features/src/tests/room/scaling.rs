@@ -91,7 +91,8 @@ fn a_message_is_one_payload_to_many_receivers() {
 fn entering_costs_one_presence_for_each_who_is_there() {
     let mut room = crowd();
     let out = step(&mut room, &join("late", "late"));
-    // Each occupant's presence; the newcomer's to the moderator, to the others, and to itself; the subject.
+    // Each occupant's presence; the newcomer's to the moderator, to the others, and to
+    // itself; the subject.
     assert_eq!(out.effects.len(), CROWD + 4);
 }
 
@@ -207,7 +208,8 @@ fn configuration(name: &str, value: &str) -> String {
 #[ignore = "slow: make test-all"]
 fn a_change_of_everybody_is_told_in_steps() {
     let hidden = configuration("presencebroadcast", "moderator");
-    // All others are told of each. A new role is also shown to its owner; a new configuration is a message to all.
+    // All others are told of each. A new role is also shown to its owner; a new configuration
+    // is a message to all.
     for (request, more) in [(roles("visitor"), CROWD - 1), (hidden, CROWD)] {
         let mut room = crowd();
         let told = steps(&mut room, &request);
@@ -256,7 +258,8 @@ fn strangers_leave_at_once_and_the_others_are_told_in_steps() {
     );
 }
 
-/// Lets so many users of three other servers ask to enter. Each address and each nickname contains `padding`.
+/// Lets so many users of three other servers ask to enter. Each address and each nickname
+/// contains `padding`.
 fn fill(room: &mut Room, count: usize, padding: &str) {
     let request = crate::testing::stanza(&join("any", "any"));
     at(ClusterTime::from_millis(1_700_000_000_000), |step| {

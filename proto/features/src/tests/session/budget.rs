@@ -11,7 +11,8 @@ use crate::testing::{Client, World};
 
 const SEARCH: &str = "<iq type='set' id='1'><query xmlns='urn:xmpp:mam:2'/></iq>";
 
-/// So many requests were answered, and the connection was told to pause for so long, in milliseconds.
+/// So many requests were answered, and the connection was told to pause for so
+/// long, in milliseconds.
 fn asks(world: &mut World, who: Client, what: &str, times: usize) -> (usize, u32) {
     let (mut answered, mut pause) = (0, 0);
     for _ in 0..times {

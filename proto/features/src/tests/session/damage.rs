@@ -93,7 +93,8 @@ fn a_damaged_block_list_of_a_domain_stops_local_senders_until_its_repair() {
     }
 }
 
-/// The members of an object whose change of name `T` does not notice. `T` must notice the loss of the `required` ones.
+/// The members of an object whose change of name `T` does not notice. `T` must notice the loss of
+/// the `required` ones.
 fn unnoticed<T: Serialize + DeserializeOwned>(value: &T, required: &[&str]) -> String {
     let json = serde_json::to_value(value).unwrap();
     assert!(T::deserialize(&json).is_ok());

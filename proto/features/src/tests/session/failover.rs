@@ -93,7 +93,8 @@ fn publication(text: &str) -> String {
     ))
 }
 
-/// A request of Romeo waits for the store. Then his phone publishes an item and leaves, so nobody repeats that request.
+/// A request of Romeo waits for the store. Then his phone publishes an item and leaves, so nobody
+/// repeats that request.
 fn overtaken(world: &mut World, romeo: Client, request: &str) {
     let phone = world.bind("romeo@montague.lit/phone");
     world.hears(romeo);

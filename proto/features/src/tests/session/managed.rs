@@ -187,7 +187,8 @@ fn the_last_to_resume_wins_and_late_words_of_the_others_are_not_heard() {
     assert_eq!(bodies(&mut world, third), ["one"]);
 }
 
-/// Regression: the late request lowered the count of sent stanzas. So the next `h` of the client removed stanzas that it lacked.
+/// Regression: the late request lowered the count of sent stanzas. So the next `h` of the client
+/// removed stanzas that it lacked.
 #[test]
 fn a_late_request_of_an_abandoned_connection_changes_no_count() {
     let mut world = crate::testing::new_world();

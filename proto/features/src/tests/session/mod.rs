@@ -1,4 +1,5 @@
-//! Scenes: accounts talk in a tiny world, which also checks that the changes alone lead to the same state.
+//! Scenes: accounts talk in a tiny world, which also checks that the changes alone lead
+//! to the same state.
 
 mod binding;
 mod bounces;
@@ -64,7 +65,8 @@ fn befriend(world: &mut World, one: Client, to_other: &str, other: Client, to_on
     world.hears(other);
 }
 
-/// Received stanzas in short form: `presence unavailable from`, `message chat from: body`, `iq result from`.
+/// Received stanzas in short form: `presence unavailable from`,
+/// `message chat from: body`, `iq result from`.
 fn short(heard: Vec<Stanza>) -> Vec<String> {
     let line = |stanza: Stanza| {
         let kind = stanza

@@ -155,7 +155,8 @@ fn a_message_that_comes_meanwhile_does_not_overtake() {
     world.store_waits();
     world.says(juliet, "<presence/>");
     write(&mut world, romeo, "two");
-    // This includes messages to her full address, as long as no other client reads the stored messages.
+    // This includes messages to her full address, as long as no other client reads
+    // the stored messages.
     world.says(
         romeo,
         &format!("<message to='{JULIET}' type='chat'><body>three</body></message>"),

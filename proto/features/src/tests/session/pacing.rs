@@ -1,4 +1,5 @@
-//! Flow control for probes, joins and queries of archives: everything is delayed, and nothing is lost.
+//! Flow control for probes, joins and queries of archives: everything is delayed,
+//! and nothing is lost.
 
 use std::collections::BTreeSet;
 

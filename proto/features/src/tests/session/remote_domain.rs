@@ -1,4 +1,5 @@
-//! A domain that another server serves: connections are made when they are needed, and waiting stanzas are not lost.
+//! A domain that another server serves: connections are made when they are needed, and waiting
+//! stanzas are not lost.
 
 use muster_proto::federation::{Federation, Peer, Rule, Rules};
 use muster_proto::machine::{Input, Order, ToSocket, Unreachable};
@@ -244,8 +245,8 @@ fn each_connection_has_a_number_of_its_own() {
     assert_ne!(sid(&world), before);
 }
 
-/// So many messages come over a connection. Returns how many reached their receiver, and how long the connection was told to
-/// pause, in milliseconds.
+/// So many messages come over a connection. Returns how many reached their receiver, and how long
+/// the connection was told to pause, in milliseconds.
 fn floods(world: &mut World, link: Client, receiver: Client, messages: usize) -> (usize, u32) {
     let message = format!(
         "<message from='nurse@{OTHER}/x' to='{JULIET}' type='error'><body>Anon</body></message>"

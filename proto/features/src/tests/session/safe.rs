@@ -1,4 +1,5 @@
-//! Managed clients whose node outlives the owner of their account, and stanzas that are counted late.
+//! Managed clients whose node outlives the owner of their account, and stanzas
+//! that are counted late.
 
 use jid::BareJid;
 use muster_proto::hooks::Features;
@@ -283,8 +284,8 @@ fn refused_messages_for_an_ended_session_are_remembered() {
     }
 }
 
-/// The owner of the account died while it read her stored messages. The new owner knows that messages wait, and that
-/// she is available.
+/// The owner of the account died while it read her stored messages. The new owner knows that
+/// messages wait, and that she is available.
 #[test]
 fn a_new_owner_delivers_stored_messages_before_newer_ones() {
     let mut session = juliet();

@@ -1,4 +1,5 @@
-//! Strangers use up nothing that the user and the contacts need, and guests do not reach other servers.
+//! Strangers use up nothing that the user and the contacts need, and guests do not
+//! reach other servers.
 
 use muster_proto::ns;
 

@@ -1,4 +1,5 @@
-//! Stanzas for accounts that are not in memory. The world panics if it loads an account from an unavailable store.
+//! Stanzas for accounts that are not in memory. The world panics if it loads an account from an
+//! unavailable store.
 
 use muster_proto::ns;
 use muster_proto::session::Unloaded;

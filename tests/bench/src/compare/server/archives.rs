@@ -1,4 +1,5 @@
-//! Writes large archives directly into the databases of the stopped servers. Sending millions of messages would take hours.
+//! Writes large archives directly into the databases of the stopped servers. Sending millions of
+//! messages would take hours.
 
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -15,7 +16,8 @@ use super::Kind;
 pub(in super::super) const READERS: usize = 20;
 /// Contacts of each reader. A hash selects the contact of each message.
 pub(in super::super) const CONTACTS: u64 = 50;
-/// With this many messages in all, each conversation has a full page of 50, and each archive a full catch-up.
+/// With this many messages in all, each conversation has a full page of 50, and each
+/// archive a full catch-up.
 pub(in super::super) const MESSAGES_MIN: u64 = 60_000;
 /// Seconds between two messages in an archive.
 const STEP: u64 = 3;
@@ -129,7 +131,8 @@ impl SeededArchives {
     }
 }
 
-/// A message as Muster stores it with Zstandard. `actors/storage/src/compression.rs` defines the format.
+/// A message as Muster stores it with Zstandard. `actors/storage/src/compression.rs`
+/// defines the format.
 fn compressed(
     compressor: &mut Compressor<'_>,
     tag: Option<u32>,

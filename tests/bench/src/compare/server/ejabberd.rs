@@ -1,5 +1,6 @@
-//! Starts Debian's ejabberd with a private configuration and database: no shapers, the features that Muster has, and kernel poll. A
-//! single Erlang node has no name, and a cluster needs no port mapper. So neither conflicts with an installed ejabberd.
+//! Starts Debian's ejabberd with a private configuration and database: no shapers, the features
+//! that Muster has, and kernel poll. A single Erlang node has no name, and a cluster needs no port
+//! mapper. So neither conflicts with an installed ejabberd.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -23,7 +24,8 @@ use crate::load::Population;
 /// Debian's tables for SQLite and for PostgreSQL.
 const SQLITE_SCHEMA: &str = "/usr/share/ejabberd/sql/lite.sql";
 const POSTGRES_SCHEMA: &str = "/usr/share/ejabberd/sql/pg.sql";
-/// One scheduler, because a node has at most one core. Idle schedulers sleep at once: by default they spin, which counts as CPU time.
+/// One scheduler, because a node has at most one core. Idle schedulers sleep at once: by default
+/// they spin, which counts as CPU time.
 const SCHEDULERS: [&str; 8] = [
     "+S",
     "1",
@@ -120,8 +122,8 @@ fn command(home: &Path, node: &Path) -> Command {
     command
 }
 
-/// Starts node `number` of a cluster, counted from 1, and waits until the cluster has that many nodes. Each node has its own
-/// loopback address, and all use `port` for their links.
+/// Starts node `number` of a cluster, counted from 1, and waits until the cluster has that many
+/// nodes. Each node has its own loopback address, and all use `port` for their links.
 fn join(mut command: Command, node: &Path, number: u8, port: u16) -> anyhow::Result<ChildProcess> {
     let marker = node.join("joined");
     let join = if number == 1 {
@@ -217,7 +219,8 @@ modules:
     )
 }
 
-/// Creates the tables in PostgreSQL, and returns the modules and settings for real use. All lasting data is in SQL.
+/// Creates the tables in PostgreSQL, and returns the modules and settings for real use. All
+/// lasting data is in SQL.
 fn postgres(database: &Postgres, fresh: bool) -> anyhow::Result<String> {
     if fresh {
         database.query(&format!("\\i {POSTGRES_SCHEMA}"))?;
@@ -229,7 +232,8 @@ fn postgres(database: &Postgres, fresh: bool) -> anyhow::Result<String> {
     ))
 }
 
-/// Inserts the rosters of users who have not logged in yet. The statement is written to a file in `directory`.
+/// Inserts the rosters of users who have not logged in yet. The statement is written to a
+/// file in `directory`.
 pub(super) fn add_contacts(
     database: &Postgres,
     population: &Population,

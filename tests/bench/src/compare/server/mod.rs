@@ -215,7 +215,8 @@ impl Server {
         let mut server = launch(fresh)?;
         if fresh && kind != Kind::Floor {
             server.fill_accounts(testbed, database.as_ref().filter(|_| for_capacity))?;
-            // A server that has created all accounts uses more memory than one that only serves them. So it is started twice.
+            // A server that has created all accounts uses more memory than one that only serves
+            // them. So it is started twice.
             if !for_capacity {
                 drop(server);
                 if !kind.is_for_real_use() {
@@ -249,7 +250,8 @@ impl Server {
 
     /// Creates the accounts that were not imported, and the data of real use.
     ///
-    /// With `capacity_database`, ejabberd gets only contacts and rooms. Its full preparation takes a second of CPU time for each user.
+    /// With `capacity_database`, ejabberd gets only contacts and rooms. Its full preparation takes
+    /// a second of CPU time for each user.
     fn fill_accounts(
         &self,
         testbed: &ServerEnvironment,
@@ -304,7 +306,8 @@ impl Server {
         }
     }
 
-    /// The accounts of its users. With two domains, clients alternate between them as their connections do.
+    /// The accounts of its users. With two domains, clients alternate between them as
+    /// their connections do.
     pub(super) fn accounts(&self, testbed: &ServerEnvironment) -> Accounts {
         let numbers = if matches!(self.kind, Kind::MusterDomains | Kind::MusterHosted) {
             0..usize::MAX
@@ -349,8 +352,8 @@ impl Server {
         Ok(())
     }
 
-    /// Waits until the server uses less than a tenth of a core, or [`READY_TIME_MAX`] has passed. ejabberd checks its installation for
-    /// some seconds after it has opened its ports.
+    /// Waits until the server uses less than a tenth of a core, or [`READY_TIME_MAX`] has passed.
+    /// ejabberd checks its installation for some seconds after it has opened its ports.
     fn wait_until_idle(&self) -> anyhow::Result<()> {
         for _ in 0..READY_TIME_MAX.as_secs() {
             let before = self.processes.cpu();

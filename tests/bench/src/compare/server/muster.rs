@@ -16,7 +16,8 @@ const WORK: (&str, &str) = ("MUSTER_LIMITS__WORK_PER_MINUTE_MAX", "1000000000");
 /// The load between two domains is above the limits for remote domains.
 const STANZAS: (&str, &str) = ("MUSTER_FEDERATION__STANZAS_PER_MINUTE_MAX", "1000000000");
 const BYTES: (&str, &str) = ("MUSTER_FEDERATION__BYTES_PER_MINUTE_MAX", "1000000000000");
-/// Benchmarks start their nodes with `--no-rate-limits`. This setting restores the default for the STARTTLS listener.
+/// Benchmarks start their nodes with `--no-rate-limits`. This setting restores the default for the
+/// STARTTLS listener.
 const ADDRESS_LIMITS: (&str, &str) = ("MUSTER_LISTENER__0__RATE_LIMITED", "true");
 /// A node has at most one core. It would start a worker for each core that it sees.
 const ONE_WORKER: (&str, &str) = ("MUSTER_NODE__THREADS", "1");

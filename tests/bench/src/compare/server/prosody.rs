@@ -1,5 +1,6 @@
-//! Prosody as Debian has it, with a configuration and a directory of its own: no limits, the features that Muster has, and
-//! `nagle = false`, without which small rooms stall on delayed acknowledgements.
+//! Prosody as Debian has it, with a configuration and a directory of its own: no limits,
+//! the features that Muster has, and `nagle = false`, without which small rooms stall on
+//! delayed acknowledgements.
 
 use std::path::Path;
 use std::process::Command;

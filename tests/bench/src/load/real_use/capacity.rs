@@ -1,4 +1,5 @@
-//! Capacity: the messages and the logins that a cluster completes in a second while each node has the same CPU quota and the same load.
+//! Capacity: the messages and the logins that a cluster completes in a second while each node has
+//! the same CPU quota and the same load.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,8 @@ use muster_testbed::phones::stanzas;
 
 use super::{Meters, POLL_TIME_MAX, RealUse, Report, drive, send_any};
 
-/// The part of one core that each node gets. Nine nodes, their database and the load generator fit on two cores.
+/// The part of one core that each node gets. Nine nodes, their database and the load
+/// generator fit on two cores.
 pub const SHARE: f64 = 0.1;
 /// The users for each node. Fewer users could not have 50 contacts each.
 pub const USERS_PER_NODE: usize = 60;
@@ -16,7 +18,8 @@ pub const USERS_PER_NODE: usize = 60;
 const MESSAGES_PER_NODE: usize = 90;
 /// After this time a phase begins no further unit. It ends when all units are complete.
 const PHASE_TIME: Duration = Duration::from_secs(30);
-/// The rate of messages counts from this time until [`PHASE_TIME`]. Before and after, the queues fill and empty.
+/// The rate of messages counts from this time until [`PHASE_TIME`]. Before and after, the
+/// queues fill and empty.
 const WARM_UP: Duration = Duration::from_secs(8);
 
 /// The position of the messages in [`Report::phases`].
@@ -34,13 +37,15 @@ impl RealUse<'_> {
         self.log_out()
     }
 
-    /// Brings all devices online, and measures their messages. `nodes` has the process of each node.
-    /// `with_logins` measures logins too, which need all data of [`RealUse::prepare`].
+    /// Brings all devices online, and measures their messages. `nodes` has the process of each
+    /// node. `with_logins` measures logins too, which need all data of [`RealUse::prepare`].
     ///
-    /// In each phase, [`Report::server_cores`] omits the database, so it shows whether the quotas were the limit.
+    /// In each phase, [`Report::server_cores`] omits the database, so it shows whether the
+    /// quotas were the limit.
     ///
     /// # Errors
-    /// A quota cannot be set, the store cannot be read, or the run was interrupted. Failures of the server are in the report.
+    /// A quota cannot be set, the store cannot be read, or the run was interrupted. Failures of the
+    /// server are in the report.
     pub fn capacity(
         mut self,
         meters: &Meters<'_>,
@@ -102,7 +107,8 @@ impl RealUse<'_> {
         })
     }
 
-    /// Keeps the same number of messages in flight, and sets their steady rate. Returns the number of chat messages and room messages.
+    /// Keeps the same number of messages in flight, and sets their steady rate. Returns the number
+    /// of chat messages and room messages.
     fn saturate(&mut self, per_second: &mut f64) -> anyhow::Result<usize> {
         let Self {
             engine,
@@ -131,7 +137,8 @@ impl RealUse<'_> {
         Ok(self.devices.ledger.messages())
     }
 
-    /// One device after another ends its session and logs in completely. Returns the number of logins.
+    /// One device after another ends its session and logs in completely. Returns
+    /// the number of logins.
     fn log_in_again(&mut self) -> anyhow::Result<usize> {
         let Self {
             engine,

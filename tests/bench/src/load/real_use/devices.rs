@@ -1,4 +1,5 @@
-//! All devices of the load. Each runs its script, answers the server, and records the messages that it receives.
+//! All devices of the load. Each runs its script, answers the server, and records the
+//! messages that it receives.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -33,7 +34,8 @@ struct Device {
 }
 
 impl Device {
-    /// Sends a stanza, and keeps it until it is acknowledged. A disconnected device sends it when it has resumed.
+    /// Sends a stanza, and keeps it until it is acknowledged. A disconnected device sends it
+    /// when it has resumed.
     fn send(&mut self, id: ClientId, stanza: &str, clients: &mut Clients) {
         clients.send(id, stanza.as_bytes());
         self.session.sent(stanza.as_bytes());
@@ -106,7 +108,8 @@ impl<'a> Devices<'a> {
         self.start(id, script, clients);
     }
 
-    /// Drops the connection of an online device, and starts a script after it has resumed its session.
+    /// Drops the connection of an online device, and starts a script after it has
+    /// resumed its session.
     pub(super) fn resume(&mut self, id: ClientId, script: Script, clients: &mut Clients) {
         self.devices[id].is_online = false;
         self.devices[id].broken_at = Some(clients.now());
@@ -153,7 +156,8 @@ impl<'a> Devices<'a> {
         self.advance(id, clients);
     }
 
-    /// A device connects again if the load has a controller. Otherwise a lost connection is a failure.
+    /// A device connects again if the load has a controller. Otherwise a lost
+    /// connection is a failure.
     pub(super) fn lost(&mut self, id: ClientId, why: &str, now: Duration) {
         let device = &mut self.devices[id];
         self.retrying -= usize::from(device.attempts > 0);

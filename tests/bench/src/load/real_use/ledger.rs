@@ -1,4 +1,5 @@
-//! The record of the messages of one phase: which device must receive which stanza, and which stanzas have arrived.
+//! The record of the messages of one phase: which device must receive which stanza, and which
+//! stanzas have arrived.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -19,7 +20,8 @@ struct Message {
     sender: usize,
     destination: Destination,
     due_at: Duration,
-    /// The deliveries to desktops that have not arrived. A server may hold back stanzas for a phone, which is inactive.
+    /// The deliveries to desktops that have not arrived. A server may hold back stanzas for a
+    /// phone, which is inactive.
     missing: usize,
 }
 
@@ -40,8 +42,8 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// Expects the ten deliveries of a message from a desktop to a contact, whose phone answers. Servers may drop chat states
-    /// for phones.
+    /// Expects the ten deliveries of a message from a desktop to a contact, whose phone answers.
+    /// Servers may drop chat states for phones.
     pub(super) fn expect_chat(
         &mut self,
         number: usize,
@@ -101,7 +103,8 @@ impl Ledger {
         self.in_flight += 1;
     }
 
-    /// Records an arrival. Returns the sender if the device must answer with a receipt and a marker.
+    /// Records an arrival. Returns the sender if the device must answer with a
+    /// receipt and a marker.
     pub(super) fn record(
         &mut self,
         number: usize,

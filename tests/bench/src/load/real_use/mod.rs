@@ -1,5 +1,6 @@
-//! Real use: users with a phone and a desktop, contacts, rooms, OMEMO keys and archives. All devices log in. Then the users send
-//! chat messages and room messages, each at a low rate and near saturation.
+//! Real use: users with a phone and a desktop, contacts, rooms, OMEMO keys and archives. All
+//! devices log in. Then the users send chat messages and room messages, each at a low rate
+//! and near saturation.
 
 pub mod capacity;
 mod devices;
@@ -24,9 +25,11 @@ use super::{FinalFigures, Phase, PhaseController, Report, Status};
 use devices::Devices;
 use ledger::Ledger;
 
-/// The devices that run a script at the same time, for each node. [`RealUse::run`] has so many in all.
+/// The devices that run a script at the same time, for each node. [`RealUse::run`]
+/// has so many in all.
 const CONCURRENCY: usize = 4;
-/// The time without a stanza after which a phase is over. The server finishes deferred writes in this time.
+/// The time without a stanza after which a phase is over. The server finishes deferred
+/// writes in this time.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 /// The time without a stanza after which the load stops waiting for an answer or a delivery.
 const STALL_TIME_MAX: Duration = Duration::from_secs(60);
@@ -91,7 +94,8 @@ pub struct RealUse<'a> {
 }
 
 impl<'a> RealUse<'a> {
-    /// Creates disconnected devices. They use STARTTLS, SCRAM and resumable sessions, and each account has its own IP address.
+    /// Creates disconnected devices. They use STARTTLS, SCRAM and resumable sessions, and each
+    /// account has its own IP address.
     ///
     /// # Errors
     /// There is no target.
@@ -107,7 +111,8 @@ impl<'a> RealUse<'a> {
         )
     }
 
-    /// As [`RealUse::new`], with this transport. `concurrency` devices run a script at the same time.
+    /// As [`RealUse::new`], with this transport. `concurrency` devices run a
+    /// script at the same time.
     pub(crate) fn with(
         population: &'a Population,
         targets: Targets,
@@ -165,7 +170,8 @@ impl<'a> RealUse<'a> {
         }
     }
 
-    /// Logs in, and follows the controller. The users send `rate` messages and presence changes in a second, and resume broken sessions.
+    /// Logs in, and follows the controller. The users send `rate` messages and presence changes in
+    /// a second, and resume broken sessions.
     pub(crate) fn hold(
         mut self,
         is_prepared: bool,
@@ -218,7 +224,8 @@ impl<'a> RealUse<'a> {
     /// Runs all phases on a newly started server with prepared accounts.
     ///
     /// # Errors
-    /// The store cannot be read, or the run was interrupted. Failures of the server are in the report.
+    /// The store cannot be read, or the run was interrupted. Failures of the server
+    /// are in the report.
     pub fn run(mut self, meters: &Meters<'_>) -> anyhow::Result<Report> {
         let (users, rooms) = (
             self.devices.population.users,
@@ -297,8 +304,8 @@ impl<'a> RealUse<'a> {
         }
     }
 
-    /// Measures a phase. Its cost includes the stanzas that were held back for phones, and the quiet time at its end.
-    /// `work` returns its number of units.
+    /// Measures a phase. Its cost includes the stanzas that were held back for phones, and the
+    /// quiet time at its end. `work` returns its number of units.
     fn measure(
         &mut self,
         name: &str,
@@ -342,7 +349,8 @@ impl<'a> RealUse<'a> {
         })
     }
 
-    /// Sends messages, and waits until the desktops have received them. A controller can end this earlier.
+    /// Sends messages, and waits until the desktops have received them. A controller
+    /// can end this earlier.
     fn send(&mut self, count: usize, schedule: Schedule, send: SendMessage) -> anyhow::Result<()> {
         let Self {
             engine,
@@ -485,7 +493,8 @@ fn send_any(
     send(devices, rng, number, due_at, clients);
 }
 
-/// Polls until `step` returns `None` or the server stalls. `step` gets the time since the last stanza, and returns the longest wait.
+/// Polls until `step` returns `None` or the server stalls. `step` gets the time since the last
+/// stanza, and returns the longest wait.
 fn drive<'a>(
     engine: &mut Engine,
     devices: &mut Devices<'a>,

@@ -1,7 +1,8 @@
 //! Sizing: the CPU time of each part of the busiest hour, without a quota.
 //!
-//! The users send messages at about their real rate, and log in or resume one at a time. So accounts are as idle between two stanzas as in
-//! real life, and the nodes can combine little work. A busier cluster needs less time for each unit.
+//! The users send messages at about their real rate, and log in or resume one at a time. So
+//! accounts are as idle between two stanzas as in real life, and the nodes can combine little work.
+//! A busier cluster needs less time for each unit.
 
 use std::time::{Duration, Instant};
 
@@ -13,12 +14,14 @@ use super::{
     send_to_room,
 };
 
-/// The chat messages, room messages and presence changes of a user in the busiest hour: 20, 5 and 5.
+/// The chat messages, room messages and presence changes of a user in the busiest
+/// hour: 20, 5 and 5.
 pub const STANZAS_PER_HOUR: f64 = 30.0;
 /// The time in which the delayed work of the preparation ends.
 const SETTLE_TIME: Duration = Duration::from_secs(35);
 const IDLE_TIME: Duration = Duration::from_secs(15);
-/// A few users send faster than in real life. Otherwise the variation of the idle work would hide their own.
+/// A few users send faster than in real life. Otherwise the variation of the idle work
+/// would hide their own.
 const RATE_MIN: f64 = 15.0;
 const TALK_SECONDS: f64 = 20.0;
 /// The measured logins, and the measured resumptions.
@@ -48,8 +51,8 @@ impl CpuTime {
 }
 
 impl RealUse<'_> {
-    /// Brings all devices online, and measures their stanzas, resumptions and logins. The figures omit the work of the idle server,
-    /// which [`Report::server_cores`] of the whole run shows.
+    /// Brings all devices online, and measures their stanzas, resumptions and logins. The figures
+    /// omit the work of the idle server, which [`Report::server_cores`] of the whole run shows.
     ///
     /// # Errors
     /// The run was interrupted. Failures of the server are in the report.
@@ -79,7 +82,8 @@ impl RealUse<'_> {
             load.reconnect(Reconnection::Resume)
         })?;
 
-        // A login reads the same messages again from the archives, so the deliveries are checked before.
+        // A login reads the same messages again from the archives, so the deliveries
+        // are checked before.
         self.play_on_phones(stanzas::wake)?;
         self.wait_until_quiet()?;
         let faults = self.devices.ledger.faults();
@@ -143,8 +147,8 @@ impl RealUse<'_> {
         Ok(count)
     }
 
-    /// The CPU time for each unit of `work`, which returns their number. `idle` is the CPU time for a second without work.
-    /// Here, [`Report::server_cpu_us`] omits the database.
+    /// The CPU time for each unit of `work`, which returns their number. `idle` is the CPU time for
+    /// a second without work. Here, [`Report::server_cpu_us`] omits the database.
     fn cost(
         &mut self,
         name: &str,

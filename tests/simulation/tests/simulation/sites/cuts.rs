@@ -29,7 +29,8 @@ fn from(address: &str) -> String {
     format!("from='{address}'")
 }
 
-/// The presence of an address that the user has received within the next minute, in order. `true`: available.
+/// The presence of an address that the user has received within the next minute, in order.
+/// `true`: available.
 async fn presence_of(user: &User, address: &str) -> Vec<bool> {
     sleep(seconds(60)).await;
     let presences = user
@@ -131,7 +132,8 @@ fn a_client_that_logs_in_during_a_cut_gets_the_last_items_afterwards() {
     });
 }
 
-/// Regression: a node repeated only the probes of a fixed time before it had noticed the cut itself.
+/// Regression: a node repeated only the probes of a fixed time before it had
+/// noticed the cut itself.
 #[test]
 fn a_client_gets_the_last_items_however_late_its_next_node_notices_the_cut() {
     const NODE: &str = "<pubsub xmlns='http://jabber.org/protocol/pubsub'>";
@@ -353,7 +355,8 @@ fn a_client_keeps_no_occupant_from_late_presence_for_its_previous_session() {
     );
 }
 
-/// Regression: the account had ignored the room's first presence, which ends earlier occupancies. Its repetition ended the new one.
+/// Regression: the account had ignored the room's first presence, which ends earlier occupancies.
+/// Its repetition ended the new one.
 #[test]
 fn a_new_occupant_stays_if_a_node_dies_before_the_cursor_is_stored() {
     for dead in 0..2 {
@@ -429,7 +432,8 @@ fn a_repair_is_repeated_however_late_a_view_removes_a_dead_node() {
     );
 }
 
-/// One node lacks the store before its site crashes. Returns whether a room has sent a message that it has not stored.
+/// One node lacks the store before its site crashes. Returns whether a room has sent a message that
+/// it has not stored.
 async fn crash_with_unstored_room_messages(world: World, node: usize) -> bool {
     let romeo = world.user(VERONA, "romeo").await;
     let juliet = world.user(PADUA, "padua-juliet").await;
@@ -547,7 +551,8 @@ fn lost_nodes_of_one_site_do_not_affect_the_users_of_another() {
     );
 }
 
-/// One node refuses connections and is removed at once. The other is silent, and a later view removes it.
+/// One node refuses connections and is removed at once. The other is silent, and a
+/// later view removes it.
 #[test]
 fn contacts_and_rooms_are_told_when_an_owner_and_its_backup_leave_in_separate_views() {
     const USERS: usize = 60;

@@ -216,8 +216,8 @@ fn a_restarted_site_stores_no_message_twice() {
                     "{name}"
                 );
             }
-            // The repeated presence makes romeo an occupant again.
-            // A message that the room was just taking is refused, because occupants can have it already.
+            // The repeated presence makes romeo an occupant again. A message that the room was just
+            // taking is refused, because occupants can have it already.
             await_empty(&world, site, VERONA).await;
             let errors = romeo
                 .take()

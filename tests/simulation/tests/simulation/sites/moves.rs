@@ -225,7 +225,8 @@ fn a_room_keeps_its_occupants_and_the_order_of_its_messages() {
     });
 }
 
-/// Begins to move a room from Verona to Mantua. It has one occupant of each site, and no repair is running.
+/// Begins to move a room from Verona to Mantua. It has one occupant of each site, and no
+/// repair is running.
 async fn begin_with_occupants(world: &World, hall: &str) -> [User; 3] {
     let users = senders(world).await;
     for (at, user) in users.iter().enumerate() {
@@ -288,7 +289,8 @@ fn a_moved_room_removes_the_occupants_that_were_lost_during_its_copy() {
     });
 }
 
-/// Kills one node or a whole site at several moments of a move. The senders at the other sites must lose nothing.
+/// Kills one node or a whole site at several moments of a move. The senders at the other sites
+/// must lose nothing.
 fn crash_during_moves(site: SiteId, is_whole: bool) {
     simulate(Layout::default(), async move |world| {
         let senders = senders(&world).await;

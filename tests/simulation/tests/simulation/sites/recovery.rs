@@ -1,4 +1,5 @@
-//! What the users of other sites notice after a backlog has expired, and after a site has restarted or was recovered.
+//! What the users of other sites notice after a backlog has expired, and after a site has
+//! restarted or was recovered.
 
 use muster_actors::System;
 use muster_proto::BareJid;

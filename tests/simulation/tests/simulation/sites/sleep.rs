@@ -1,4 +1,5 @@
-//! A phone sleeps in a room of another site, and its account has no entity. A client acts as the app server.
+//! A phone sleeps in a room of another site, and its account has no entity. A client acts
+//! as the app server.
 
 use muster_proto::session::sleeping::SLEEPING;
 

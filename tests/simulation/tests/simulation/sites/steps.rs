@@ -1,7 +1,8 @@
 //! Kills a node or a whole site at every step of a delivery, a grant and a move.
 //!
-//! A first run without a fault finds the steps: the milliseconds in which a site writes to its store or to a link.
-//! Each further run has the same seed, and one death just before or after a step. `STEPS=all` runs all of them.
+//! A first run without a fault finds the steps: the milliseconds in which a site writes to its
+//! store or to a link. Each further run has the same seed, and one death just before or after a
+//! step. `STEPS=all` runs all of them.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -38,7 +39,8 @@ struct Run {
 }
 
 impl Run {
-    /// Runs the operation beside the death and the restart of the victim. Returns when all sites are quiet.
+    /// Runs the operation beside the death and the restart of the victim. Returns when
+    /// all sites are quiet.
     async fn interrupt<T: 'static>(&self, operation: impl Future<Output = T> + 'static) -> T {
         let (world, start, task) = (&self.world, Instant::now(), spawn_local(operation));
         if let Some(((site, node), at)) = self.death {
@@ -145,7 +147,8 @@ async fn write_letters(sender: User, to: String, count: u32, interval: Duration)
     (sender, acknowledged)
 }
 
-/// Each letter is archived at most once and in order. An acknowledged letter is archived, or has come back.
+/// Each letter is archived at most once and in order. An acknowledged letter is
+/// archived, or has come back.
 fn assert_delivered(archived: &[u32], acknowledged: u32, sender: &User) {
     assert!(archived.is_sorted_by(|a, b| a < b), "{archived:?}");
     let errors: Vec<_> = sender
@@ -209,7 +212,8 @@ fn a_grant_survives_a_death_at_every_step() {
             [one.await.unwrap(), other.await.unwrap()]
         };
         let first = run.interrupt(both).await;
-        // A dead node of a creating site keeps the lock of the account for a minute, by both clocks.
+        // A dead node of a creating site keeps the lock of the account for a
+        // minute, by both clocks.
         run.world.skip(seconds(60));
         if run.death.is_some_and(|((site, _), _)| site != VERONA) {
             sleep(seconds(65)).await;

@@ -81,7 +81,8 @@ fn a_branch_neither_changes_nor_impersonates_the_addresses_of_other_sites() {
     });
 }
 
-/// Starts an available session of [`ADMIN`], and drops its connection. Returns the id for its resumption.
+/// Starts an available session of [`ADMIN`], and drops its connection. Returns the id
+/// for its resumption.
 async fn detached_session(world: &World, site: SiteId) -> String {
     let mut connection = Connection::open(&world.site(site).network, 0, ADMIN)
         .await

@@ -27,7 +27,8 @@ const KEYS: &str = "[archive]\ninbox = true
     events = ['message', 'message_sent', 'room_message']";
 const NAMES: [&str; 2] = ["vault", "shop"];
 
-/// Plays a history of [`Script::platform`] with unsteady webhooks, and asserts that both get their events in order.
+/// Plays a history of [`Script::platform`] with unsteady webhooks, and asserts that both get
+/// their events in order.
 ///
 /// The invariants of the history check the messages and the chains that the journal has accepted.
 pub fn play_with_webhooks(seed: u64, script: Script, loud: bool) -> Outcome {
@@ -206,7 +207,8 @@ fn domains_take_turns_in_a_queue_and_a_suspended_one_waits() {
             set_state(&scene, DomainState::Active);
             assert_eq!(arrived_after(1, &webhooks, "shop").await[104..], [200]);
 
-            // A node has 32 requests open, each for another address. The turn of a domain has 100 events.
+            // A node has 32 requests open, each for another address. The turn of a
+            // domain has 100 events.
             webhooks.plan("shop", repeat_n(Hangs, 200));
             let users = (300..500).map(|id| (format!("u{id}@b.test"), id));
             store(&scene, "shop", users.chain([of("c.test", 202)]), "").await;
@@ -235,7 +237,8 @@ fn rejected_events_take_turns_with_the_new_events_of_their_domain() {
             sleep(Duration::from_secs(20)).await;
             webhooks.plan("shop", repeat_n(Hangs, 10_000));
             sleep(Duration::from_secs(40)).await;
-            // This address sorts after all others. It waits for one turn of 100 rejected events, and one event in the channel.
+            // This address sorts after all others. It waits for one turn of 100 rejected events,
+            // and one event in the channel.
             store(&scene, "shop", [("z@b.test".into(), 1_000)], "").await;
             let before = webhooks.attempts("shop").len();
             sleep(Duration::from_secs(70)).await;
@@ -321,7 +324,8 @@ fn refused_events_are_not_repeated_together_and_their_number_adds_no_load_on_the
             let events = (0..4_000).map(|id| (format!("u{}@b.test", id / 100), id));
             store(&scene, "shop", events, "").await;
             sleep(Duration::from_secs(70)).await;
-            // A scan reads ten pages of refused events in a second. Each turn of the domain takes two more queries.
+            // A scan reads ten pages of refused events in a second. Each turn of the domain
+            // takes two more queries.
             let loaded = queries_in_five_seconds().await;
             assert!(
                 loaded <= idle + 5 * 10 * 3 + 10,

@@ -1,4 +1,5 @@
-//! The daily pass removes exactly the expired entries of archives, also when its owner dies or the cluster is overloaded.
+//! The daily pass removes exactly the expired entries of archives, also when its owner dies or the
+//! cluster is overloaded.
 
 use std::time::Duration;
 
@@ -94,7 +95,8 @@ fn each_day_removes_the_expired_entries_although_the_owner_dies_in_the_pass() {
 
 #[test]
 fn a_pass_ends_under_a_permanent_overload() {
-    // Starved nodes make the pass pause. With a slow store, a page takes longer than the request for it. With outages, each page fails.
+    // Starved nodes make the pass pause. With a slow store, a page takes longer than the request
+    // for it. With outages, each page fails.
     for (faults, latency) in [
         ((0..3).map(Fault::Starve).collect(), 0),
         (vec![], 1_200),

@@ -1,4 +1,5 @@
-//! Each node follows the settings of the cluster. No node is told of a change here, so each must find it by itself.
+//! Each node follows the settings of the cluster. No node is told of a change here, so each must
+//! find it by itself.
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -63,7 +63,8 @@ impl Webhooks {
             .unwrap_or_default()
     }
 
-    /// The accepted events in the order of their first acceptance. A repetition must equal the first event with its id.
+    /// The accepted events in the order of their first acceptance. A repetition must equal the
+    /// first event with its id.
     pub fn accepted(&self, name: &str) -> Vec<Value> {
         let (mut by_id, mut events) = (BTreeMap::new(), vec![]);
         for Attempt {

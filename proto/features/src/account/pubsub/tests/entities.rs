@@ -98,7 +98,8 @@ fn a_right_that_was_stored_without_its_index_is_removed() {
     assert!(!is_stored(&world, &right));
 }
 
-/// Sends a request whose first access to the store fails. The failure arrives with [`World::store_answers`].
+/// Sends a request whose first access to the store fails. The failure arrives with
+/// [`World::store_answers`].
 fn fails_later(world: &mut World, client: Client, ns: &str, request: &str) {
     world.hears(client);
     world.store_waits();

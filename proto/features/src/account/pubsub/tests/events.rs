@@ -1,4 +1,5 @@
-//! Capabilities decide which events a client gets, and last items follow them (XEP-0115 §5.4, XEP-0163 §4.3).
+//! Capabilities decide which events a client gets, and last items follow them
+//! (XEP-0115 §5.4, XEP-0163 §4.3).
 
 use std::sync::Arc;
 

@@ -58,7 +58,8 @@ fn a_revoked_device_gets_no_notification_that_was_waiting() {
         (Order::LogOut("desk".into()), 1),
     ] {
         let mut verona = Verona::new(true);
-        // The first notification waits for its answer, and the second message for its acknowledgement.
+        // The first notification waits for its answer, and the second message for
+        // its acknowledgement.
         verona.sends(CHAT);
         verona.world.wait(5);
         assert_eq!(verona.world.hears(verona.app).len(), 1);

@@ -165,7 +165,8 @@ fn a_failed_call_rings_only_until_it_ends() {
                     verona.world.wait(seconds);
                     assert_eq!(verona.shown(false)["type"], "call");
                 }
-                // With its jitter, the fourth attempt can come before the end of the call. The fifth cannot.
+                // With its jitter, the fourth attempt can come before the end of the
+                // call. The fifth cannot.
                 verona.world.wait(16);
                 verona.shown(false);
                 verona.world.wait(15);
