@@ -196,7 +196,8 @@ fn run_attached(
         run,
     }: &Attach,
 ) -> anyhow::Result<bool> {
-    let (plan, out) = (run.plan(), &run.place.out);
+    let plan = run.plan();
+    let out = &run.place.out;
     let history = trial::external::run(&plan, domain, *target, out)?;
     Ok(verdict::judge_and_report(&plan, &history, out)?.is_empty())
 }

@@ -28,7 +28,8 @@ pub fn encode_frames<M: Serialize>(message: &M) -> Option<Vec<u8>> {
 
 /// Reads a message from all of its frames.
 pub fn decode_frames<M: DeserializeOwned>(frames: &[u8]) -> Option<M> {
-    let (mut buffer, mut whole) = (BytesMut::from(frames), Vec::new());
+    let mut buffer = BytesMut::from(frames);
+    let mut whole = Vec::new();
     while let Ok(Some((_, part))) = frame::split(&mut buffer, PAYLOAD_MAX) {
         whole.extend_from_slice(&part);
     }

@@ -353,7 +353,8 @@ impl<M: Message> Cluster<M> {
         let Some(version) = version else {
             return Err(SendError::Unreachable(message));
         };
-        let (mut frames, bytes_max) = (Vec::new(), self.shared.message_bytes_max);
+        let mut frames = Vec::new();
+        let bytes_max = self.shared.message_bytes_max;
         match codec::encode_with_body(&mut frames, version, (&message, body), bytes_max) {
             Ok(count) => Ok(Encoded {
                 version,
@@ -629,7 +630,8 @@ impl<M: Message> Cluster<M> {
     /// that is the longest delay. A larger cluster nearly always has a busy node, which gets little
     /// of the work that this figure slows down.
     pub fn peer_delay(&self) -> Duration {
-        let (table, reports) = (self.shared.table.load(), self.shared.reports.load());
+        let table = self.shared.table.load();
+        let reports = self.shared.reports.load();
         let is_up = |incarnation| {
             table
                 .member_of(incarnation)
@@ -661,7 +663,8 @@ impl<M: Message> Cluster<M> {
     /// Whether the application should test the store with a write: this node lacks the store, or a
     /// member wants to withdraw.
     pub fn needs_write_probe(&self) -> bool {
-        let (table, reports) = (self.shared.table.load(), self.shared.reports.load());
+        let table = self.shared.table.load();
+        let reports = self.shared.reports.load();
         // A node that does not keep up takes no slots from a slow one, so an
         // overload adds no writes.
         let load = *self.shared.load.lock();
@@ -726,7 +729,8 @@ impl<M: Message> Cluster<M> {
         &self,
         condition: impl Fn(&View, Incarnation) -> bool,
     ) -> Result<(), TransitionError> {
-        let (mut watch, mut liveness) = (self.watch(), self.liveness());
+        let mut watch = self.watch();
+        let mut liveness = self.liveness();
         tokio::select! {
             biased;
             seen = watch.wait_for(|table| condition(table.view(), self.incarnation())) => {

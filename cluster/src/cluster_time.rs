@@ -88,7 +88,8 @@ mod tests {
     #[test]
     fn a_new_node_takes_the_time_of_the_cluster_and_then_only_catches_up() {
         let at = Duration::from_secs;
-        let (member, new) = (ClusterClock::new(at(900)), ClusterClock::new(at(0)));
+        let member = ClusterClock::new(at(900));
+        let new = ClusterClock::new(at(0));
         member.confirm();
         member.receive(new.time_millis(at(5_000)), at(910));
         new.receive(member.time_millis(at(910)), at(5_000));

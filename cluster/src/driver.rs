@@ -291,7 +291,8 @@ impl<'a> MembershipDriver<'a> {
         if self.resources.is_stand_alone() {
             return;
         }
-        let (NodeResources { shared, config, .. }, now) = (self.resources, crate::clock::now());
+        let NodeResources { shared, config, .. } = self.resources;
+        let now = crate::clock::now();
         let remotes = self.context.remotes.load();
         let rtts = || {
             remotes
@@ -350,7 +351,8 @@ impl<'a> MembershipDriver<'a> {
     /// A removal waits for the slowest voter of its majority. A member that reports slowness may
     /// have the longest grace.
     fn update_grace(&self) {
-        let (shared, view) = (&self.resources.shared, self.membership.view());
+        let shared = &self.resources.shared;
+        let view = self.membership.view();
         let is_slow = |it: &GossipReport| {
             it.alive
                 && it.fitness >= Fitness::Slow
@@ -432,7 +434,8 @@ impl<'a> MembershipDriver<'a> {
                 epoch,
                 requested_at,
             } => {
-                let (register, me) = (self.resources.register.clone(), self.context.me.incarnation);
+                let register = self.resources.register.clone();
+                let me = self.context.me.incarnation;
                 self.calls
                     .spawn_local(async move { claim(&*register, me, epoch, requested_at).await });
             }
@@ -539,7 +542,8 @@ impl<'a> MembershipDriver<'a> {
                 let peer = Peer { node: member.node.clone(), incarnation: member.incarnation };
                 let version = me.common_version(member);
                 if version.is_none() {
-                    let (theirs, ours) = (member.messages, me.messages);
+                    let theirs = member.messages;
+                    let ours = me.messages;
                     tracing::error!(member = %member.node, theirs, ours, "the versions of two nodes are too far apart for a link; stop all nodes of the older version");
                 }
                 let closure = self.resources.shared.closures.of(&member.node, self.context.now());

@@ -60,7 +60,8 @@ struct Peer {
 
 impl Lease {
     pub(crate) fn new(me: Incarnation, is_stand_alone: bool) -> Lease {
-        let (voters, peers) = (Vec::new(), Unordered::default());
+        let voters = Vec::new();
+        let peers = Unordered::default();
         Lease {
             me,
             is_stand_alone,

@@ -164,10 +164,8 @@ impl Member {
 
     /// The version of messages that both members support, if there is one.
     pub fn common_version(&self, other: &Member) -> Option<u8> {
-        let (older, newer) = (
-            self.messages.min(other.messages),
-            self.messages.max(other.messages),
-        );
+        let older = self.messages.min(other.messages);
+        let newer = self.messages.max(other.messages);
         (newer - older <= 1).then_some(older)
     }
 }

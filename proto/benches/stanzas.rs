@@ -20,10 +20,8 @@ const HEADER: &str = "<stream:stream to='capulet.lit' version='1.0' xmlns='jabbe
 
 /// A chat message of 260 bytes.
 fn message() -> String {
-    let (head, tail) = (
-        "<message to='juliet@capulet.lit/balcony' type='chat' id='m1'><body>",
-        "</body></message>",
-    );
+    let head = "<message to='juliet@capulet.lit/balcony' type='chat' id='m1'><body>";
+    let tail = "</body></message>";
     format!("{head}{}{tail}", "x".repeat(260 - head.len() - tail.len()))
 }
 
@@ -41,7 +39,8 @@ fn read(reader: &mut Reader, mut bytes: &[u8]) -> Stanza {
 }
 
 fn parse(c: &mut Criterion) {
-    let (mut reader, message) = (open(), message());
+    let mut reader = open();
+    let message = message();
     let mut group = c.benchmark_group("parse");
     group.throughput(Throughput::Bytes(message.len() as u64));
     group.bench_function("message of 260 bytes", |b| {

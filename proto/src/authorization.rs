@@ -201,7 +201,8 @@ impl Options {
             .site()
             .into_iter()
             .chain(principal.account().map(|it| self.authenticating_site(it)));
-        let (me, name) = (self.sites.me(), |site: SiteId| self.site_name(site));
+        let me = self.sites.me();
+        let name = |site: SiteId| self.site_name(site);
         let limit = |site: SiteId| match target {
             Target::Address(address) if address.node().is_some() => {
                 let home = self.home_record(address).map_or(me, |record| record.home);
@@ -368,10 +369,8 @@ impl Options {
     /// Writes the audit log of an administrator's request to a private room or node that does not
     /// admit this account.
     pub(crate) fn audit_access(&self, requester: &Requester, owner: &BareJid, request: &str) {
-        let (may_read, requester) = (
-            self.reads_content(requester, owner.domain().as_str()),
-            &requester.account,
-        );
+        let may_read = self.reads_content(requester, owner.domain().as_str());
+        let requester = &requester.account;
         crate::audit!(self, None, crate::audit::MAIN_LOGIN, %requester, subject = %owner, request, may_read, "access to content");
     }
 

@@ -16,8 +16,10 @@ pub fn stamp(at: Timestamp) -> String {
     let ms = at.0.min(MS_MAX);
     let utc =
         UtcDateTime::from_unix_timestamp((ms / 1_000).cast_signed()).unwrap_or(UtcDateTime::MAX);
-    let ((year, month, day), (hour, minute, second)) = (utc.to_calendar_date(), utc.as_hms());
-    let (month, milli) = (u8::from(month), ms % 1_000);
+    let (year, month, day) = utc.to_calendar_date();
+    let (hour, minute, second) = utc.as_hms();
+    let month = u8::from(month);
+    let milli = ms % 1_000;
     let mut text = String::with_capacity(24);
     let _ = write!(
         text,

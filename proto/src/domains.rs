@@ -409,10 +409,8 @@ mod tests {
         );
         assert!(options.domain("conference.b.lit").is_none() && options.host("").is_none());
 
-        let (before, admin) = (
-            options.domain("a.lit").unwrap(),
-            BareJid::new("admin@capulet.lit").unwrap(),
-        );
+        let before = options.domain("a.lit").unwrap();
+        let admin = BareJid::new("admin@capulet.lit").unwrap();
         assert!(options.is_administrator(&admin, "conference.a.lit"));
         domains.apply([("a.lit".to_owned(), None)]);
         assert_eq!(

@@ -297,7 +297,8 @@ fn prepare<M: Machine>(
         .filter(|it| it.wants(kind, address, options) && filter(it))
         .peekable();
     receivers.peek()?;
-    let (event, mut writes) = (event(kind, address, step.date, details()), vec![]);
+    let event = event(kind, address, step.date, details());
+    let mut writes = vec![];
     let mut last = states.get::<LastEvent>().cloned().unwrap_or_default();
     last.id = archive::next_id(last.id, step.date);
     for receiver in receivers {
@@ -378,6 +379,7 @@ fn occupancy(occupant: &Jid, client: &Jid) -> Value {
 /// The address and the time of an event, from the name of its field.
 pub fn parse_field(field: &str) -> Option<(&str, Timestamp)> {
     let mut words = field.rsplit(' ');
-    let (id, address) = (words.next()?.split('-').next()?, words.next()?);
+    let id = words.next()?.split('-').next()?;
+    let address = words.next()?;
     Some((address, Timestamp(id.parse::<u64>().ok()? / 1_000)))
 }

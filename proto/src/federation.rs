@@ -287,7 +287,8 @@ mod tests {
         });
         let shared = federation.clone();
         assert!(shared.rules().reaches("b.example"));
-        let (allow, deny) = (vec!["example".to_owned()], vec!["evil.example".to_owned()]);
+        let allow = vec!["example".to_owned()];
+        let deny = vec!["evil.example".to_owned()];
         federation.replace(Rules {
             dns: true,
             allow,

@@ -50,7 +50,8 @@ pub(crate) fn session(session: &mut Session, step: &mut Step<'_, Session>) {
         return;
     }
     session.commit(session::Change::Steps(Fragile(session.steps + 1)), step);
-    let (steps, options) = (session.steps, step.options);
+    let steps = session.steps;
+    let options = step.options;
     let mut orders = Vec::new();
     for effect in &mut step.out.effects {
         if let Effect::Route(stanza) = effect {

@@ -213,10 +213,8 @@ async fn newest(
     kind: &str,
     bytes_max: usize,
 ) -> Result<(Vec<String>, Vec<String>), StoreError> {
-    let (names, mut bytes) = (
-        BTreeSet::from_iter(REVISIONS.all_names(owner).read(store).await?),
-        0_usize,
-    );
+    let names = BTreeSet::from_iter(REVISIONS.all_names(owner).read(store).await?);
+    let mut bytes = 0_usize;
     Ok(names
         .into_iter()
         .rev()
@@ -246,10 +244,8 @@ pub async fn of(store: &(impl Store + ?Sized), owner: &str) -> Result<Vec<Revisi
 /// The revisions of the cluster and of the domains that changed last. Those of operators are
 /// complete above the returned number.
 pub async fn overview(store: &(impl Store + ?Sized)) -> Result<(Vec<Revision>, u64), StoreError> {
-    let (mut all, mut last) = (
-        of(store, CLUSTER).await?,
-        LAST_REVISIONS.all(CLUSTER).read(store).await?,
-    );
+    let mut all = of(store, CLUSTER).await?;
+    let mut last = LAST_REVISIONS.all(CLUSTER).read(store).await?;
     last.sort_by_key(|(_, number)| Reverse(*number));
     let domains = |kind: &'static str| {
         last.iter()

@@ -504,10 +504,8 @@ mod tests {
             }
             managed.may_lose_ack(count)
         };
-        let (presence, room) = (
-            Kind::Presence(PresenceType::Available),
-            Kind::Message(MessageType::Groupchat),
-        );
+        let presence = Kind::Presence(PresenceType::Available);
+        let room = Kind::Message(MessageType::Groupchat);
         for kept in [
             Kind::Message(MessageType::Chat),
             Kind::Message(MessageType::Error),

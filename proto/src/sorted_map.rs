@@ -100,7 +100,8 @@ mod tests {
 
     #[test]
     fn a_sorted_map_behaves_like_a_tree() {
-        let (mut map, mut tree) = (SortedMap::<u32, u32>::default(), BTreeMap::new());
+        let mut map = SortedMap::<u32, u32>::default();
+        let mut tree = BTreeMap::new();
         for step in 0..200 {
             let key = step * 7 % 23;
             match step % 3 {

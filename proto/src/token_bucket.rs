@@ -97,7 +97,8 @@ mod tests {
 
     #[test]
     fn a_bucket_gives_what_it_holds_and_then_what_comes_back() {
-        let (mut bucket, now) = (TokenBucket::default(), Duration::from_secs(1_000));
+        let mut bucket = TokenBucket::default();
+        let now = Duration::from_secs(1_000);
         assert_eq!((0..100).filter(|_| bucket.take(1, &RATE, now)).count(), 10);
         assert_eq!(bucket.wait_time(1, &RATE, now), Duration::from_secs(6));
         assert!(!bucket.take(1, &RATE, now + Duration::from_secs(5)));
@@ -110,7 +111,8 @@ mod tests {
 
     #[test]
     fn more_than_the_bucket_holds_needs_a_full_one_and_is_paid_later() {
-        let (mut bucket, now) = (TokenBucket::default(), Duration::from_secs(1_000));
+        let mut bucket = TokenBucket::default();
+        let now = Duration::from_secs(1_000);
         assert!(bucket.take(30, &RATE, now));
         assert_eq!(bucket.wait_time(1, &RATE, now), Duration::from_secs(126));
         assert_eq!(bucket.wait_time(30, &RATE, now), Duration::from_secs(180));

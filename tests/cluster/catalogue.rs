@@ -69,14 +69,12 @@ impl Sample {
 
     /// Stores the sample. It repeats an existing value, so the owner can still load its tables.
     async fn write(&self, store: &dyn Storage) {
-        let (
-            Self {
-                table,
-                owner,
-                field,
-            },
-            empty,
-        ) = (*self, b"{}".to_vec());
+        let Self {
+            table,
+            owner,
+            field,
+        } = *self;
+        let empty = b"{}".to_vec();
         let write = match table.shape {
             Shape::Document => {
                 let old = table.document().get(owner).read(store).await.unwrap();

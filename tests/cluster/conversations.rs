@@ -46,10 +46,8 @@ fn unread_counts_survive_a_failover_and_the_api_reads_for_all_devices() {
         all.find(|address| nodes.owner_of(&stage.real(address)) == "node-2")
             .unwrap()
     });
-    let (juliet, romeo) = (
-        stage.enter(&format!("{account}/r")),
-        stage.enter("romeo@capulet.lit/r"),
-    );
+    let juliet = stage.enter(&format!("{account}/r"));
+    let romeo = stage.enter("romeo@capulet.lit/r");
     stage.group(&[&account, "romeo@capulet.lit"], &[&hall]);
     enter_room(&romeo, &format!("{hall}/Romeo"));
     write(&romeo, &hall, "groupchat", 3, &romeo);
@@ -127,9 +125,11 @@ fn unread_counts_survive_a_failover_and_the_api_reads_for_all_devices() {
 #[test]
 #[ignore = "slow: make test-all"]
 fn the_list_moves_with_its_account_and_includes_rooms_of_another_site() {
-    let (juliet, hall) = ("juliet@capulet.lit", "hall@conference.capulet.lit");
+    let juliet = "juliet@capulet.lit";
+    let hall = "hall@conference.capulet.lit";
     let sites = Nodes::sites(&[1, 1], SETTINGS);
-    let (verona, mantua) = (sites.site(0), sites.site(1));
+    let verona = sites.site(0);
+    let mantua = sites.site(1);
     verona.account(juliet);
     assert_eq!(
         verona

@@ -25,7 +25,8 @@ fn the_new_owner_of_a_member_withdraws_the_contacts_that_the_dead_owner_has_push
     // The two come in any order. Without stream management, the new owner can also repeat the last
     // answer of the dead one.
     for player in &players {
-        let (mut is_removed, mut is_unavailable) = (false, false);
+        let mut is_removed = false;
+        let mut is_unavailable = false;
         while !(is_removed && is_unavailable) {
             let heard = player.hears_something();
             is_removed |= String::from(&heard).contains("subscription='remove'");

@@ -97,7 +97,8 @@ impl UserPair {
             .map(|number| number.to_string())
             .collect();
         for player in [&self.romeo, &self.juliet] {
-            let (mut private, mut public) = (vec![], vec![]);
+            let mut private = vec![];
+            let mut public = vec![];
             while private.len() + public.len() < 2 * all.len() {
                 let heard = player.hears_something();
                 assert_eq!(

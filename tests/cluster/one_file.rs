@@ -70,7 +70,8 @@ fn note(nodes: &Nodes) -> Option<String> {
 #[ignore = "slow: make test-all"]
 fn a_new_table_task_and_request_need_no_other_edit() {
     let sites = Nodes::sites(&[2, 1], "");
-    let (verona, mantua) = (sites.site(0), sites.site(1));
+    let verona = sites.site(0);
+    let mantua = sites.site(1);
     verona.account(JULIET);
 
     let systems = [0, 1].map(|number| verona.system(number));

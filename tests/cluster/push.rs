@@ -12,7 +12,8 @@ fn a_frozen_phone_is_notified_once_after_a_failover_or_a_handover() {
         let account = nodes.address_at(owner, name, "verona.lit");
         (stage.enter(&format!("{account}/r")), account)
     };
-    let ((app, service), (romeo, _)) = (enter_at("app", 0), enter_at("romeo", 1));
+    let (app, service) = enter_at("app", 0);
+    let (romeo, _) = enter_at("romeo", 1);
     let phones = [enter_at("juliet", 2).0, enter_at("nurse", 3).0];
     for phone in &phones {
         let enable = format!("<enable xmlns='urn:xmpp:push:0' jid='{service}/r' node='phone'/>");

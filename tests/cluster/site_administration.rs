@@ -104,7 +104,8 @@ fn the_primary_site_administers_all_sites() {
         &[1, 1],
         &format!("{PAGES}[admin]\nadmins = [\"{ROMEO}\"]\n"),
     );
-    let (verona, mantua) = (&**sites.site(0), &**sites.site(1));
+    let verona = &**sites.site(0);
+    let mantua = &**sites.site(1);
     add_administrator_of_mantua(verona);
     add(verona, "juliet@capulet.lit", None);
     add(verona, "tybalt@capulet.lit", Some("verona"));
@@ -380,8 +381,10 @@ fn a_branch_administers_only_its_own_accounts_rooms_and_nodes() {
         &[1, 1],
         &format!("[admin]\nadmins = [\"{ROMEO}\", \"prince@capulet.lit\"]\n"),
     );
-    let (verona, mantua) = (&**sites.site(0), &**sites.site(1));
-    let (juliet, hall) = ("juliet@capulet.lit", "hall@conference.capulet.lit");
+    let verona = &**sites.site(0);
+    let mantua = &**sites.site(1);
+    let juliet = "juliet@capulet.lit";
+    let hall = "hall@conference.capulet.lit";
     add(verona, juliet, None);
     call(verona, "POST rooms", json!({ "jid": hall }), 201);
     add_administrator_of_mantua(verona);

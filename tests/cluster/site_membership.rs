@@ -36,7 +36,8 @@ fn a_cluster_joins_only_with_a_valid_token_the_same_domains_and_no_addresses() {
     assert_refused(add("verona-north"), "overlaps");
     assert_refused(sites.join(2, &sites.token(2)), "rome.lit");
 
-    let (replaced, token) = (sites.token(1), sites.token(1));
+    let replaced = sites.token(1);
+    let token = sites.token(1);
     assert_refused(sites.join(1, &replaced), "unknown");
     assert_refused(sites.join(1, &token[..token.len() - 1]), "damaged");
     let administrator = format!("{}@capulet.lit", LocalpartSuffix::of(0).name("admin"));

@@ -13,7 +13,8 @@ const ROMEO: &str = "romeo@montague.lit";
 #[ignore = "slow: make test-all"]
 fn a_room_moves_with_its_occupants_and_an_account_with_its_messages() {
     let sites = Nodes::sites(&[1, 1], "");
-    let (verona, mantua) = (sites.site(0), sites.site(1));
+    let verona = sites.site(0);
+    let mantua = sites.site(1);
     let mut at_verona = Stage::on(verona);
     let mut at_mantua = Stage::resume(&at_verona, mantua, vec![0]);
     let juliet = at_verona.enter("juliet@capulet.lit/balcony");
@@ -25,7 +26,8 @@ fn a_room_moves_with_its_occupants_and_an_account_with_its_messages() {
         room: HALL.to_owned(),
         said: 0,
     };
-    let (room, account) = (at_verona.real(HALL), at_verona.real(ROMEO));
+    let room = at_verona.real(HALL);
+    let account = at_verona.real(ROMEO);
 
     at_verona.scene("The room moves while its occupants talk");
     couple.talk();

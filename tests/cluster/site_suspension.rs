@@ -136,7 +136,8 @@ fn assert_suspends(logins: &[Login<'_>], suspend: impl FnOnce()) {
 #[ignore = "slow: make test-all"]
 fn a_disabled_account_learns_the_reason_at_each_site_and_with_a_certificate() {
     let sites = Nodes::sites(&[1, 1], "");
-    let (verona, mantua) = (&**sites.site(0), &**sites.site(1));
+    let verona = &**sites.site(0);
+    let mantua = &**sites.site(1);
     let logins = add_users(verona, mantua, "capulet.lit");
     let change = |body: Value| {
         for user in ["juliet", "romeo"] {
@@ -163,7 +164,8 @@ fn a_disabled_account_learns_the_reason_at_each_site_and_with_a_certificate() {
 #[ignore = "slow: make test-all"]
 fn the_users_of_a_suspended_domain_learn_the_reason_at_each_site_and_with_a_certificate() {
     let sites = Nodes::sites(&[1, 1], "");
-    let (verona, mantua) = (&**sites.site(0), &**sites.site(1));
+    let verona = &**sites.site(0);
+    let mantua = &**sites.site(1);
     call(
         verona,
         "POST",

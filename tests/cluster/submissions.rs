@@ -63,11 +63,9 @@ fn after_a_failover_only_the_refused_message_is_sent_again() {
 #[test]
 #[ignore = "slow: make test-all"]
 fn the_home_of_the_sender_takes_the_message() {
-    let (sites, juliet, romeo) = (
-        Nodes::sites(&[1, 1], ""),
-        "juliet@capulet.lit",
-        "romeo@capulet.lit",
-    );
+    let sites = Nodes::sites(&[1, 1], "");
+    let juliet = "juliet@capulet.lit";
+    let romeo = "romeo@capulet.lit";
     let verona = sites.site(0);
     for (jid, site) in [(juliet, 0), (romeo, 1)] {
         let account =

@@ -74,10 +74,8 @@ fn mutate(random: &mut StdRng, bytes: &mut Vec<u8>) {
         b"9999999999",
     ];
     let at = random.random_range(0..=bytes.len());
-    let (one, some) = (
-        at..bytes.len().min(at + 1),
-        at..bytes.len().min(at + random.random_range(1..=16)),
-    );
+    let one = at..bytes.len().min(at + 1);
+    let some = at..bytes.len().min(at + random.random_range(1..=16));
     let (range, replacement) = match random.random_range(0..8) {
         0 => (at..bytes.len(), vec![]),
         1 => (at..at, vec![random.random()]),

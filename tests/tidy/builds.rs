@@ -18,11 +18,9 @@ fn read(path: &str) -> String {
 
 #[test]
 fn a_workflow_has_a_job_for_each_long_test_that_fits_a_hosted_runner() {
-    let (tests, ci, nightly) = (
-        read("tests/long.mk"),
-        read(".github/workflows/ci.yml"),
-        read(".github/workflows/nightly.yml"),
-    );
+    let tests = read("tests/long.mk");
+    let ci = read(".github/workflows/ci.yml");
+    let nightly = read(".github/workflows/nightly.yml");
     let listed = nightly
         .lines()
         .filter_map(|line| line.trim().strip_prefix("- "));
@@ -67,10 +65,8 @@ fn crates_with_features(selection: &str) -> BTreeSet<String> {
 
 #[test]
 fn the_tests_of_one_crate_use_the_dependencies_of_the_whole_workspace() {
-    let (all, pinned) = (
-        crates_with_features("--workspace"),
-        crates_with_features("-pmuster-dependencies"),
-    );
+    let all = crates_with_features("--workspace");
+    let pinned = crates_with_features("-pmuster-dependencies");
     let missing = all
         .difference(&pinned)
         .filter(|line| !line.is_empty() && !line.starts_with("muster"));

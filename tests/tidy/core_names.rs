@@ -131,7 +131,8 @@ fn xep(line: &str) -> Option<&str> {
 fn namespaces(features: &str) -> Vec<String> {
     let declares = |line: &&str| line.contains("Spec::xep(") || line.contains("name: \"XEP-");
     let xeps: Vec<_> = features.lines().filter(declares).filter_map(xep).collect();
-    let (mut found, mut cited) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut cited = None;
     for line in std::fs::read_to_string(root().join("proto/xml/src/ns.rs"))
         .unwrap()
         .lines()
@@ -201,7 +202,9 @@ fn no_core_file_names_a_feature() {
         sample
     );
     assert!(names_in("let what = 1;", &sample).is_empty() && !has_constant("ns::VCARD4", "VCARD"));
-    let (all, mut features, mut names) = (sources(), String::new(), Vec::new());
+    let all = sources();
+    let mut features = String::new();
+    let mut names = Vec::new();
     for (path, text) in all
         .iter()
         .filter(|(_, text)| text.contains("impl Feature for"))

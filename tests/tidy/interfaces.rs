@@ -19,7 +19,8 @@ fn read(path: &str) -> String {
 /// The keys of `muster.toml` with their values, and the allowed values that its comments quote.
 /// A value that is commented out counts too, because it can be the default of an optional section.
 fn settings(file: &str) -> Facts {
-    let (mut facts, mut header) = (Facts::new(), "");
+    let mut facts = Facts::new();
+    let mut header = "";
     for line in file.lines().map(|line| line.trim_start_matches(['#', ' '])) {
         let keys = line.parse::<toml::Table>().unwrap_or_default();
         if keys.is_empty() {

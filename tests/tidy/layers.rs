@@ -190,7 +190,9 @@ fn no_layer_of_actors_calls_a_method_that_a_later_one_adds_to_the_context() {
     let text =
         "context.clone()\n.a(); context.field; self.b();\nimpl NodeContext {\n self.c::<M>()\n}";
     assert_eq!(context_calls(text), ["a", "c"]);
-    let (files, mut methods, mut faults) = (server_sources(), HashMap::new(), Vec::new());
+    let files = server_sources();
+    let mut methods = HashMap::new();
+    let mut faults = Vec::new();
     for (name, text) in &files {
         for rest in context_blocks(text).split(" fn ").skip(1) {
             methods.insert(first_name(rest).to_owned(), actors_layer(name));
@@ -270,7 +272,8 @@ fn a_type_has_inherent_methods_only_in_its_own_directory() {
     let text =
         "\nimpl<F: Fn() -> A<B>> a::Room<F> {\n    fn a() {}\n}\nimpl Drop\n    for Room {\n}";
     assert_eq!(inherent_blocks(text), [("Room", 1)]);
-    let (files, mut faults) = (server_sources(), Vec::new());
+    let files = server_sources();
+    let mut faults = Vec::new();
     for (name, text) in &files {
         let of_crate = || {
             files

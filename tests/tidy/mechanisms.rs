@@ -270,7 +270,8 @@ pub fn server_sources() -> Vec<(String, String)> {
 
 #[test]
 fn each_job_has_one_mechanism() {
-    let (files, mut faults) = (server_sources(), Vec::new());
+    let files = server_sources();
+    let mut faults = Vec::new();
     let lines = |files: &[(String, String)]| {
         files
             .iter()

@@ -45,7 +45,8 @@ fn sources() -> Vec<(String, String)> {
             }
         }
     }
-    let (root, mut found) = (root(), Vec::new());
+    let root = root();
+    let mut found = Vec::new();
     CRATES
         .iter()
         .for_each(|name| walk(&root.join(name), &mut found));
@@ -551,7 +552,8 @@ fn no_failed_write_is_ignored() {
 fn every_feature_is_in_the_list() {
     let list = std::fs::read_to_string(root().join("proto/features/src/lib.rs")).unwrap();
     let listed: Vec<_> = list.split(|char: char| !char.is_alphanumeric()).collect();
-    let (mut faults, mut found) = (Vec::new(), 0);
+    let mut faults = Vec::new();
+    let mut found = 0;
     for (name, text) in sources() {
         if !name
             .strip_prefix("proto/features/src/")

@@ -78,7 +78,8 @@ fn joined_lines(code: &str) -> String {
 
 /// The string literals of Rust code whose lines are joined.
 fn literals(code: &str) -> Vec<Literal<'_>> {
-    let (mut found, mut chars) = (Vec::new(), code.char_indices());
+    let mut found = Vec::new();
+    let mut chars = code.char_indices();
     while let Some((at, char)) = chars.next() {
         if code[at..].starts_with("//") {
             chars.find(|(_, char)| *char == '\n');
@@ -182,7 +183,8 @@ fn read_catalogue(file: &str, faults: &mut Vec<String>) -> BTreeSet<Text> {
         .unwrap()
         .messages()
     {
-        let (english, translation) = (message.msgid(), message.msgstr().unwrap());
+        let english = message.msgid();
+        let translation = message.msgstr().unwrap();
         if translation.is_empty() || message.is_fuzzy() {
             faults.push(format!("{english:?} has no final translation"));
         } else if placeholders(english) != placeholders(translation) {

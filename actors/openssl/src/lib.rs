@@ -128,7 +128,8 @@ pub fn set_session_id_context(ssl: &mut SslRef, id: &[u8; 32]) -> Result<(), Err
 /// The name in the ClientHello (SNI), before OpenSSL has checked it. It is available only in the
 /// callback for the ClientHello.
 pub fn client_hello_name(ssl: &SslRef) -> Option<&str> {
-    let (mut bytes, mut length) = (null(), 0);
+    let mut bytes = null();
+    let mut length = 0;
     // SAFETY: The connection owns the bytes until its handshake continues, which needs a
     // mutable reference.
     let extension = unsafe {
@@ -140,7 +141,9 @@ pub fn client_hello_name(ssl: &SslRef) -> Option<&str> {
 
 /// The [`Tickets::data`] of the connection's session, unless it is empty.
 pub fn ticket_data(ssl: &SslRef) -> Option<Vec<u8>> {
-    let (session, mut bytes, mut length) = (ssl.session()?, null(), 0);
+    let session = ssl.session()?;
+    let mut bytes = null();
+    let mut length = 0;
     // SAFETY: The session owns the bytes, and they are copied at once.
     unsafe {
         SSL_SESSION_get0_ticket_appdata(session.as_ptr(), &mut bytes, &mut length);
@@ -197,7 +200,8 @@ unsafe extern "C" fn on_key_needed(
         return -1;
     };
     let [cipher_key, mac_key] = if encrypts == 1 {
-        let ((key_name, secret), mut random) = (tickets.issuing_key(ssl), [0; 16]);
+        let (key_name, secret) = tickets.issuing_key(ssl);
+        let mut random = [0; 16];
         if openssl::rand::rand_bytes(&mut random).is_err() {
             return -1;
         }
@@ -219,10 +223,8 @@ unsafe extern "C" fn on_key_needed(
     // cipher, and OpenSSL copies them.
     let is_ready = unsafe {
         let digest = OSSL_PARAM_construct_utf8_string(c"digest".as_ptr(), c"SHA256".as_ptr(), 0);
-        let (parameters, aes) = (
-            [digest, openssl_sys::OSSL_PARAM_construct_end()],
-            openssl_sys::EVP_aes_256_cbc(),
-        );
+        let parameters = [digest, openssl_sys::OSSL_PARAM_construct_end()];
+        let aes = openssl_sys::EVP_aes_256_cbc();
         openssl_sys::EVP_CipherInit_ex(
             cipher,
             aes,

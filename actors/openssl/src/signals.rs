@@ -30,7 +30,8 @@ pub struct CrashRecord {
 impl CrashRecord {
     /// Writes the numbers to the file. Returns whether all were written.
     pub fn save(&self) -> bool {
-        let (start, bytes) = (self.numbers.as_ptr().cast(), size_of_val(&self.numbers));
+        let start = self.numbers.as_ptr().cast();
+        let bytes = size_of_val(&self.numbers);
         // SAFETY: the kernel only reads the numbers, which are valid during the call.
         unsafe { libc::pwrite(self.file.as_raw_fd(), start, bytes, 0) == bytes.cast_signed() }
     }

@@ -223,7 +223,8 @@ impl Request for GroupsChanged {
 }
 
 fn follow_primary(node: &Arc<PrimaryCopy>) {
-    let (copy, mut last_compared) = (node.clone(), String::new());
+    let copy = node.clone();
+    let mut last_compared = String::new();
     // The generation of the groups before the first of the passes that have failed.
     let mut behind_since = None;
     let owner = node.clone();

@@ -357,7 +357,8 @@ impl Repairs {
         state.requested.entry(site).or_default().merge(work);
         drop(state);
         if !is_running {
-            let (repairs, tasks) = (Arc::downgrade(self), self.tasks.clone());
+            let repairs = Arc::downgrade(self);
+            let tasks = self.tasks.clone();
             self.executors[0].run(move || {
                 tasks.serve("site-repair", async move || {
                     RepairTask::new(site).run(repairs.clone()).await
@@ -382,7 +383,8 @@ impl Repairs {
 
     /// Selects the accounts and rooms of a removed site.
     fn addresses_of_removed(self: &Arc<Self>, site: SiteId) -> LostAddresses {
-        let (sites, table) = (self.options.sites.clone(), self.options.sites.table());
+        let sites = self.options.sites.clone();
+        let table = self.options.sites.table();
         let Site { prefix, .. } = table
             .and_then(|table| table.get(site).cloned())
             .unwrap_or_default();
@@ -520,7 +522,8 @@ impl RepairTask {
             self.doubts = repairs.senders_in::<Session>(Partitions::ALL).into();
         }
         let is_down = repairs.options.sites.is_down(self.site);
-        let (site, partitions) = (self.site, self.doubted.0);
+        let site = self.site;
+        let partitions = self.doubted.0;
         let is_doubted = move |account: &BareJid| partitions.has_sender(account);
         call(
             repairs,

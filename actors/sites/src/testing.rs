@@ -10,7 +10,8 @@ use crate::{LocalSite, SITES};
 
 /// A single node on this thread, with two accounts. Its cluster is no site yet.
 pub async fn node() -> Arc<LocalSite> {
-    let (storage, features) = (Arc::new(Memory::default()), Features::new(vec![]));
+    let storage = Arc::new(Memory::default());
+    let features = Features::new(vec![]);
     LocalSite::attach(
         &muster_actors::testing::context_with_kinds(
             storage,

@@ -130,10 +130,8 @@ pub async fn offload_with<T: Send + 'static>(
 fn a_login_that_waits_does_no_work_after_a_suspension() {
     use futures_util::FutureExt;
 
-    let (options, (give_turn, turn)) = (
-        muster_proto::testing::options(),
-        tokio::sync::oneshot::channel(),
-    );
+    let options = muster_proto::testing::options();
+    let (give_turn, turn) = tokio::sync::oneshot::channel();
     let mut login = Box::pin(while_active(&options, "capulet.lit", turn));
     assert!((&mut login).now_or_never().is_none());
     options.domains.update("capulet.lit", |it| {

@@ -207,7 +207,8 @@ async fn reads_hold(providers: &AccountProviders) {
 /// Each change has its outcome, and its related write is stored only if the change succeeds.
 async fn changes_hold(providers: &AccountProviders) {
     let provider = providers.provider_of(DOMAIN);
-    let (new, added) = (keys("new"), missing_keys());
+    let new = keys("new");
+    let added = missing_keys();
     let tybalt = provider.exists(&jid("tybalt")).await.unwrap().unwrap();
     let cases = [
         ("juliet", Change::Create(&new), Err(AccountError::Exists)),
@@ -294,7 +295,8 @@ async fn every_provider_keeps_the_contract_with_and_without_the_cache() {
         reads_hold(&providers).await;
         changes_hold(&providers).await;
         providers.storage().close().await;
-        let (provider, juliet) = (providers.provider_of(DOMAIN), jid("juliet"));
+        let provider = providers.provider_of(DOMAIN);
+        let juliet = jid("juliet");
         assert!(matches!(
             provider.exists(&juliet).await,
             Err(StoreError::Unavailable(_))

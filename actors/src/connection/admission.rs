@@ -169,10 +169,8 @@ fn refuse(
     else {
         return;
     };
-    let (mut stream, mut effects) = (
-        new_stream(&listener, None, muster_proto::stream::Channel::Clear),
-        Vec::new(),
-    );
+    let mut stream = new_stream(&listener, None, muster_proto::stream::Channel::Clear);
+    let mut effects = Vec::new();
     stream.handle(end, &context.env(&context.options.load()), &mut effects);
     for effect in effects {
         if let muster_proto::stream::Effect::Write(bytes) = effect {

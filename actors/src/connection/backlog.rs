@@ -190,7 +190,8 @@ impl Socket {
             .stream
             .account()
             .map(|account| self.context.redacted(account).to_string());
-        let (bytes, stream) = (self.unsent_bytes(), self.stream.id());
+        let bytes = self.unsent_bytes();
+        let stream = self.stream.id();
         tracing::info!(peer = %self.peer(), jid, bytes, %stream, "a client does not read; its connection was closed");
         self.detach(true);
         self.close_now(ctx);

@@ -34,7 +34,8 @@ impl Socket {
         self.state = State::AwaitingSafe;
         ctx.run_later(SAFE_WAIT_MAX, |socket, ctx| {
             if socket.state == State::AwaitingSafe {
-                let (peer, jid) = (socket.peer(), socket.redacted_jid());
+                let peer = socket.peer();
+                let jid = socket.redacted_jid();
                 tracing::info!(%peer, jid, "the last stanzas of a closed stream were not confirmed in time, and may be lost");
                 let why = "the last stanzas may not have been delivered";
                 socket.end(StreamError::with_text(StreamCondition::ResourceConstraint, why), ctx);

@@ -221,10 +221,8 @@ async fn is_pinned(
         return Ok(false);
     };
     let _permit = dialer.permit(domain, true).ok_or(LookupFailed)?;
-    let (resolver, name) = (
-        Resolver::new(&rules, dialer.dns_cache.clone()),
-        jid::dns_name(domain),
-    );
+    let resolver = Resolver::new(&rules, dialer.dns_cache.clone());
+    let name = jid::dns_name(domain);
     let found = tokio::time::timeout(
         dial::TIME_MAX,
         Pins::match_domain(&resolver, certificates, &name),
@@ -356,7 +354,8 @@ fn open_dialled(
     attempt: Attempt,
 ) {
     let admission = Admission::unlimited(peer.ip());
-    let (listener, attempt) = (listener.clone(), Some(Box::new(attempt)));
+    let listener = listener.clone();
+    let attempt = Some(Box::new(attempt));
     SocketRegistry::open(
         context,
         Connection {
@@ -436,7 +435,8 @@ impl Attempt {
     /// Logs and counts the failure of the attempt.
     pub fn failed(&mut self, why: &str) {
         if !matches!(self.receiver, ResultReceiver::Nobody) {
-            let (from, to) = (&self.outgoing.from, self.outgoing.to.as_str());
+            let from = &self.outgoing.from;
+            let to = self.outgoing.to.as_str();
             peer_metrics::failed(to);
             // Anybody can send a dialback key for any domain, and could displace the errors that
             // concern our users.

@@ -125,11 +125,9 @@ impl Socket {
 
     /// Logs why the stream has ended, and closes the connection.
     fn on_stream_closed(&mut self, ending: &CloseReason, ctx: &mut Context<Self>) {
-        let (jid, stream, why) = (
-            self.redacted_jid(),
-            self.stream.id(),
-            close_reason_text(ending),
-        );
+        let jid = self.redacted_jid();
+        let stream = self.stream.id();
+        let why = close_reason_text(ending);
         self.attempt
             .iter_mut()
             .for_each(|attempt| attempt.failed(&why));
@@ -217,14 +215,13 @@ impl Socket {
         method: LoginMethod,
         refusal: &Refusal,
     ) {
-        let (jid, stream) = (
-            account.map(|account| self.context.redacted(account).to_string()),
-            self.stream.id(),
-        );
+        let jid = account.map(|account| self.context.redacted(account).to_string());
+        let stream = self.stream.id();
         let limit = self
             .take_limit()
             .filter(|_| refusal.failure == Failure::TemporaryAuthFailure);
-        let (mechanism, reason) = (&*method.mechanism, limit.unwrap_or(&*refusal.reason));
+        let mechanism = &*method.mechanism;
+        let reason = limit.unwrap_or(&*refusal.reason);
         tracing::info!(peer = %self.peer(), jid, mechanism, reason, %stream, "login failed");
         if let (Profile::Component, Some(domain)) = (self.listener.profile, account) {
             self.context.diagnostics.peer_errors.record(
@@ -243,10 +240,8 @@ impl Socket {
     fn derive(&mut self, derivation: Derivation, ctx: &mut Context<Self>) {
         self.note_password_test();
         self.with_turn(LoginTurn::begin_wait_for_hash);
-        let (options, domain) = (
-            self.context.options.load_full(),
-            self.stream.domain().unwrap_or_default().to_owned(),
-        );
+        let options = self.context.options.load_full();
+        let domain = self.stream.domain().unwrap_or_default().to_owned();
         let share = self.login_share();
         let derived = async move {
             Ok(while_active(
@@ -333,10 +328,8 @@ impl Socket {
         if self.throttle_registration(ctx) {
             return;
         }
-        let (context, from) = (
-            self.context.clone(),
-            self.listener.rate_limited.then(|| self.peer()),
-        );
+        let context = self.context.clone();
+        let from = self.listener.rate_limited.then(|| self.peer());
         let made = async move { context.register(registrant, from).await };
         ctx.spawn(made.into_actor(self).map(move |made, socket, ctx| {
             socket.feed(Input::Registered(made), ctx);

@@ -46,10 +46,8 @@ impl SocketRegistry {
         if since.get_or_insert_with(Instant::now).elapsed() < FENCED_TIME_MAX + context.grace() {
             return;
         }
-        let (clients, is_first) = (
-            self.count(),
-            !self.fence.closed.swap(true, Ordering::Relaxed),
-        );
+        let clients = self.count();
+        let is_first = !self.fence.closed.swap(true, Ordering::Relaxed);
         if is_first && clients > 0 {
             tracing::warn!(
                 clients,

@@ -128,10 +128,8 @@ impl Socket {
     pub(super) fn verify_password(&mut self, check: PasswordCheck, ctx: &mut Context<Self>) {
         self.note_password_test();
         let host = self.context.accounts();
-        let (account, iterations) = (
-            check.account.clone(),
-            self.context.options.load().sasl_iterations,
-        );
+        let account = check.account.clone();
+        let iterations = self.context.options.load().sasl_iterations;
         let share = self.login_share();
         let verdict = async move {
             host.log_in(&check.account, &check.password, iterations, share)
@@ -142,7 +140,8 @@ impl Socket {
 
     /// Creates the account of a new user whose SCRAM proof was correct.
     pub(super) fn claim_account(&mut self, account: BareJid, ctx: &mut Context<Self>) {
-        let (host, address) = (self.context.accounts(), account.clone());
+        let host = self.context.accounts();
+        let address = account.clone();
         let user = self.login.as_mut().and_then(|login| login.new_user.take());
         let share = self.login_share();
         let verdict = async move {
@@ -176,10 +175,8 @@ impl Socket {
 
     /// Asks the source of the account for its SCRAM keys.
     pub(super) fn fetch_source_keys(&self, account: BareJid, ctx: &mut Context<Self>) {
-        let (host, revision) = (
-            self.context.accounts(),
-            self.context.providers.cache.revision(),
-        );
+        let host = self.context.accounts();
+        let revision = self.context.providers.cache.revision();
         let address = account.clone();
         let share = self.login_share();
         let found = async move { host.with_source_keys(&address, share).await };
@@ -230,7 +227,8 @@ impl Socket {
         ) else {
             return self.request_session(request);
         };
-        let (providers, address) = (self.context.providers.clone(), account.clone());
+        let providers = self.context.providers.clone();
+        let address = account.clone();
         let token = outdated.and_then(|login| login.token.clone());
         let token = token.map(|client| {
             self.context

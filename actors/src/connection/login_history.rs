@@ -112,7 +112,8 @@ impl Socket {
             (_, ListenerTls::StartTls) => "STARTTLS",
             _ => "direct TLS",
         };
-        let (mechanism, client) = (&*method.mechanism, method.software.as_deref());
+        let mechanism = &*method.mechanism;
+        let client = method.software.as_deref();
         let attempt = LoginAttempt {
             account,
             address: self.peer(),

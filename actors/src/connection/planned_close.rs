@@ -78,7 +78,8 @@ impl Socket {
 
     /// Lets the stream take the next step of its close. The socket has just read all that it may.
     pub(super) fn continue_close(&mut self, ctx: &mut Context<Self>) {
-        let (unsent, is_peer_silent) = (self.unsent.len(), self.is_silent());
+        let unsent = self.unsent.len();
+        let is_peer_silent = self.is_silent();
         self.feed(Input::ContinueClose { is_peer_silent }, ctx);
         if self.unsent.len() > unsent || self.state != State::Open {
             self.wake();

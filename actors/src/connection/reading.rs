@@ -225,7 +225,8 @@ impl Socket {
     /// domain lacks the memory. Bytes before a login do not count, because a stranger must
     /// not use up the quota.
     fn count_unfinished(&mut self, ctx: &mut Context<Self>) {
-        let (share, bytes) = (self.memory.take(), self.stream.unfinished_bytes());
+        let share = self.memory.take();
+        let bytes = self.stream.unfinished_bytes();
         if bytes <= CLIENT_BYTES || !self.stream.is_client() || self.stream.is_closed() {
             return;
         }

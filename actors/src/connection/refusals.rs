@@ -25,21 +25,19 @@ impl Socket {
         if bytes <= self.context.options.load().limits.stanza_bytes_max {
             return self.log_refusal(stanza, None, reason);
         }
-        let (jid, kind, stream) = (self.redacted_jid(), stanza.kind.name(), self.stream.id());
+        let jid = self.redacted_jid();
+        let kind = stanza.kind.name();
+        let stream = self.stream.id();
         let from = self.logged_address(stanza.from.as_ref());
         tracing::info!(peer = %self.peer(), jid, kind, bytes, from, %stream, "a stanza over limits.stanza_bytes_max was refused");
     }
 
     /// Logs a refused stanza. `invalid` is the text of `from` or `to` that is not an address.
     pub(super) fn log_refusal(&self, stanza: &Stanza, invalid: Option<&str>, reason: &str) {
-        let (from, to) = (
-            self.logged_address(stanza.from.as_ref()),
-            self.logged_address(stanza.to.as_ref()),
-        );
-        let (jid, invalid) = (
-            self.redacted_jid(),
-            invalid.filter(|_| self.context.log_jids).map(printable),
-        );
+        let from = self.logged_address(stanza.from.as_ref());
+        let to = self.logged_address(stanza.to.as_ref());
+        let jid = self.redacted_jid();
+        let invalid = invalid.filter(|_| self.context.log_jids).map(printable);
         let lines = &self.context.overload.refusal_lines[usize::from(self.stream.is_client())];
         let is_within_rate = lines
             .lock()

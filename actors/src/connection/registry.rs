@@ -159,7 +159,8 @@ impl SocketRegistry {
     /// Sends the idle check to the connections that are due. Called periodically.
     pub fn check_idle(&self) {
         let mut schedule = self.idle_checks.lock();
-        let (now, every) = (Instant::now(), schedule.interval);
+        let now = Instant::now();
+        let every = schedule.interval;
         // The node itself was paused, so its clients only seem idle.
         if now.saturating_duration_since(schedule.next) > every * 16 + LATE_MAX {
             schedule.next = now;

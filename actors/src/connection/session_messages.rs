@@ -38,7 +38,8 @@ impl Socket {
         if let Some(login) = self.login.take() {
             ctx.cancel_future(login.timer);
         }
-        let (stream, peer) = (self.stream.id(), self.peer());
+        let stream = self.stream.id();
+        let peer = self.peer();
         tracing::debug!(jid = %self.context.redacted(jid), sid = sid.0, socket = self.id.number, %stream, %peer, "{how}");
     }
 

@@ -135,7 +135,8 @@ async fn a_burst_arrives_in_order_and_does_not_hold_up_another_client() {
     })
     .await;
     let mut receiver = client(&context).await;
-    let (mut flooder, mut other) = (stranger(&context), stranger(&context));
+    let mut flooder = stranger(&context);
+    let mut other = stranger(&context);
     for (client, resource) in [(&mut flooder, "flooder"), (&mut other, "other")] {
         client
             .write_all(words().replace("orchard", resource).as_bytes())
@@ -296,7 +297,8 @@ async fn a_client_that_authenticated_before_its_credentials_changed_gets_no_sess
         (keys("new"), "<not-authorized"),
         (disabled, "<not-authorized"),
     ] {
-        let (context, words) = (context(Limits::default()).await, words());
+        let context = context(Limits::default()).await;
+        let words = words();
         let (login, bind) = words.split_at(words.find("<iq").unwrap());
         let mut client = stranger(&context);
         client.write_all(login.as_bytes()).await.unwrap();
@@ -318,17 +320,16 @@ async fn a_client_that_authenticated_before_its_credentials_changed_gets_no_sess
 #[actix::test]
 async fn an_unknown_mechanism_gives_no_further_guess() {
     for named in ["romeo", "juliet"] {
-        let (context, words) = (context(Limits::default()).await, words());
+        let context = context(Limits::default()).await;
+        let words = words();
         let (header, auth) =
             words[..words.rfind("<stream:").unwrap()].split_at(words.find("<auth").unwrap());
         let listener = crate::ClientListener::new(crate::ListenerTls::None, true, None);
         let (_, client) = testing::connection_to(&context, listener);
         client.set_nonblocking(true).unwrap();
         let mut client = TcpStream::from_std(client).unwrap();
-        let (peer, romeo) = (
-            client.local_addr().unwrap().ip(),
-            "romeo@capulet.lit".parse().unwrap(),
-        );
+        let peer = client.local_addr().unwrap().ip();
+        let romeo = "romeo@capulet.lit".parse().unwrap();
         let secret = crate::Secret::Password(romeo);
         let use_up = || {
             while let Ok(mut attempt) = context
@@ -358,14 +359,13 @@ async fn an_unknown_mechanism_gives_no_further_guess() {
 
 #[actix::test]
 async fn a_client_whose_token_is_revoked_during_its_login_gets_no_session() {
-    let (context, words) = (context(Limits::default()).await, words());
+    let context = context(Limits::default()).await;
+    let words = words();
     let auth = "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='PLAIN'><user-agent id='phone'/>\
                 <initial-response>AHJvbWVvAHIwbTMw</initial-response>\
                 <request-token xmlns='urn:xmpp:fast:0' mechanism='HT-SHA-256-NONE'/></authenticate>";
-    let (header, bind) = (
-        &words[..words.find("<auth").unwrap()],
-        &words[words.find("<iq").unwrap()..],
-    );
+    let header = &words[..words.find("<auth").unwrap()];
+    let bind = &words[words.find("<iq").unwrap()..];
     let mut client = stranger(&context);
     client
         .write_all(format!("{header}{auth}").as_bytes())
@@ -860,10 +860,8 @@ async fn only_tested_passwords_count_and_parallel_attempts_get_no_more_tests() {
         |mechanism: &str, text: &str| format!("<auth {sasl} mechanism='{mechanism}'>{text}</auth>");
     // `n,,n=romeo,r=abc`, the right password, and a wrong one.
     let scram = auth("SCRAM-SHA-1", "biwsbj1yb21lbyxyPWFiYw==");
-    let (right, wrong) = (
-        auth("PLAIN", "AHJvbWVvAHIwbTMw"),
-        auth("PLAIN", "AHJvbWVvAHg="),
-    );
+    let right = auth("PLAIN", "AHJvbWVvAHIwbTMw");
+    let wrong = auth("PLAIN", "AHJvbWVvAHg=");
     let mut named = limited(&context, "");
     hears(&mut named, "</stream:features>").await;
     let mut challenged = limited(&context, &scram);

@@ -39,10 +39,8 @@ impl Socket {
         tokens: Option<ClientTokens>,
         ctx: &mut Context<Self>,
     ) {
-        let (used, kept) = (
-            self.note_token(None),
-            tokens.as_ref().map(|_| client.clone()),
-        );
+        let used = self.note_token(None);
+        let kept = tokens.as_ref().map(|_| client.clone());
         let now = self.context.clocks().date;
         let saved = save(
             self.context.providers.clone(),

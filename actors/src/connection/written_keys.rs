@@ -75,14 +75,12 @@ mod tests {
 
     #[test]
     fn only_a_stanza_that_another_owner_has_sent_is_a_duplicate() {
-        let (mut keys, time) = (
-            WrittenKeys::default(),
-            TrackerTime {
-                now: Default::default(),
-                retention_seconds: 660,
-                fans_out: false,
-            },
-        );
+        let mut keys = WrittenKeys::default();
+        let time = TrackerTime {
+            now: Default::default(),
+            retention_seconds: 660,
+            fans_out: false,
+        };
         let key = |failovers, number| StanzaKey {
             source: 1,
             number,

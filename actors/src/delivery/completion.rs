@@ -411,7 +411,8 @@ mod tests {
                 told.fetch_add(1, Ordering::Relaxed);
             })
         };
-        let (one, other) = (completion(&told), completion(&told));
+        let one = completion(&told);
+        let other = completion(&told);
         let replicas = (one.clone(), other.clone());
         one.settle();
         other.settle();
@@ -436,7 +437,8 @@ mod tests {
                 told.fetch_add(1, Ordering::Relaxed);
             }
         };
-        let ((one, first), (other, second)) = (CompletionState::new(), CompletionState::new());
+        let (one, first) = CompletionState::new();
+        let (other, second) = CompletionState::new();
         first.watch(tell(&told));
         assert!(first.is_watched() && !first.is_safe());
         one.settle();

@@ -81,7 +81,8 @@ impl OnlineIndex {
             true => Bound::Included(range.prefix.as_str()),
             false => Bound::Excluded(range.after.as_str()),
         };
-        let (mut total, mut page) = (0, Vec::new());
+        let mut total = 0;
+        let mut page = Vec::new();
         for domain in &range.domains {
             let domains = self.0.lock();
             let Some(accounts) = domains.get(domain) else {

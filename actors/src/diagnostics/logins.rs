@@ -171,7 +171,8 @@ struct AccountRecords {
 impl AccountRecords {
     /// `None`: the list is empty.
     fn new(records: &[LoginRecord], uncopied_since: Option<u64>) -> Option<Self> {
-        let (oldest, newest) = (records.first()?.at, records.last()?.at);
+        let oldest = records.first()?.at;
+        let newest = records.last()?.at;
         Some(Self {
             encoded: to_bytes(&records)?.as_slice().into(),
             oldest,
@@ -189,7 +190,8 @@ impl AccountRecords {
 fn trim(records: &mut Vec<LoginRecord>) {
     records.sort_by_key(|record| record.at);
     for index in (0..records.len()).rev() {
-        let (record, newer) = (&records[index], &records[index + 1..]);
+        let record = &records[index];
+        let newer = &records[index + 1..];
         let is_neighbour = |other: &&LoginRecord| network(other.address) == network(record.address);
         if newer.len() >= PER_ACCOUNT_MAX
             || record.failure.is_some()
@@ -350,7 +352,8 @@ impl LoginHistory {
             resource,
             failure,
         };
-        let (account, mut tables) = (attempt.account.as_str(), self.tables.lock());
+        let account = attempt.account.as_str();
+        let mut tables = self.tables.lock();
         let is_in = |category: Category| tables[category as usize].accounts.contains_key(account);
         let category = match result {
             LoginResult::Succeeded | LoginResult::Bound(_) => Category::Successes,
@@ -366,10 +369,8 @@ impl LoginHistory {
 
     /// The records of an account that this node has.
     pub fn of(&self, account: &str) -> Vec<LoginRecord> {
-        let (oldest, tables) = (
-            self.oldest(crate::runtime::clock::now()),
-            self.tables.lock(),
-        );
+        let oldest = self.oldest(crate::runtime::clock::now());
+        let tables = self.tables.lock();
         let entries = tables
             .iter()
             .filter_map(|table| table.accounts.get(account));
@@ -507,10 +508,8 @@ mod tests {
         mechanism: &str,
         result: LoginResult<'_>,
     ) {
-        let (account, address) = (
-            &BareJid::new(account).unwrap(),
-            IpAddr::from(address.to_be_bytes()),
-        );
+        let account = &BareJid::new(account).unwrap();
+        let address = IpAddr::from(address.to_be_bytes());
         let attempt = LoginAttempt {
             account,
             address,
@@ -570,7 +569,8 @@ mod tests {
 
     #[test]
     fn equal_attempts_share_a_record_also_in_its_copy() {
-        let (one, other) = (history("a"), history("b"));
+        let one = history("a");
+        let other = history("b");
         for result in [
             LoginResult::Succeeded,
             LoginResult::Succeeded,
@@ -591,13 +591,11 @@ mod tests {
 
     #[test]
     fn a_domain_displaces_only_its_own_records() {
-        let (history, unknown) = (
-            history("a"),
-            LoginResult::Failed {
-                reason: "unknown",
-                exists: false,
-            },
-        );
+        let history = history("a");
+        let unknown = LoginResult::Failed {
+            reason: "unknown",
+            exists: false,
+        };
         attempt(&history, JULIET, 1, "PLAIN", unknown);
         (0..2_500).for_each(|number| {
             attempt(

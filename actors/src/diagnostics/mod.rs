@@ -131,7 +131,8 @@ impl Diagnostics {
 
     /// Copies logins, and expires logins and traces. Never ends.
     pub(crate) fn start(self: Arc<Self>, tasks: &Tasks, options: Options) {
-        let (mut known, mut tick) = (Vec::new(), 0);
+        let mut known = Vec::new();
+        let mut tick = 0;
         tasks.every("diagnostics", TICK, async move || {
             self.end_traces(&options);
             self.share_traces(&self.membership.table());
@@ -181,7 +182,8 @@ impl Diagnostics {
                 .next()
                 .is_some_and(|domain| registries.unavailability(domain).is_some())
         };
-        let (ended, now) = (self.tracer.all().into_iter().filter(is_inactive), now());
+        let ended = self.tracer.all().into_iter().filter(is_inactive);
+        let now = now();
         self.tracer.merge(
             ended
                 .map(|trace| Trace {

@@ -145,7 +145,9 @@ impl Tracer {
 
 impl Observation {
     fn new(tracer: &Tracer, entity: BareJid, input: Option<Stanza>) -> Self {
-        let (traces, sent, findings) = (tracer.running(), Vec::new(), Vec::new());
+        let traces = tracer.running();
+        let sent = Vec::new();
+        let findings = Vec::new();
         Self {
             traces,
             entity,

@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn an_app_server_is_listed_until_it_accepts_a_notification_or_an_hour_passes() {
-        let (servers, now) = (PushFailures::default(), Timestamp(1));
+        let servers = PushFailures::default();
+        let now = Timestamp(1);
         let report = |domain: &str, outcome| {
             servers.record(
                 &PushReport {

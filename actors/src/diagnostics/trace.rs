@@ -243,7 +243,8 @@ impl Tracer {
                         (known.until.min(trace.until), known.stopped | trace.stopped);
                 }
                 None => {
-                    let (jid, number) = (trace.jid.clone(), rand::random());
+                    let jid = trace.jid.clone();
+                    let number = rand::random();
                     all.push((
                         trace,
                         Arc::new(EventBuffer {
@@ -285,10 +286,8 @@ impl Tracer {
             .1
             .clone();
         let (replaced, all) = &*buffer.events.lock();
-        let (position, end) = (
-            positions.get(&buffer.number).copied(),
-            replaced + all.len() as u64,
-        );
+        let position = positions.get(&buffer.number).copied();
+        let end = replaced + all.len() as u64;
         let first = position.unwrap_or_default().clamp(*replaced, end);
         let skipped = usize::try_from(first - replaced).unwrap_or(usize::MAX);
         let events: Vec<_> = all
@@ -297,10 +296,8 @@ impl Tracer {
             .take(PAGE_EVENTS_MAX)
             .cloned()
             .collect();
-        let (next, lost) = (
-            first + events.len() as u64,
-            replaced.saturating_sub(position.unwrap_or_default()),
-        );
+        let next = first + events.len() as u64;
+        let lost = replaced.saturating_sub(position.unwrap_or_default());
         Some(TracePage {
             buffer: buffer.number,
             next,
@@ -317,10 +314,8 @@ mod tests {
 
     #[test]
     fn traces_are_limited_and_expire_and_an_old_message_does_not_restart_one() {
-        let (tracer, jid) = (
-            Tracer::default(),
-            BareJid::new("juliet@capulet.lit").unwrap(),
-        );
+        let tracer = Tracer::default();
+        let jid = BareJid::new("juliet@capulet.lit").unwrap();
         let start = |who: usize| {
             tracer.start(
                 &jid,
@@ -358,10 +353,8 @@ mod tests {
 
     #[test]
     fn the_administrators_of_a_domain_share_a_limit_and_leave_the_traces_of_the_operator() {
-        let (tracer, jid) = (
-            Tracer::default(),
-            BareJid::new("juliet@capulet.lit").unwrap(),
-        );
+        let tracer = Tracer::default();
+        let jid = BareJid::new("juliet@capulet.lit").unwrap();
         let start_all = |tenant| {
             let start = |who: &u8| {
                 tracer.start(
@@ -382,10 +375,8 @@ mod tests {
 
     #[test]
     fn the_traces_that_a_domain_starts_at_many_nodes_at_once_are_bounded() {
-        let (tracer, jid) = (
-            Tracer::default(),
-            BareJid::new("juliet@capulet.lit").unwrap(),
-        );
+        let tracer = Tracer::default();
+        let jid = BareJid::new("juliet@capulet.lit").unwrap();
         let start = |_| {
             Tracer::default()
                 .start(&jid, ("", Some("a")), Duration::MAX, Timestamp(0))

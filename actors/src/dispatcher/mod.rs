@@ -335,7 +335,8 @@ fn receive_changes(
     if context.membership.is_dead(owner) {
         return;
     }
-    let (slot, time) = (body.slot, context.tracker_time());
+    let slot = body.slot;
+    let time = context.tracker_time();
     let apply = move |context: &NodeContext| {
         let Some(registry) = context.kinds.get(kind) else {
             return;

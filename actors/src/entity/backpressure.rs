@@ -66,10 +66,8 @@ struct UsedLinks {
 
 impl UsedLinks {
     fn record<M: Machine>(&mut self, context: &NodeContext, effects: &[Effect<M>]) {
-        let (table, is_fanout) = (
-            context.membership.table(),
-            effects.iter().any(|it| matches!(it, Effect::Fanout { .. })),
-        );
+        let table = context.membership.table();
+        let is_fanout = effects.iter().any(|it| matches!(it, Effect::Fanout { .. }));
         self.nodes
             .retain(|node| !is_fanout && !context.membership.is_dead(*node));
         let owner_of = |to: &Jid, stanza| {
@@ -180,7 +178,8 @@ impl<M: EntityKind> EntityActor<M> {
             return;
         }
         let cost = std::mem::take(&mut postponed.copies) / COPIES_PER_UNIT;
-        let (pacer, membership) = (&self.context.overload.pacer, &self.context.membership);
+        let pacer = &self.context.overload.pacer;
+        let membership = &self.context.membership;
         let admitted = if membership.is_alone() {
             pacer.pace(cost).map(Either::Left)
         } else {
@@ -288,7 +287,8 @@ mod tests {
             context.membership.set_table(
                 testing::table(2, &[("alone", 7, Up), ("slow", 8, Up), ("fast", 9, Up)]).into(),
             );
-            let (slow, fast) = (Incarnation(8), Incarnation(9));
+            let slow = Incarnation(8);
+            let fast = Incarnation(9);
             context
                 .deliveries
                 .of(slow)
@@ -310,10 +310,8 @@ mod tests {
                 let name = names
                     .find(|name| context.membership.owner_of_name(name) == Some(owner))
                     .unwrap();
-                let (stanza, to) = (
-                    Stanza::presence(PresenceType::Available),
-                    vec![Jid::new(&name).unwrap()],
-                );
+                let stanza = Stanza::presence(PresenceType::Available);
+                let to = vec![Jid::new(&name).unwrap()];
                 links.record::<Room>(&context, &[Effect::Fanout { stanza, to }]);
                 assert_eq!(links.is_congested(&context, Some(backup), 0), waits);
             }

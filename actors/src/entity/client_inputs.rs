@@ -39,10 +39,8 @@ impl<M: EntityKind> EntityActor<M> {
         if input::is_relocation(&input) {
             return self.relocate(input, delivery, ctx);
         }
-        let (kind, connection) = (
-            ClientInput::of(&input),
-            self.connection_of(&input, &delivery),
-        );
+        let kind = ClientInput::of(&input);
+        let connection = self.connection_of(&input, &delivery);
         let turn = exactly_once::turn(kind, connection, self.inbox.has_relocation(), || {
             self.unacked.is_clear()
         });

@@ -148,7 +148,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
         if pending.is_some() {
             // `muster-chaos` reads this line and checks that no slot has two writers.
-            let (slot, epoch) = (self.slot.0, self.context.membership.epoch().0);
+            let slot = self.slot.0;
+            let epoch = self.context.membership.epoch().0;
             tracing::trace!(target: "muster_actors::writes", role = ?M::ROLE, slot, epoch, "committed");
         }
         let own = pending.map(|step| self.first_pending_delivery(step, &delivery, &effects));
@@ -452,7 +453,8 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Repeats the pending effects of a previous owner.
     fn replay_pending(&mut self, ctx: &mut Context<Self>) {
-        let (context, mut requests) = (self.context.clone(), Vec::new());
+        let context = self.context.clone();
+        let mut requests = Vec::new();
         for PendingEffects {
             number,
             at,

@@ -57,7 +57,8 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     fn locate(&mut self, lookup: Lookup, asked: usize, ctx: &mut Context<Self>) {
-        let (sites, address) = (self.context.sites.required(), self.address.clone());
+        let sites = self.context.sites.required();
+        let address = self.address.clone();
         let found = async move { sites?.locate(&address, lookup).await };
         ctx.spawn(
             found
@@ -71,7 +72,8 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     fn load_since(&mut self, since: Instant, ctx: &mut Context<Self>) {
-        let (providers, address) = (self.context.providers.clone(), self.address.clone());
+        let providers = self.context.providers.clone();
+        let address = self.address.clone();
         let queries = M::load(&address);
         let states = maintenance::position::<M>(&queries);
         let replies = async move {
@@ -258,12 +260,10 @@ impl<M: EntityKind> EntityActor<M> {
                 _ => {}
             }
         }
-        let (asked, creates) = (
-            envelopes.len(),
-            envelopes
-                .iter()
-                .any(|it| self.effects_if_missing(&it.body).is_none()),
-        );
+        let asked = envelopes.len();
+        let creates = envelopes
+            .iter()
+            .any(|it| self.effects_if_missing(&it.body).is_none());
         self.state = State::Loading(envelopes);
         if asked > 0 {
             self.locate(Lookup::Registrar { creates }, asked, ctx);

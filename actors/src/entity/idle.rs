@@ -129,7 +129,8 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Ready(machine) = &self.state else {
             return false;
         };
-        let (context, address) = (&self.context, &self.address);
+        let context = &self.context;
+        let address = &self.address;
         let session = (machine.as_ref() as &dyn Any).downcast_ref();
         let account = session.and_then(|session| SleepingAccount::of(session, &context.features));
         let still_ours = || context.membership.owns(M::ROLE, self.slot);

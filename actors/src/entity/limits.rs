@@ -42,14 +42,16 @@ fn over_budget(context: &NodeContext, excess: &BudgetExcess) {
     };
     crate::runtime::metrics::muster_over_budget_total(excess.limit, action).increment(1);
     if excess.is_logged {
-        let (jid, limit) = (context.redacted(&excess.account), excess.limit);
+        let jid = context.redacted(&excess.account);
+        let limit = excess.limit;
         tracing::info!(%jid, limit, "an account exceeds a rate limit; its stanzas are refused for a while");
     }
 }
 
 /// An archive has lost entries because of its limits.
 fn archive_expired(context: &NodeContext, expired: &ExpiredEntries) {
-    let (messages, bytes) = (expired.size.entries, expired.size.bytes);
+    let messages = expired.size.entries;
+    let bytes = expired.size.bytes;
     crate::runtime::metrics::muster_archive_removed_total().increment(messages);
     let Ok(jid) = BareJid::new(&expired.archive.owner) else {
         return;

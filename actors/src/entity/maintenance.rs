@@ -72,7 +72,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
 
         let time = self.context.tracker_time();
-        let (mut are_handled, mut has_new_refusal) = (Vec::new(), false);
+        let mut are_handled = Vec::new();
+        let mut has_new_refusal = false;
         for envelope in envelopes {
             let Call::Input(input, delivery) = &envelope.body else {
                 continue;

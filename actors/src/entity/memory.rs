@@ -88,7 +88,8 @@ impl MemoryShare {
         context: &NodeContext,
         address: &BareJid,
     ) -> bool {
-        let (max, (before, after)) = (quota(context, address), self.set(bytes as u64));
+        let max = quota(context, address);
+        let (before, after) = self.set(bytes as u64);
         if before <= max && after > max {
             let domain = address.domain().as_str();
             tracing::warn!(

@@ -95,7 +95,8 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     fn passivate(&mut self, ctx: &mut Context<Self>) {
-        let (context, due) = (self.context.clone(), self.next_activation());
+        let context = self.context.clone();
+        let due = self.next_activation();
         let State::Ready(machine) = &mut self.state else {
             return;
         };

@@ -45,8 +45,10 @@ impl<M: EntityKind> EntityActor<M> {
         (now, random): (ClusterTime, u64),
         ctx: &mut Context<Self>,
     ) -> (Lsn, Option<PendingStep>) {
-        let (mut delta, appended) = (TrackerDelta::default(), self.replica.appended());
-        let (has_requests, is_only_request) = (!updates.all.is_empty(), updates.is_only_change);
+        let mut delta = TrackerDelta::default();
+        let appended = self.replica.appended();
+        let has_requests = !updates.all.is_empty();
+        let is_only_request = updates.is_only_change;
         delta.pending_earlier = self.record_requests(updates, now);
         if !out.changed {
             self.unreplicated.add(delivery, &out.effects);
@@ -129,7 +131,8 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Ready(machine) = &self.state else {
             return self.replica.appended();
         };
-        let (had_batch, is_in_flight) = (self.replica.has_batch(), self.replica.is_in_flight());
+        let had_batch = self.replica.has_batch();
+        let is_in_flight = self.replica.is_in_flight();
         // An entity moves only while no effects wait, and a batch makes them wait longer.
         let may_wait = !self.exit.is_handover()
             && (self.mailbox.has_more() || is_in_flight && delta.pending.is_none());

@@ -40,7 +40,8 @@ pub(super) fn finish_step<M: EntityKind>(
     {
         machine.record_input(step);
     }
-    let (requests, mut updates) = (std::mem::take(&mut step.out.requests), Vec::new());
+    let requests = std::mem::take(&mut step.out.requests);
+    let mut updates = Vec::new();
     // One request can cause the change for which another one needs its record.
     for _ in 0..2 {
         let update =
@@ -101,7 +102,8 @@ impl<M: EntityKind> EntityActor<M> {
         requests: Vec<(OpenRequest, u32)>,
         ctx: &mut Context<Self>,
     ) {
-        let (context, address) = (self.context.clone(), self.address.clone());
+        let context = self.context.clone();
+        let address = self.address.clone();
         let quarantine = &context.quarantine;
         let of_stanza =
             |stanza: &Stanza| quarantine.fingerprint(|| Fingerprint::of_stanza(&address, stanza));

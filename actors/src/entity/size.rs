@@ -68,10 +68,8 @@ impl<M: EntityKind> EntityActor<M> {
         let (Some(eighth), State::Ready(machine)) = (self.eighth_bytes(), &self.state) else {
             return false;
         };
-        let (size, max) = (
-            &mut self.inbox.for_capacity.get_or_insert_default().size,
-            FULL_EIGHTHS * eighth,
-        );
+        let size = &mut self.inbox.for_capacity.get_or_insert_default().size;
+        let max = FULL_EIGHTHS * eighth;
         let is_outdated =
             |at: Instant| size.growth > eighth / 2 || at.elapsed() >= MEASURE_INTERVAL;
         if size

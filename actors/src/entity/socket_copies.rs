@@ -33,7 +33,8 @@ pub(super) const REQUEST_RETRY: Backoff = Backoff::millis(500, 5_000);
 impl<M: EntityKind> EntityActor<M> {
     /// Whether the node of a client fails as independently of this node as the backup node does.
     fn can_hold_copy(&self, (_, socket): &Client) -> bool {
-        let (membership, table) = (&self.context.membership, self.context.membership.table());
+        let membership = &self.context.membership;
+        let table = self.context.membership.table();
         let zone = |node| table.member_of(node).map(|member| &member.zone);
         let here = zone(membership.me());
         socket.node != membership.me()
@@ -118,10 +119,8 @@ impl<M: EntityKind> EntityActor<M> {
             output.key = Some((key.source, key.number));
         }
         let bytes: Option<usize> = out.changes.iter().map(M::batch_bytes).sum();
-        let (bytes, replicated) = (
-            bytes.filter(|bytes| *bytes <= DEFERRED_BYTES_MAX)?,
-            self.replica.appended().0,
-        );
+        let bytes = bytes.filter(|bytes| *bytes <= DEFERRED_BYTES_MAX)?;
+        let replicated = self.replica.appended().0;
         let unsent = self.replica.room_to_defer()?;
         unsent.defer(seen, bytes, |deferred| {
             let removed = out
@@ -236,7 +235,8 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Adds the copies to the inherited machine and its tracker. Returns the work for a later step.
     pub(super) fn apply_copies(&mut self) -> Option<Then<M, ()>> {
-        let (holders, context) = (self.tracker.copies.take()?, &self.context);
+        let holders = self.tracker.copies.take()?;
+        let context = &self.context;
         let copy_of = |socket: SocketId| match socket.node == context.membership.me() {
             _ if sabotage::is_on(sabotage::SOCKET_COPIES_EMPTY) => Some(SocketCopy::default()),
             true => Some(context.sockets.seal_copy(socket, holders.owner)),

@@ -371,10 +371,8 @@ fn a_mailbox_holds_the_presence_of_all_contacts_of_several_logins() {
                 .call(Slot(0), &romeo, call, checks, || true)
                 .is_ok()
         };
-        let (presence, chat) = (
-            Kind::Presence(PresenceType::Available),
-            Kind::Message(MessageType::Chat),
-        );
+        let presence = Kind::Presence(PresenceType::Available);
+        let chat = Kind::Message(MessageType::Chat);
         assert!((0..4 * Limits::default().roster_items_max).all(|_| takes(presence)));
         assert!((0..100_000).any(|_| !takes(chat)) && takes(presence));
         assert!((0..100_000).any(|_| !takes(presence)));

@@ -197,7 +197,8 @@ mod tests {
 
     #[test]
     fn a_certificate_or_its_authority_is_pinned() {
-        let (certificates, other) = (shown(), self::shown());
+        let certificates = shown();
+        let other = self::shown();
         let own = pins(CertUsage::DaneEe, &certificates.leaf);
         assert!(own.matches(&certificates, "b.example") && !own.matches(&other, "b.example"));
         let authority = pins(CertUsage::DaneTa, &certificates.chain[0]);

@@ -192,10 +192,8 @@ fn configured(route: &Route) -> Target {
         .address
         .rsplit_once(':')
         .unwrap_or((&route.address, "5269"));
-    let (host, port) = (
-        host.trim_matches(['[', ']']).to_owned(),
-        port.parse().unwrap_or(PORT),
-    );
+    let host = host.trim_matches(['[', ']']).to_owned();
+    let port = port.parse().unwrap_or(PORT);
     Target {
         host,
         port,
@@ -210,7 +208,8 @@ fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let (one, other): (Vec<_>, Vec<_>) = addresses
         .into_iter()
         .partition(|address| address.is_ipv6() == first);
-    let (mut one, mut other) = (one.into_iter(), other.into_iter());
+    let mut one = one.into_iter();
+    let mut other = other.into_iter();
     let mut mixed = Vec::new();
     loop {
         let pair = [one.next(), other.next()];

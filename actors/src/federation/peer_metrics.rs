@@ -74,7 +74,8 @@ pub(crate) fn failed(domain: &str) {
 
 /// A domain is over one of its limits.
 pub(crate) fn limited(excess: &BudgetExcess) {
-    let (domain, limit) = (excess.account.as_str(), excess.limit);
+    let domain = excess.account.as_str();
+    let limit = excess.limit;
     let action = if excess.is_refused {
         "refused"
     } else {

@@ -29,10 +29,8 @@ pub(crate) async fn find(resolver: &Resolver, domain: &str) -> Result<Vec<Target
     if ip_literal(domain).is_some() {
         return Ok(order(domain, Answer::default(), Answer::default()));
     }
-    let (direct, starttls) = (
-        format!("_xmpps-server._tcp.{domain}"),
-        format!("_xmpp-server._tcp.{domain}"),
-    );
+    let direct = format!("_xmpps-server._tcp.{domain}");
+    let starttls = format!("_xmpp-server._tcp.{domain}");
     let lookup = |name| resolver.lookup(name, RecordType::SRV);
     let (direct, starttls) =
         futures_util::future::try_join(lookup(&direct), lookup(&starttls)).await?;

@@ -68,14 +68,16 @@ impl HandoverDriver<'_> {
     /// Tells all nodes that the slots of this node have left. `None`: some have not left, or
     /// all nodes know it.
     pub fn announce_handover_end(&self) -> Option<impl Future<Output = ()> + use<>> {
-        let (node, epoch) = (self.membership.me(), self.handovers.applied_epoch());
+        let node = self.membership.me();
+        let epoch = self.handovers.applied_epoch();
         let is_old_owner = self
             .handovers
             .with(|moves| moves.old_owners.contains_key(&node));
         if !is_old_owner || self.handovers.leaving_count() > 0 {
             return None;
         }
-        let (requests, others) = (self.context.requests.clone(), self.membership.others());
+        let requests = self.context.requests.clone();
+        let others = self.membership.others();
         Some(async move {
             let end = HandoverEnd { node, epoch };
             if requests.unconfirmed(others, &end).await.is_empty() {

@@ -270,7 +270,8 @@ impl Batch {
         }
         let entities = std::iter::repeat_n(self.entity.take(), self.stanzas.len());
         for (index, ((key, input), entity)) in self.stanzas.drain(..).zip(entities).enumerate() {
-            let ((epoch, kind, address), number) = (entity?, *self.numbers.get(index)?);
+            let (epoch, kind, address) = entity?;
+            let number = *self.numbers.get(index)?;
             let routed = RoutedMessage::Input(kind, address, input);
             take(NodeMessage::Delivery {
                 epoch,
@@ -340,7 +341,8 @@ mod tests {
     /// Merges the messages, and checks that a receiver restores them.
     fn merged(messages: Vec<NodeMessage>) -> Batch {
         let sent: Vec<_> = messages.iter().map(bench::payload).collect();
-        let (mut batch, mut received) = (Batch::default(), Vec::new());
+        let mut batch = Batch::default();
+        let mut received = Vec::new();
         assert!(
             messages
                 .into_iter()
@@ -395,7 +397,8 @@ mod tests {
 
     #[test]
     fn ranges_confirm_no_number_in_a_gap() {
-        let (mut acks, numbers) = (Acks::default(), (1..300).chain([301, 0]));
+        let mut acks = Acks::default();
+        let numbers = (1..300).chain([301, 0]);
         numbers.clone().for_each(|number| acks.add_delivery(number));
         assert!(acks.numbers().eq(numbers));
         assert_eq!(acks.deliveries.len(), 4);

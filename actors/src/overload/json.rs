@@ -17,7 +17,9 @@ const VALUE_BYTES: usize = 64;
 /// # Errors
 /// The text is nested too deeply, or its tree needs more than `tree_bytes_max`.
 pub fn check(text: &[u8], tree_bytes_max: usize) -> io::Result<usize> {
-    let (mut rest, mut depth, mut bytes) = (text, 0_usize, text.len());
+    let mut rest = text;
+    let mut depth = 0_usize;
+    let mut bytes = text.len();
     while let [byte, after @ ..] = rest {
         rest = after;
         match byte {

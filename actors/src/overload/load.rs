@@ -81,10 +81,8 @@ impl ThreadLoad {
     /// was not idle, either.
     fn with_sample(self, read_wait: Duration, work: WorkTime, now: Instant) -> Self {
         let passed = now.saturating_duration_since(self.sampled_at);
-        let (lateness, weight) = (
-            passed.saturating_sub(SAMPLE_EVERY),
-            passed.div_duration_f64(WINDOW).min(1.0),
-        );
+        let lateness = passed.saturating_sub(SAMPLE_EVERY);
+        let weight = passed.div_duration_f64(WINDOW).min(1.0);
         let average = |before: f64, time: Duration| {
             before * (1.0 - weight)
                 + time.div_duration_f64(passed.max(SAMPLE_EVERY)).min(1.0) * weight
@@ -135,7 +133,8 @@ impl LoadMeter {
         tasks: &Tasks,
     ) {
         for executor in executors {
-            let (meter, tasks) = (self.clone(), tasks.clone());
+            let meter = self.clone();
+            let tasks = tasks.clone();
             executor.run(move || meter.sample_thread(&tasks));
         }
         self.clone().sample_quota(tasks);
@@ -149,7 +148,8 @@ impl LoadMeter {
         };
         let mut before = WorkTime::total();
         tasks.every("load", SAMPLE_EVERY, async move || {
-            let (total, now) = (WorkTime::total(), Instant::now());
+            let total = WorkTime::total();
+            let now = Instant::now();
             let work = total.since(std::mem::replace(&mut before, total));
             let thread = &mut self.0.lock().threads[index];
             *thread = thread.with_sample(read_wait(now), work, now);
@@ -162,12 +162,14 @@ impl LoadMeter {
     fn sample_quota(self: Arc<Self>, tasks: &Tasks) {
         let mut before = (cpu_quota::process_time(), Instant::now());
         tasks.every("load", WINDOW, async move || {
-            let (used, now) = (cpu_quota::process_time(), Instant::now());
+            let used = cpu_quota::process_time();
+            let now = Instant::now();
             let (used_before, since) = std::mem::replace(&mut before, (used, now));
             let cores = used
                 .saturating_sub(used_before)
                 .div_duration_f64(WINDOW.max(now - since));
-            let (quota, mut readings) = (cpu_quota::cores(), self.0.lock());
+            let quota = cpu_quota::cores();
+            let mut readings = self.0.lock();
             (readings.quota, readings.quota_used) = (quota, (cores / quota).min(1.0));
             Ok(Next::Interval)
         });
@@ -189,7 +191,8 @@ impl LoadMeter {
     /// From 0 to 1: the busy share of the busiest thread, or the used share of the CPU quota
     /// if that is higher.
     pub fn utilization(&self) -> f64 {
-        let (readings, now) = (self.0.lock(), Instant::now());
+        let readings = self.0.lock();
+        let now = Instant::now();
         readings
             .threads
             .iter()
@@ -284,13 +287,11 @@ mod tests {
             ([2_900, 0, 3_000], 1, (2_900, 100)),
         ] {
             let [late, read_wait, busy] = millis.map(Duration::from_millis);
-            let (mut load, work) = (
-                ThreadLoad::idle(),
-                WorkTime {
-                    busy,
-                    running: busy / 4,
-                },
-            );
+            let mut load = ThreadLoad::idle();
+            let work = WorkTime {
+                busy,
+                running: busy / 4,
+            };
             for _ in 0..samples {
                 load = load.with_sample(read_wait, work, load.sampled_at + SAMPLE_EVERY + late);
             }

@@ -344,10 +344,8 @@ mod tests {
 
     /// Each address in turn takes all permits that it gets. Returns the number that each has kept.
     fn kept(addresses: impl IntoIterator<Item = [u8; 4]>, total_max: usize) -> Vec<usize> {
-        let (limit, mut all) = (
-            NetworkLimit::of_connections(GRACE_PERIOD, || ()),
-            Vec::<Vec<_>>::new(),
-        );
+        let limit = NetworkLimit::of_connections(GRACE_PERIOD, || ());
+        let mut all = Vec::<Vec<_>>::new();
         for address in addresses {
             all.push(Vec::new());
             while let Some(permit) = acquire(&limit, address, total_max) {
@@ -391,10 +389,8 @@ mod tests {
 
     #[test]
     fn an_evicted_holder_gets_no_further_permit() {
-        let (limit, holder) = (
-            NetworkLimit::of_connections(GRACE_PERIOD, || ()),
-            PermitHolder::default(),
-        );
+        let limit = NetworkLimit::of_connections(GRACE_PERIOD, || ());
+        let holder = PermitHolder::default();
         holder.evict(GRACE_PERIOD);
         assert!(
             limit
@@ -419,7 +415,8 @@ mod tests {
         let take = |network, count| {
             Vec::from_iter((0..count).map_while(|_| acquire(&limit, [10, 0, network, 1], 16)))
         };
-        let (largest, _other) = (take(1, 8), take(2, 6));
+        let largest = take(1, 8);
+        let _other = take(2, 6);
         largest[0].1.set_priority(Priority::Idle);
         assert_eq!(take(3, 3).len(), 2);
         let grace_period = |index: usize| largest[index].1.evicted().now_or_never().flatten();

@@ -447,7 +447,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_work_of_peers_does_not_starve_the_sockets_of_a_busy_node() {
         let mut round = Round::new(READS, READS.credit_min);
-        let (delay_by_peers, mut sockets) = (4 * READS.delay_target, Vec::new());
+        let delay_by_peers = 4 * READS.delay_target;
+        let mut sockets = Vec::new();
         for _ in 0..100 {
             sockets.extend((0..50).map(|_| round.acquire(1)));
             tokio::time::advance(delay_by_peers).await;

@@ -273,7 +273,8 @@ mod tests {
     async fn the_gate_names_the_reason_of_each_wait() {
         let context = testing::context(Features::new(vec![]), Limits::default()).await;
         let check = |gate: &mut ReadGate, socket| gate.check(socket, &context.overload.pacer, drop);
-        let (gate, idle) = (&mut ReadGate::default(), SocketStatus::default());
+        let gate = &mut ReadGate::default();
+        let idle = SocketStatus::default();
         let batch = SocketStatus {
             has_unparsed: true,
             is_output_full: true,
@@ -346,7 +347,8 @@ mod tests {
     fn input_without_stanzas_is_read_slowly_and_more_slowly_before_login() {
         let start = Duration::from_secs(1_000);
         for (has_session, seconds) in [(true, 8), (false, 158)] {
-            let (mut rate, mut now) = (ReadRate::default(), start);
+            let mut rate = ReadRate::default();
+            let mut now = start;
             for _ in 0..640 {
                 now += rate.read(16 * 1024, has_session, now);
             }

@@ -56,7 +56,8 @@ impl RefusalCause {
             "site",
         ][self as usize];
         muster_delivery_faults_total(label).increment(1);
-        let (mut reports, now) = (REPORTS.lock(), Instant::now());
+        let mut reports = REPORTS.lock();
+        let now = Instant::now();
         let subjects = reports.entry(self).or_default();
         subjects.retain(|known, at| known != subject && now - *at < LISTED_TIME);
         subjects.extend((subjects.len() < SUBJECTS_MAX).then(|| (subject.to_owned(), now)));

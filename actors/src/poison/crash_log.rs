@@ -89,10 +89,8 @@ fn entries(mut numbers: impl Iterator<Item = u64>) -> impl Iterator<Item = (u64,
 impl CrashLog {
     /// Reads the files of the previous process, and begins an empty record.
     pub(super) fn open(directory: &Path, now: Timestamp, memory_kills: u64) -> io::Result<Self> {
-        let (path, list) = (
-            directory.join("in-progress"),
-            directory.join("crashes.json"),
-        );
+        let path = directory.join("in-progress");
+        let list = directory.join("crashes.json");
         let listed = fs::read(&list)
             .ok()
             .and_then(|json| serde_json::from_slice(&json).ok());
@@ -154,7 +152,8 @@ impl CrashLog {
     /// Notes that this process has survived these [`memory_kills`], and adds a crash for
     /// the steps that hang.
     pub(super) fn check(&self, now: Timestamp, memory_kills: u64) {
-        let (numbers, mut checked) = (&self.in_progress.numbers, self.checked.lock());
+        let numbers = &self.in_progress.numbers;
+        let mut checked = self.checked.lock();
         numbers[1].store(memory_kills, Ordering::Relaxed);
         self.save();
         let numbers = numbers.iter().map(|number| number.load(Ordering::Relaxed));
@@ -166,7 +165,8 @@ impl CrashLog {
             .iter()
             .filter(|(_, count)| **count == HANG_CHECKS)
             .map(|(entry, _)| *entry);
-        let (crash, mut crashes) = (Crash::new(now, hung), self.crashes.lock());
+        let crash = Crash::new(now, hung);
+        let mut crashes = self.crashes.lock();
         if !crash.inputs.is_empty() {
             crashes.push(crash);
             let excess = crashes.len().saturating_sub(CRASHES_MAX);

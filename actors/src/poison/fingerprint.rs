@@ -19,10 +19,8 @@ impl Fingerprint {
             .from
             .as_ref()
             .map_or_else(|| address.clone(), Jid::to_bare);
-        let (sender, kind) = (
-            sender.as_str().as_bytes(),
-            stanza.kind.type_name().unwrap_or_default().as_bytes(),
-        );
+        let sender = sender.as_str().as_bytes();
+        let kind = stanza.kind.type_name().unwrap_or_default().as_bytes();
         let extra = stanza.extra.as_deref().unwrap_or_default().as_bytes();
         match (stanza.kind, &stanza.id) {
             // A room adds another archive id to the content each time.

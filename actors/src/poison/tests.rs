@@ -155,10 +155,8 @@ async fn node_with_romeo(is_managed: bool) -> (Arc<NodeContext>, TcpStream) {
 
 #[tokio::test]
 async fn an_input_is_in_quarantine_after_two_crashes_on_any_nodes_until_they_expire() {
-    let (storage, folders) = (
-        Memory::default(),
-        [(); 2].map(|()| tempfile::tempdir().unwrap()),
-    );
+    let storage = Memory::default();
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let first = crash(folders[0].path(), &storage).await;
     assert!(first.is_active() && !first.contains(fingerprint("poison")));
     crash(folders[1].path(), &storage).await;
@@ -184,7 +182,8 @@ async fn a_node_counts_its_own_crashes_without_the_store() {
 
 #[tokio::test]
 async fn inputs_are_recorded_after_a_death_but_not_after_a_planned_stop() {
-    let (storage, directory) = (Memory::default(), tempfile::tempdir().unwrap());
+    let storage = Memory::default();
+    let directory = tempfile::tempdir().unwrap();
     start(directory.path(), &storage).await.close();
     let quarantine = start(directory.path(), &storage).await;
     let table = |state| testing::table(1, &[("other", 8, state)]);
@@ -255,7 +254,8 @@ fn only_a_process_that_ends_by_itself_blames_its_input() {
 #[tokio::test(start_paused = true)]
 async fn a_step_that_exhausts_the_memory_is_saved_by_a_task_and_not_by_its_thread() {
     for (time, is_saved) in [(SAVE_INTERVAL / 2, false), (SAVE_INTERVAL * 2, true)] {
-        let (quarantine, directory) = (Quarantine::default(), tempfile::tempdir().unwrap());
+        let quarantine = Quarantine::default();
+        let directory = tempfile::tempdir().unwrap();
         quarantine.open(directory.path());
         let step = async {
             let table = |state| testing::table(1, &[("other", 8, state)]);
@@ -296,7 +296,8 @@ fn a_step_that_hangs_is_blamed_once_and_frequent_steps_are_not() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_death_directly_after_a_failover_pauses_the_next_one() {
-    let (quarantine, directory) = (Quarantine::default(), tempfile::tempdir().unwrap());
+    let quarantine = Quarantine::default();
+    let directory = tempfile::tempdir().unwrap();
     quarantine.open(directory.path());
     let table = |state| testing::table(1, &[("other", 8, state)]);
     for (seconds, pauses) in [(0, false), (1, true), (4, true), (6, false), (3, false)] {

@@ -85,7 +85,8 @@ impl NodeContext {
 
     /// Marks replicas as stale if another node is the backup or the owner now.
     pub fn mark_stale_replicas(&self) {
-        let (table, me) = (self.membership.table(), self.membership.me());
+        let table = self.membership.table();
+        let me = self.membership.me();
         for registry in self.kinds.iter() {
             registry.replicas.mark_stale(|of, slot| {
                 let owner = table

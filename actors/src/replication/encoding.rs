@@ -59,7 +59,8 @@ impl Encoding {
     ) -> Self {
         let number = LAST.fetch_add(1, Ordering::Relaxed);
         let body = (address.clone(), machine.clone(), tracker.clone());
-        let (address, epoch) = (address.clone(), context.membership.epoch());
+        let address = address.clone();
+        let epoch = context.membership.epoch();
         let context = context.clone();
         actix_rt::spawn(async move {
             if simulation::is_active() {

@@ -23,7 +23,8 @@ pub struct MissingReplica {
 impl MissingReplica {
     /// An entity of this slot has no replica.
     pub fn new<M: EntityKind>(context: &Arc<NodeContext>, slot: Slot, address: &BareJid) -> Self {
-        let (slot, entity) = ((M::ROLE, slot), (M::ID, address.clone()));
+        let slot = (M::ROLE, slot);
+        let entity = (M::ID, address.clone());
         context
             .repair
             .missing

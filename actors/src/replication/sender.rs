@@ -361,7 +361,8 @@ impl<C: Serialize> ReplicaSender<C> {
         state: MachineRef<'_, M>,
         in_background: bool,
     ) {
-        let (lsn, began) = (self.log.appended(), Instant::now());
+        let lsn = self.log.appended();
+        let began = Instant::now();
         let paused_until = self
             .failure
             .as_ref()

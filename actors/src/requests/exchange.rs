@@ -199,7 +199,8 @@ impl Requests {
             .map(|links| links.rtt(node))
             .unwrap_or_default();
         // The additional half covers jitter.
-        let (distance, since) = (rtt * 3 / 2, tokio::time::Instant::now());
+        let distance = rtt * 3 / 2;
+        let since = tokio::time::Instant::now();
         drop(self.barrier(node, distance + delay_max).await);
         since.elapsed().saturating_sub(distance)
     }

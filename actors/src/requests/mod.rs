@@ -126,9 +126,8 @@ async fn answer_in_time<R: Request>(
     from: SiteId,
     arrival: Instant,
 ) -> Result<R::Response, String> {
-    let (deadline, late) = (arrival + R::TIME_MAX, || {
-        Err(RequestError::Timeout.to_string())
-    });
+    let deadline = arrival + R::TIME_MAX;
+    let late = || Err(RequestError::Timeout.to_string());
     if R::IS_READ && deadline <= Instant::now() {
         return late();
     }
@@ -248,7 +247,8 @@ impl Requests {
     /// # Errors
     /// The request is not registered, or its answer has failed.
     pub async fn answer_here<R: Request>(&self, request: R) -> Result<R::Response, RequestError> {
-        let (state, site) = (self.state::<R>()?, self.links()?.site());
+        let state = self.state::<R>()?;
+        let site = self.links()?.site();
         request.on_arrival(&state);
         request
             .answer(state, site)
@@ -257,7 +257,8 @@ impl Requests {
     }
 
     fn arrive<R: Request>(&self, json: &str) -> Result<Answer, RequestError> {
-        let (request, state) = (serde_json::from_str::<R>(json)?, self.state::<R>()?);
+        let request = serde_json::from_str::<R>(json)?;
+        let state = self.state::<R>()?;
         request.on_arrival(&state);
         let arrival = Instant::now();
         Ok(Box::new(move |site| {

@@ -47,10 +47,8 @@ impl Request for Endless {
 fn with_node(test: impl AsyncFnOnce(&Requests, Incarnation, Arc<AtomicU32>)) {
     actix::System::new().block_on(async {
         let features = muster_proto::hooks::Features::new(vec![]);
-        let (context, sum) = (
-            crate::testing::context(features, Default::default()).await,
-            Arc::default(),
-        );
+        let context = crate::testing::context(features, Default::default()).await;
+        let sum = Arc::default();
         context.requests.register::<Add>(&sum);
         test(&context.requests, context.membership.me(), sum).await;
         assert!(context.requests.pending.lock().is_empty());

@@ -70,7 +70,9 @@ impl NodeContext {
         if delivery.key.is_none() && routed.stanza().is_some() {
             delivery.key = Some(IdempotencyKey::volatile());
         }
-        let (epoch, key, arrival) = (table.epoch(), delivery.key, delivery.arrival.clone());
+        let epoch = table.epoch();
+        let key = delivery.key;
+        let arrival = delivery.arrival.clone();
         let first_epoch = delivery.first_epoch.filter(|first| *first != epoch);
         let number = {
             let messages = self.deliveries.of(to);
@@ -287,7 +289,8 @@ impl NodeContext {
             }
             RoutedMessage::Fanout(stanza, to) => {
                 for receiver in to {
-                    let (address, delivery) = (receiver.to_bare(), delivery.copy_for(&receiver));
+                    let address = receiver.to_bare();
+                    let delivery = delivery.copy_for(&receiver);
                     let input = Input::Stanza(stanza.clone().with_to(receiver));
                     self.call(Session::ID, &address, Call::Input(input, delivery));
                 }
@@ -323,7 +326,8 @@ impl NodeContext {
             .view()
             .member_of(self.membership.me())
             .is_none();
-        let (mut refused, mut void) = (Vec::new(), Vec::new());
+        let mut refused = Vec::new();
+        let mut void = Vec::new();
         {
             let mut unconfirmed = self.deliveries.unconfirmed.write();
             if is_new_here {

@@ -200,7 +200,8 @@ impl NodeContext {
     ) -> Result<(), RequestError> {
         // An account that waits for its own operation cannot leave, so the order must not wait for
         // it at the next owner.
-        let (registry, slot) = (self.kind_at(account), Slot::of(account.as_str().as_bytes()));
+        let registry = self.kind_at(account);
+        let slot = Slot::of(account.as_str().as_bytes());
         if self
             .handovers
             .with_slot((registry.kind.role, slot), |it| it.handover.is_leaving())
@@ -259,7 +260,8 @@ impl NodeContext {
     /// Calls an entity of this registry on any node. The call is parked while its slot is
     /// moving to this node.
     fn call_in(self: &Arc<Self>, registry: &EntityRegistry, address: &BareJid, mut call: Call) {
-        let (kind, slot) = (&registry.kind, Slot::of(address.as_str().as_bytes()));
+        let kind = &registry.kind;
+        let slot = Slot::of(address.as_str().as_bytes());
         loop {
             let table = self.membership.table();
             let mut receiver = table.owner(kind.role, slot).map(|owner| owner.incarnation);

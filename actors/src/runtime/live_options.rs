@@ -69,11 +69,10 @@ mod tests {
 
     #[test]
     fn options_change_any_number_of_times_and_unused_ones_are_freed() {
-        let (live, operation) = (
-            LiveOptions::new(Options::default()),
-            BorrowedOptions::default(),
-        );
-        let (first, borrowed) = (Arc::downgrade(&live.load()), operation.newest(&live));
+        let live = LiveOptions::new(Options::default());
+        let operation = BorrowedOptions::default();
+        let first = Arc::downgrade(&live.load());
+        let borrowed = operation.newest(&live);
         for archive_days_max in 1..=20_000 {
             live.replace(Options {
                 archive_days_max,

@@ -82,10 +82,8 @@ pub fn later<A>(
 ) where
     A: Actor<Context = Context<A>> + Handler<DeferredCall<A>>,
 {
-    let (actor, wait) = (
-        ctx.address().downgrade(),
-        aligned(wait, simulation::wall_clock()),
-    );
+    let actor = ctx.address().downgrade();
+    let wait = aligned(wait, simulation::wall_clock());
     actix_rt::spawn(async move {
         tokio::time::sleep(wait).await;
         if let Some(actor) = actor.upgrade() {
@@ -138,7 +136,8 @@ impl<A: Actor> Mailbox<A> {
         A: Actor<Context = Context<A>>,
     {
         let waiting = Arc::<AtomicUsize>::default();
-        let (own, count) = (waiting.clone(), waiting);
+        let own = waiting.clone();
+        let count = waiting;
         let addr = executor.start(move |addr| actor(Self { addr, waiting: own }));
         Self {
             addr,

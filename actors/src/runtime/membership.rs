@@ -118,7 +118,8 @@ impl Membership {
     /// With a hash for each of a few partitions, one node could keep half of them while
     /// the cluster grows.
     pub fn owner_of_partition(&self, name: &str, partition: u8) -> Option<Incarnation> {
-        let (table, (role, slot)) = (self.table.load(), slot_of_name(name));
+        let table = self.table.load();
+        let (role, slot) = slot_of_name(name);
         let owner = table.owner(role, slot)?;
         let is_eligible =
             |it: &&Member| it.state == State::Up && it.roles.contains(role.flag()) && it.can_own();

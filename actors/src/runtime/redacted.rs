@@ -55,10 +55,8 @@ mod tests {
             }
             .to_string()
         };
-        let (phone, laptop) = (
-            jid("juliet@capulet.lit/phone"),
-            jid("juliet@capulet.lit/laptop"),
-        );
+        let phone = jid("juliet@capulet.lit/phone");
+        let laptop = jid("juliet@capulet.lit/laptop");
         assert_eq!(redacted(&phone, None), "juliet@capulet.lit/phone");
         let hidden = redacted(&phone, Some([7; 32]));
         assert!(hidden.starts_with('#') && hidden.len() == 13, "{hidden}");

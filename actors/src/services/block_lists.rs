@@ -84,13 +84,11 @@ impl Request for ChangeList {
 }
 
 fn tell_subscriber(context: &NodeContext, event: ListEvent) {
-    let (owner, request) = (
-        context.membership.owner_of_name(&event.source),
-        ChangeList {
-            event,
-            is_of_site: false,
-        },
-    );
+    let owner = context.membership.owner_of_name(&event.source);
+    let request = ChangeList {
+        event,
+        is_of_site: false,
+    };
     if owner.is_none_or(|node| context.requests.tell(node, &request).is_err()) {
         crate::runtime::metrics::count_dropped("delivery");
     }
@@ -123,14 +121,12 @@ pub(crate) fn start(context: &Arc<NodeContext>, on_owner: OnOwner) {
         pending: Mutex::default(),
     });
     context.requests.register::<ChangeList>(&state);
-    let (node, task) = (
-        context.clone(),
-        Singleton {
-            name: "block-list",
-            interval: INTERVAL,
-            takes_turns: false,
-        },
-    );
+    let node = context.clone();
+    let task = Singleton {
+        name: "block-list",
+        interval: INTERVAL,
+        takes_turns: false,
+    };
     let sources = move || {
         node.options
             .load()
@@ -140,7 +136,8 @@ pub(crate) fn start(context: &Arc<NodeContext>, on_owner: OnOwner) {
             .collect::<Vec<_>>()
     };
     on_owner.for_each(task, Arc::default(), sources, move |assignment| {
-        let (state, source) = (state.clone(), assignment.work.clone());
+        let state = state.clone();
+        let source = assignment.work.clone();
         let mut subscriber = Subscriber {
             state,
             source,
@@ -151,7 +148,8 @@ pub(crate) fn start(context: &Arc<NodeContext>, on_owner: OnOwner) {
         };
         async move || subscriber.step().await
     });
-    let (node, mut copies) = (context.clone(), Copies::new());
+    let node = context.clone();
+    let mut copies = Copies::new();
     context
         .tasks
         .every("block-list-copies", INTERVAL, async move || {
@@ -165,15 +163,14 @@ type Copies = BTreeMap<String, (Option<u64>, Arc<Hashes>)>;
 /// Reads the lists that have changed. Their former subscribers erase those that the
 /// settings no longer have.
 async fn refresh(context: &NodeContext, copies: &mut Copies) -> Outcome {
-    let (lists, store) = (
-        &context.options.load_full().block_lists,
-        &*context.providers,
-    );
+    let lists = &context.options.load_full().block_lists;
+    let store = &*context.providers;
     if lists.is_empty() && copies.is_empty() {
         return Ok(Next::Interval);
     }
     let revisions = BTreeMap::from_iter(BLOCK_LIST_REVISIONS.all(CLUSTER).read(store).await?);
-    let (mut by_name, mut current) = (BTreeMap::new(), Copies::new());
+    let mut by_name = BTreeMap::new();
+    let mut current = Copies::new();
     for list in lists {
         let source = list.source();
         let revision = revisions.get(&source).copied();
@@ -199,7 +196,8 @@ async fn refresh(context: &NodeContext, copies: &mut Copies) -> Outcome {
 }
 
 async fn read(store: &impl Store, source: &str) -> Result<Hashes, StoreError> {
-    let (mut pages, mut hashes) = (BLOCK_LIST.pages(source, BATCH_MAX), Hashes::new());
+    let mut pages = BLOCK_LIST.pages(source, BATCH_MAX);
+    let mut hashes = Hashes::new();
     while let Some(page) = pages.next_names(store).await? {
         hashes.extend(page);
     }
@@ -290,7 +288,8 @@ impl Subscriber {
     }
 
     async fn fetch(&self, list: &BlockList) -> Result<Hashes, Box<dyn Error>> {
-        let (mut hashes, mut after) = (Hashes::new(), None);
+        let mut hashes = Hashes::new();
+        let mut after = None;
         for _ in 0..PAGES_MAX {
             let result = self.request(list, list.page_request(after.clone())).await?;
             let (page, last) = BlockList::page(&result).ok_or("the answer has no items")?;

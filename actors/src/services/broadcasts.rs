@@ -260,7 +260,8 @@ impl NodeContext {
     /// Reports the state of this node's queue to the other nodes. Called twice a second.
     pub fn report_queue_state(&self) {
         // No message waits for the writes of a node that has not gone up.
-        let (outage, table) = (&self.store_outage, self.membership.table());
+        let outage = &self.store_outage;
+        let table = self.membership.table();
         let is_active = table
             .member_of(self.membership.me())
             .is_some_and(Member::is_active);
@@ -284,7 +285,8 @@ impl NodeContext {
         if !self.is_account(account) {
             return QueueState::Normal;
         }
-        let (table, account) = (self.membership.table(), account.to_bare());
+        let table = self.membership.table();
+        let account = account.to_bare();
         let owner = table.owner(Role::Sessions, Slot::of(account.as_str().as_bytes()));
         let report =
             owner.and_then(|owner| self.store_outage.reports().get(&owner.incarnation).copied());

@@ -36,7 +36,8 @@ impl NodeContext {
     /// Starts the task that follows the groups, and waits until it has read them. A node must do
     /// this before it owns a slot.
     pub(crate) async fn load_groups(self: &Arc<Self>) {
-        let (context, refresher) = (self.clone(), &self.group_reloads.refresher);
+        let context = self.clone();
+        let refresher = &self.group_reloads.refresher;
         if !self.group_reloads.is_started.swap(true, Ordering::Relaxed) {
             self.tasks.follow(
                 "groups",
@@ -51,7 +52,8 @@ impl NodeContext {
                 },
             );
             // Telling all entities takes seconds, which must not delay the next read.
-            let (context, changes) = (self.clone(), &self.group_reloads.rule_changes);
+            let context = self.clone();
+            let changes = &self.group_reloads.rule_changes;
             self.tasks.follow(
                 "rule-changes",
                 POLL_INTERVAL,
@@ -71,7 +73,8 @@ impl NodeContext {
 
     /// Reads one group or all changed groups.
     async fn reload_groups(self: &Arc<Self>, id: Option<GroupId>) -> Result<(), StoreError> {
-        let (host, mut affected) = (self.accounts(), Affected::default());
+        let host = self.accounts();
+        let mut affected = Affected::default();
         let read = match id {
             Some(id) => groups::reload(&host, &id, &mut affected).await,
             None => {

@@ -665,9 +665,8 @@ impl EntityRegistry {
 
     /// Tells the entities that can have connections on a dead node.
     pub(crate) fn report_death(&self, node: Incarnation) {
-        let (bit, call) = (node_bit(node), || {
-            Call::Input(Input::NodeLost(node), DeliveryContext::default())
-        });
+        let bit = node_bit(node);
+        let call = || Call::Input(Input::NodeLost(node), DeliveryContext::default());
         self.call_matching(|_, it| {
             (self.kind.shares_connections || it.socket_nodes & bit != 0).then(call)
         });
@@ -890,7 +889,8 @@ mod tests {
     #[actix::test]
     async fn a_death_wakes_only_the_accounts_with_connections_on_that_node() {
         let context = testing::context(Features::new(vec![]), Default::default()).await;
-        let (_client, registry) = (client(&context).await, context.kinds.of::<Session>());
+        let _client = client(&context).await;
+        let registry = context.kinds.of::<Session>();
         for (node, is_told) in [(Incarnation(8), false), (context.membership.me(), true)] {
             registry.report_death(node);
             assert_eq!(
@@ -906,7 +906,8 @@ mod tests {
     #[actix::test]
     async fn entities_are_called_in_the_order_of_their_slots() {
         let context = testing::context(Features::new(vec![]), Default::default()).await;
-        let (registry, mut called) = (context.kinds.of::<Session>(), Vec::new());
+        let registry = context.kinds.of::<Session>();
+        let mut called = Vec::new();
         for slot in Slot::all().take(20) {
             let address = BareJid::new(&format!("u{slot}@capulet.lit")).unwrap();
             assert!(

@@ -398,7 +398,8 @@ mod tests {
 
     #[test]
     fn a_replica_takes_the_next_change_and_no_later_one() {
-        let (replicas, panic_guard) = (Replicas::new(4), PanicGuard::new(None));
+        let replicas = Replicas::new(4);
+        let panic_guard = PanicGuard::new(None);
         let address = BareJid::new("juliet@capulet.lit").unwrap();
         let machine = Box::new(Session::new(address.clone()));
         replicas.insert(
@@ -486,7 +487,8 @@ mod tests {
     #[test]
     fn queued_changes_are_applied_in_order_at_the_limit_before_a_failover_and_by_their_thread() {
         actix::System::new().block_on(async {
-            let (replicas, applied) = (Replicas::new(1), Arc::new(AtomicUsize::new(0)));
+            let replicas = Replicas::new(1);
+            let applied = Arc::new(AtomicUsize::new(0));
             let queue = |number: usize| {
                 let applied = applied.clone();
                 replicas.queue(&[Executor::Local], Slot(0), move || {
@@ -506,13 +508,12 @@ mod tests {
 
     #[test]
     fn a_compressed_replica_takes_the_next_change() {
-        let (replicas, address) = (
-            Replicas::new(1),
-            BareJid::new("juliet@capulet.lit").unwrap(),
-        );
+        let replicas = Replicas::new(1);
+        let address = BareJid::new("juliet@capulet.lit").unwrap();
         let mut session = Session::new(address.clone());
         session.apply(Change::OfflineStored(1));
-        let (machine, tracker) = (Box::new(session.clone()), DeliveryTracker::default());
+        let machine = Box::new(session.clone());
+        let tracker = DeliveryTracker::default();
         replicas.insert(
             Incarnation(1),
             (Epoch(1), 1),

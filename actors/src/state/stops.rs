@@ -376,7 +376,8 @@ mod tests {
             date: Timestamp(0),
         };
         let value = encode(Incarnation(7), session, &DeliveryTracker::default(), clocks);
-        let (kind, own) = (Some(KindInfo::of::<Session>()), wire::VERSION);
+        let kind = Some(KindInfo::of::<Session>());
+        let own = wire::VERSION;
         let messages = |value: &[u8], kind, reader, node| {
             let _version = VersionGuard::new(reader);
             decode(value, kind, |it| it == Incarnation(node))

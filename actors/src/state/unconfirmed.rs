@@ -267,7 +267,8 @@ impl InFlight {
             return vec![self];
         };
         let one = |receiver: Jid| {
-            let (address, delivery) = (receiver.to_bare(), self.delivery.copy_for(&receiver));
+            let address = receiver.to_bare();
+            let delivery = self.delivery.copy_for(&receiver);
             let input = Input::Stanza(stanza.clone().with_to(receiver));
             Self {
                 routed: RoutedMessage::Input(Session::ID, address, input),

@@ -66,7 +66,8 @@ pub(super) fn start(node: &Arc<NodeContext>) {
     };
     node.requests.register::<KeepAccessChanges>(node);
     let lagging = Arc::new(Lagging::default());
-    let (context, unreached) = (Arc::downgrade(node), lagging.clone());
+    let context = Arc::downgrade(node);
+    let unreached = lagging.clone();
     log.on_write(move |changes| {
         let (Some(context), request) = (context.upgrade(), KeepAccessChanges(changes)) else {
             return;
@@ -77,9 +78,12 @@ pub(super) fn start(node: &Arc<NodeContext>) {
             }
         }
     });
-    let (context, mut known, mut new) = (node.clone(), Vec::new(), Vec::<Incarnation>::new());
+    let context = node.clone();
+    let mut known = Vec::new();
+    let mut new = Vec::<Incarnation>::new();
     node.tasks.every("access-changes", INTERVAL, async move || {
-        let (me, others) = (context.membership.me(), context.membership.others());
+        let me = context.membership.me();
+        let others = context.membership.others();
         // The oldest member has the most changes. It sends them after one interval, when all
         // writers know the new member.
         let is_sender =
@@ -122,7 +126,8 @@ async fn send_recent(
         .into_iter()
         .peekable();
     while changes.peek().is_some() {
-        let (mut request, mut bytes) = (KeepAccessChanges(Vec::new()), 0);
+        let mut request = KeepAccessChanges(Vec::new());
+        let mut bytes = 0;
         while let Some(change) = changes.next_if(|_| bytes < REQUEST_BYTES) {
             bytes += change.bytes();
             request.0.push(change);

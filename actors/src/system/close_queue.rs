@@ -75,8 +75,10 @@ impl CloseQueue {
         peers: Option<Peers>,
     ) -> Vec<u64> {
         if self.numbers.is_empty() {
-            let (numbers, peer_connections) = (open(), peers.map_or(0, |it| it.connections));
-            let (total, due) = (numbers.len(), WINDOW_INITIAL as f64);
+            let numbers = open();
+            let peer_connections = peers.map_or(0, |it| it.connections);
+            let total = numbers.len();
+            let due = WINDOW_INITIAL as f64;
             *self = Self {
                 numbers,
                 total,
@@ -139,14 +141,17 @@ mod tests {
         delay: usize,
         admitted_per_step: usize,
     ) -> (usize, usize) {
-        let (mut queue, mut arrivals, mut closed) =
-            (CloseQueue::default(), VecDeque::new(), Vec::new());
+        let mut queue = CloseQueue::default();
+        let mut arrivals = VecDeque::new();
+        let mut closed = Vec::new();
         let mut peers = Peers {
             connections: 70_000,
             waiting: 0,
             wait: Duration::ZERO,
         };
-        let (mut reports, mut steps, mut wait_max) = ([peers; 2], 0_usize, 0);
+        let mut reports = [peers; 2];
+        let mut steps = 0_usize;
+        let mut wait_max = 0;
         while steps == 0 || !queue.numbers.is_empty() {
             if steps % 10 == 0 {
                 reports = [reports[1], peers];
@@ -209,7 +214,8 @@ mod tests {
     #[test]
     fn a_drain_slows_down_while_users_wait_although_its_clients_return() {
         let rates = [0, 4, 9, 12].map(|seconds| {
-            let (mut queue, mut closed) = (CloseQueue::default(), vec![0; 20]);
+            let mut queue = CloseQueue::default();
+            let mut closed = vec![0; 20];
             for step in 0..600 {
                 // Each client returns after two seconds.
                 let peers = Peers {
@@ -237,7 +243,8 @@ mod tests {
                 waiting,
                 wait: WINDOW_TIME,
             });
-            let (mut queue, mut own) = (CloseQueue::default(), 180_000);
+            let mut queue = CloseQueue::default();
+            let mut own = 180_000;
             let mut step = |_| {
                 let count = queue
                     .next_batch(|| (0..180_000).collect(), own, peers)

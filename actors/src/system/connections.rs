@@ -40,7 +40,8 @@ fn collect<M: EntityKind, T: Send + 'static>(
     // The receiver may have gone after the time limit.
     let report = move |machine: &M| drop(describe(machine).map(|found| sender.send(found)));
     let all = async move {
-        let (deadline, mut all) = (Instant::now() + INSPECT_TIME_MAX, BTreeMap::new());
+        let deadline = Instant::now() + INSPECT_TIME_MAX;
+        let mut all = BTreeMap::new();
         while let Ok(Some((address, found))) = timeout_at(deadline, reports.recv()).await {
             all.insert(address, found);
         }
@@ -105,10 +106,8 @@ impl System {
         let inspect: Inspector =
             Arc::new(move |machine| machine.downcast_ref().into_iter().for_each(&report));
         for address in accounts.filter_map(|address| BareJid::stored(address).ok()) {
-            let (slot, call) = (
-                Slot::of(address.as_str().as_bytes()),
-                Call::Inspect(inspect.clone()),
-            );
+            let slot = Slot::of(address.as_str().as_bytes());
+            let call = Call::Inspect(inspect.clone());
             self.context()
                 .kinds
                 .of::<Session>()

@@ -57,7 +57,8 @@ impl WriteProbe {
         let Some((since, answer)) = &mut self.running else {
             return self.repeated.pop().unwrap_or_default();
         };
-        let (answer, took) = (timeout(PROVEN_WITHIN, answer).await, since.elapsed());
+        let answer = timeout(PROVEN_WITHIN, answer).await;
+        let took = since.elapsed();
         let fitness = match answer {
             _ if took >= LATE_AFTER => Fitness::NoStore,
             Ok(Ok(())) if took < PROVEN_WITHIN => Fitness::Proven,
@@ -79,7 +80,8 @@ impl System {
 
     /// Reports twice a second. A thread that hangs stops the reports, which the cluster notices.
     pub(super) fn report_fitness(&self) {
-        let (system, mut probe) = (self.clone(), WriteProbe::default());
+        let system = self.clone();
+        let mut probe = WriteProbe::default();
         self.tasks().every("fitness", TICK, async move || {
             let is_alone = system.context.membership.is_alone();
             let fitness = if is_alone {
@@ -93,7 +95,8 @@ impl System {
     }
 
     async fn measure_fitness(&self, probe: &mut WriteProbe) -> Fitness {
-        let (began, storage) = (Instant::now(), &*self.context.storage);
+        let began = Instant::now();
+        let storage = &*self.context.storage;
         for executor in self
             .context
             .executors

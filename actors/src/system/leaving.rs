@@ -80,7 +80,8 @@ impl System {
             .lifecycle
             .closing
             .store(!is_cancelled(), Ordering::Release);
-        let (sockets, mut queue) = (SocketRegistry::of(context), CloseQueue::default());
+        let sockets = SocketRegistry::of(context);
+        let mut queue = CloseQueue::default();
         let close_some = || {
             if is_cancelled() {
                 return 0;
@@ -395,7 +396,8 @@ impl Progress {
         what: &str,
         mut count: impl AsyncFnMut() -> usize,
     ) -> bool {
-        let (mut lowest, mut logged_at) = (count().await, Instant::now());
+        let mut lowest = count().await;
+        let mut logged_at = Instant::now();
         while lowest > 0 {
             tokio::time::sleep(STEP).await;
             let count = count().await;

@@ -67,13 +67,12 @@ impl ListWriter for AccountProviders {
 impl System {
     /// Starts the tasks that maintain the indexes and counts of long lists.
     pub fn maintain_lists(&self) {
-        let (due, mut schedule) = (Rc::<DueLists>::default(), CountSchedule::default());
+        let due = Rc::<DueLists>::default();
+        let mut schedule = CountSchedule::default();
         self.clone().check_lists(due.clone());
         let providers = self.providers().clone();
-        let (context, reported) = (
-            self.context.clone(),
-            Arc::new(Mutex::new(HashSet::<Key>::new())),
-        );
+        let context = self.context.clone();
+        let reported = Arc::new(Mutex::new(HashSet::<Key>::new()));
         context.requests.register::<CountList>(&reported);
         self.tasks()
             .every("list-updates", UPDATE_INTERVAL, async move || {
@@ -96,7 +95,8 @@ impl System {
     }
 
     fn check_lists(self, due: Rc<DueLists>) {
-        let (mut epoch, mut next) = (Epoch::ZERO, Instant::now());
+        let mut epoch = Epoch::ZERO;
+        let mut next = Instant::now();
         self.tasks()
             .clone()
             .every("list-checks", UPDATE_INTERVAL, async move || {
@@ -196,7 +196,8 @@ mod tests {
         })
         .await
         .unwrap();
-        let (store, due) = (AccountProviders::of_store(storage), DueLists::default());
+        let store = AccountProviders::of_store(storage);
+        let due = DueLists::default();
         let list = muster_proto::profile::USER_SEARCH.key("x");
         let user = |number| {
             Write::SetField(

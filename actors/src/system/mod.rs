@@ -340,7 +340,8 @@ impl System {
     }
 
     fn spawn_tasks(self) -> Self {
-        let (tasks, system) = (self.tasks(), self.clone());
+        let tasks = self.tasks();
+        let system = self.clone();
         self.start_restoring();
         tasks.critical("views", self.clone().follow_tables());
         tasks.critical("membership", self.clone().follow_liveness());
@@ -743,7 +744,8 @@ impl System {
 
     async fn run_periodic_tasks(self) {
         let mut tick = tokio::time::interval(TICK);
-        let (mut before, mut announcing) = (Epoch::ZERO, None);
+        let mut before = Epoch::ZERO;
+        let mut announcing = None;
         let handover_stall = muster_metrics::Outage::of("handover", "");
         while *self.cluster.liveness().borrow() != Liveness::Stopped {
             tick.tick().await;
@@ -802,10 +804,8 @@ impl System {
 
     /// The load of this node.
     pub fn load(&self) -> Load {
-        let (meter, admission) = (
-            &self.context.overload.load,
-            &self.context.overload.admission,
-        );
+        let meter = &self.context.overload.load;
+        let admission = &self.context.overload.admission;
         // With steps of 10 ms, gossip need not spread the jitter of an idle node.
         let millis = |time: Duration| u64::try_from(time.as_millis() / 10 * 10).unwrap_or(u64::MAX);
         let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);

@@ -114,7 +114,9 @@ impl System {
 /// Starts the tasks that report the losses of this node, and reload its entities.
 pub(super) fn start(node: &Arc<NodeContext>) {
     node.requests.register::<ReloadEntities>(node);
-    let (context, mut losses, mut untold) = (node.clone(), 0, Vec::new());
+    let context = node.clone();
+    let mut losses = 0;
+    let mut untold = Vec::new();
     let mut stopped = StoppedWriters::default();
     node.tasks.every("store-losses", INTERVAL, async move || {
         let now = tokio::time::Instant::now().into_std();
@@ -186,10 +188,8 @@ async fn reload_all<M: EntityKind>(context: &Arc<NodeContext>) {
 /// Ends the sessions or removes the occupants, and then ends the entity. Its next input loads
 /// it from the store.
 async fn reload<M: EntityKind>(context: &Arc<NodeContext>, address: &BareJid) {
-    let (registry, slot) = (
-        context.kinds.of::<M>(),
-        crate::state::replicas::slot_of(address),
-    );
+    let registry = context.kinds.of::<M>();
+    let slot = crate::state::replicas::slot_of(address);
     let call = |call| registry.call_if_running(slot, address, call);
     let ended = async {
         while registry.is_running(slot, address) {

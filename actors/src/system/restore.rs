@@ -49,7 +49,8 @@ impl System {
     /// Starts the task that restores snapshots. It also runs during a stop, because slots can
     /// still arrive then.
     pub(super) fn start_restoring(&self) {
-        let (system, outage) = (self.clone(), Outage::of("snapshots", ""));
+        let system = self.clone();
+        let outage = Outage::of("snapshots", "");
         self.context.lifecycle.stops.expect_snapshots();
         self.tasks().serve("snapshots", async move || {
             let stops = &system.context.lifecycle.stops;
@@ -79,9 +80,11 @@ impl System {
 
     /// Restores the slots that wait for their snapshots, and starts them.
     pub(super) async fn restore(&self) -> Result<(), StoreError> {
-        let (context, state) = (&self.context, &self.context.lifecycle.stops);
+        let context = &self.context;
+        let state = &self.context.lifecycle.stops;
         let _restoring = state.restoring.lock().await;
-        let (table, me) = (context.membership.table(), context.membership.me());
+        let table = context.membership.table();
+        let me = context.membership.me();
         // A node does not apply all views before its first one.
         if state.has_reached(Stage::Frozen) || table.member_of(me).is_none() {
             return Ok(());
@@ -421,7 +424,8 @@ impl Restore<'_> {
 
     /// Decodes a page on one of the threads of actors.
     async fn decode(&self, partition: u16, values: Vec<(String, Vec<u8>)>) -> Vec<Decoded> {
-        let (context, stops) = (self.context, self.stops.clone());
+        let context = self.context;
+        let stops = self.stops.clone();
         let with_kind = |(field, value): (String, Vec<u8>)| {
             let name = SnapshotName::parse(&field)?;
             let is_current = self.slots.contains(&self.slot_key(&name));
@@ -491,7 +495,8 @@ impl Restore<'_> {
     /// If the slot waits for this pass, a new entity gets them here and then follows the slot.
     /// Another node would take them for new messages.
     fn deliver(&self, name: &SnapshotName, messages: Vec<Stanza>) {
-        let (context, key) = (self.context, self.slot_key(name));
+        let context = self.context;
+        let key = self.slot_key(name);
         self.mark_incomplete(key);
         let is_held = self.slots.contains(&key) && context.membership.me() == self.me;
         let registry = context.kinds.get(name.kind);

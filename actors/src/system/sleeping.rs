@@ -95,7 +95,9 @@ impl System {
     }
 
     fn check_index(&self, task: &'static str, index: Index) {
-        let (system, mut is_indexed, mut requests) = (self.clone(), index != Index::Sleeping, 0);
+        let system = self.clone();
+        let mut is_indexed = index != Index::Sleeping;
+        let mut requests = 0;
         let mut checks = vec![LastCheck::default(); usize::from(PARTITIONS)];
         self.tasks().every(task, INTERVAL, async move || {
             let context = &system.context;
@@ -155,11 +157,9 @@ async fn check_partition(
     partition: u16,
     last: &mut LastCheck,
 ) -> Result<(), StoreError> {
-    let (now, node, epoch) = (
-        context.now(),
-        context.membership.me(),
-        context.membership.epoch(),
-    );
+    let now = context.now();
+    let node = context.membership.me();
+    let epoch = context.membership.epoch();
     if last.expires <= now || last.node != node {
         *last = LastCheck {
             expires: now.after_millis(CHECK_MILLIS),
@@ -188,7 +188,9 @@ async fn check_partition(
         let Some(fields) = pages.next_names(&*context.storage).await? else {
             break;
         };
-        let (mut pause, mut stanzas, mut announced) = (Duration::ZERO, Vec::new(), Vec::new());
+        let mut pause = Duration::ZERO;
+        let mut stanzas = Vec::new();
+        let mut announced = Vec::new();
         for (slot, account) in fields
             .iter()
             .filter_map(|field| sleeping::read_field(field))
@@ -261,7 +263,8 @@ async fn check_account(
     account: &BareJid,
     stanzas: &mut Vec<Stanza>,
 ) -> Result<Duration, StoreError> {
-    let (store, registry) = (&*context.storage, context.kinds.of::<Session>());
+    let store = &*context.storage;
+    let registry = context.kinds.of::<Session>();
     if !context.is_account(account) || !context.options.load().is_here(account) {
         registry.forget_sleeping(slot, account);
         // A move to another site or the removal of the domain erases the account,

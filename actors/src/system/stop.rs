@@ -180,7 +180,9 @@ pub(super) async fn write_as_member(
 /// Divides snapshots into batches, each for one record.
 fn batches(mut snapshots: Vec<(SnapshotName, Vec<u8>)>) -> Vec<Vec<Write>> {
     snapshots.sort_by_cached_key(|(name, _)| name.partition());
-    let (mut batches, mut last, mut bytes) = (Vec::<Vec<Write>>::new(), None, 0);
+    let mut batches = Vec::<Vec<Write>>::new();
+    let mut last = None;
+    let mut bytes = 0;
     for (name, value) in snapshots {
         let partition = name.partition();
         let write = SNAPSHOTS.set(partition_name(partition), &name.field(), &value);
@@ -414,10 +416,8 @@ impl System {
 
     /// The other nodes that own slots without a successor, by the applied view.
     fn last_owners(&self) -> Vec<Incarnation> {
-        let (table, mut others) = (
-            self.context.membership.table(),
-            self.context.membership.others(),
-        );
+        let table = self.context.membership.table();
+        let mut others = self.context.membership.others();
         others.retain(|node| {
             table.view().is_last_owner(*node)
                 && table

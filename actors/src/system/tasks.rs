@@ -43,7 +43,8 @@ impl System {
         mut names: impl FnMut(&Self) -> Vec<String> + 'static,
         start: impl Fn(Self, String) -> S + 'static,
     ) {
-        let (listing, system) = (self.clone(), self.clone());
+        let listing = self.clone();
+        let system = self.clone();
         let list = move || names(&listing);
         self.on_owner()
             .for_each(task, Arc::default(), list, move |it| {
@@ -60,7 +61,8 @@ impl System {
     /// As [`System::owns_name`], for work that only some nodes can do. Nodes without slots follow
     /// the others, by their ids.
     pub fn owns_name_among(&self, name: &str, is_eligible: impl Fn(&Member) -> bool) -> bool {
-        let (table, (role, slot)) = (self.context.membership.table(), slot_of_name(name));
+        let table = self.context.membership.table();
+        let (role, slot) = slot_of_name(name);
         let preference = table.preference(role, slot);
         let rank = |member: &Member| {
             preference
@@ -101,7 +103,8 @@ pub(super) fn follow_quarantine(context: &Arc<NodeContext>) {
     context.tasks.serve("quarantine", async move || {
         node.quarantine.save_inputs().await
     });
-    let (node, mut epoch) = (context.clone(), Epoch::ZERO);
+    let node = context.clone();
+    let mut epoch = Epoch::ZERO;
     context.tasks.every(
         "quarantine",
         Quarantine::REFRESH_INTERVAL,

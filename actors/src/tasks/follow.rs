@@ -103,8 +103,9 @@ impl OnOwner {
         refresher: &Refresher<K>,
         mut read: impl AsyncFnMut(Changes<K>) -> Outcome + 'static,
     ) {
-        let (pending, wake, mut next_comparison) =
-            (refresher.pending.clone(), refresher.wake.clone(), None);
+        let pending = refresher.pending.clone();
+        let wake = refresher.wake.clone();
+        let mut next_comparison = None;
         let step = async move || {
             // This step covers all earlier requests, so none of them may end the next pause.
             _ = wake.notified().now_or_never();

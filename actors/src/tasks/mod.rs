@@ -117,7 +117,8 @@ impl Tasks {
     }
 
     fn critical_boxed(&self, name: &'static str, work: LocalBoxFuture<'static, ()>) {
-        let (tasks, mut instance) = (self.clone(), self.register(name, true));
+        let tasks = self.clone();
+        let mut instance = self.register(name, true);
         actix_rt::spawn(async move {
             instance.catch_panic(work).await;
             if !tasks.is_stopped() && tasks.0.failure.set(name).is_ok() {
@@ -179,7 +180,8 @@ impl Tasks {
         wake: Arc<Notify>,
         mut step: Box<dyn Work<Outcome>>,
     ) {
-        let (tasks, mut instance) = (self.clone(), self.register(name, false));
+        let tasks = self.clone();
+        let mut instance = self.register(name, false);
         actix_rt::spawn(async move {
             let record = instance.record.clone();
             let mut pause = None;

@@ -89,7 +89,8 @@ impl OnOwner {
         mut list: impl FnMut() -> Vec<W> + 'static,
         start: impl Fn(Arc<Assignment<W>>) -> S + 'static,
     ) {
-        let (Self { tasks, owns }, turn) = (self, Rc::new(Semaphore::new(1)));
+        let Self { tasks, owns } = self;
+        let turn = Rc::new(Semaphore::new(1));
         let mut running = BTreeSet::<Rc<str>>::new();
         tasks
             .clone()
@@ -121,8 +122,9 @@ impl OnOwner {
                     if !running.insert(name.clone()) {
                         continue;
                     }
-                    let (mut step, owns, turn) =
-                        (start(assignment.clone()), owns.clone(), turn.clone());
+                    let mut step = start(assignment.clone());
+                    let owns = owns.clone();
+                    let turn = turn.clone();
                     let wake = assignment.wake.clone();
                     let step = async move || {
                         let _turn = if task.takes_turns {

@@ -166,7 +166,8 @@ fn a_singleton_ends_between_steps_when_it_loses_its_name() {
                 Arc::default(),
                 names,
                 move |assignment| {
-                    let (log, name) = (log.clone(), assignment.work.clone());
+                    let log = log.clone();
+                    let name = assignment.work.clone();
                     async move || {
                         sleep(10 * SECOND).await;
                         log.borrow_mut().push(format!("{name}{}", seconds()));
@@ -188,7 +189,8 @@ fn a_singleton_ends_between_steps_when_it_loses_its_name() {
 #[test]
 fn only_the_owner_runs_steps_and_confirms_a_refresh() {
     run::<()>(async |tasks, log, seen| {
-        let (start, refresher) = (Instant::now(), Refresher::<()>::default());
+        let start = Instant::now();
+        let refresher = Refresher::<()>::default();
         let owns = move |_: &str| start.elapsed() >= 2 * SECOND;
         tasks
             .on_owner(owns)
@@ -208,7 +210,8 @@ fn only_the_owner_runs_steps_and_confirms_a_refresh() {
 #[test]
 fn a_step_can_fail_with_its_own_pause_which_its_assignment_can_end() {
     run(async |tasks, log, seen| {
-        let (start, assignments) = (Instant::now(), Assignments::<&str>::default());
+        let start = Instant::now();
+        let assignments = Assignments::<&str>::default();
         let task = Singleton {
             name: "a",
             interval: SECOND,

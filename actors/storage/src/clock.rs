@@ -20,7 +20,8 @@ impl ClockOffset {
     /// # Errors
     /// The error of the reading.
     pub async fn measure<E>(reading: impl Future<Output = Result<f64, E>>) -> Result<Self, E> {
-        let (started, before) = (Instant::now(), SystemTime::now());
+        let started = Instant::now();
+        let before = SystemTime::now();
         let other = reading.await?;
         let round_trip = started.elapsed();
         let own = (before + round_trip / 2)

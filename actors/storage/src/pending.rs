@@ -314,7 +314,8 @@ mod tests {
     #[test]
     fn a_callback_gets_an_earlier_or_later_answer() {
         let (told, hears) = mpsc::channel();
-        let (early, late) = (told.clone(), told.clone());
+        let early = told.clone();
+        let late = told.clone();
         Pending::ready(Ok(1)).then(move |answer| early.send(answer).unwrap());
         assert_eq!(hears.try_recv(), Ok(Ok(1)));
         let (sender, pending) = Pending::channel();

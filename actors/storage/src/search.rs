@@ -159,8 +159,9 @@ pub(super) fn lookups<'a>(
     let wanted: Vec<_> = all.into_iter().step_by(stride).collect();
     let first = page.after.unwrap_or_default().max(*indexed.start());
     let last = page.before.unwrap_or(u64::MAX).min(*indexed.end());
-    let (mut periods, newest, mut count) =
-        (first >> PERIOD_BITS..=last >> PERIOD_BITS, page.newest, 1);
+    let mut periods = first >> PERIOD_BITS..=last >> PERIOD_BITS;
+    let newest = page.newest;
+    let mut count = 1;
     std::iter::from_fn(move || {
         let next = std::iter::from_fn(|| {
             if newest {

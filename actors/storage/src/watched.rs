@@ -65,7 +65,8 @@ impl<S: Storage> Storage for WatchedLists<S> {
         if fields.is_empty() {
             return self.store.write(batch);
         }
-        let (changes, (answer, pending)) = (self.changes.clone(), Pending::channel());
+        let changes = self.changes.clone();
+        let (answer, pending) = Pending::channel();
         // A write that has failed can still have taken effect.
         self.store.write(batch).then(move |written| {
             note(&mut changes.lock(), fields);
@@ -122,7 +123,8 @@ mod tests {
 
     #[test]
     fn only_fields_of_lists_are_noted_and_their_number_is_limited() {
-        let (store, rooms) = (WatchedLists::new(Memory::default()), Key::new("rooms", "x"));
+        let store = WatchedLists::new(Memory::default());
+        let rooms = Key::new("rooms", "x");
         let write =
             |writes| contract::run(async { store.write(Batch::unfenced(writes)).await.unwrap() });
         write(vec![

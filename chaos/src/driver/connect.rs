@@ -17,7 +17,8 @@ const PRINT_EVERY_SECONDS: usize = 10;
 impl TrafficDriver {
     /// Handles a completed login, which has resumed a session or bound a new one.
     pub(super) fn on_login(&mut self, id: ClientId, clients: &mut Clients) {
-        let (now, login_result) = (self.shared_history.now(), clients.login_result(id).clone());
+        let now = self.shared_history.now();
+        let login_result = clients.login_result(id).clone();
         if let Some(counts) = self
             .shared_history
             .write()
@@ -28,10 +29,13 @@ impl TrafficDriver {
             counts.logins += 1;
         }
         let session = &mut self.sessions[id];
-        let (lost_at, tried) = (session.lost_at.take(), std::mem::take(&mut session.tried));
+        let lost_at = session.lost_at.take();
+        let tried = std::mem::take(&mut session.tried);
         (session.state, session.asked_at, session.last_ask) = (SessionState::Online, None, now);
         if let Some(h) = login_result.resumed {
-            let (session_id, left, found) = (session.id, session.previous_node, session.node);
+            let session_id = session.id;
+            let left = session.previous_node;
+            let found = session.node;
             if let (Some(session_id), Some(from)) = (session_id, lost_at) {
                 let why = session.disconnect_reason.clone();
                 let absence = Disconnection {
@@ -50,7 +54,8 @@ impl TrafficDriver {
             self.sessions[id].resend();
         } else {
             if let (Some(session_id), Some(why)) = (session.id, login_result.refused) {
-                let (left, node) = (session.previous_node, session.node);
+                let left = session.previous_node;
+                let node = session.node;
                 let lost = lost_at.map(|at| (at, session.disconnect_reason.clone()));
                 let mut history = self.shared_history.write();
                 history.failed_resumptions.push(FailedResumption {
@@ -232,7 +237,8 @@ impl TrafficDriver {
 
     /// A random node other than the client's last one.
     fn another_node(&mut self, id: ClientId) -> usize {
-        let (first, nodes) = (self.targets[id].start, self.targets[id].len());
+        let first = self.targets[id].start;
+        let nodes = self.targets[id].len();
         let last = self.sessions[id].node.saturating_sub(first);
         if self.sessions[id].id.is_none() && self.sessions[id].lost_at.is_none() {
             return first + (id + self.rng.random_range(0..nodes)) % nodes;

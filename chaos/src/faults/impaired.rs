@@ -95,10 +95,8 @@ fn observe(
     grace: Duration,
     step: impl Fn(&mut Injection<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let (peer, name) = (
-        injection.another(node),
-        injection.testbed.nodes[node].name.clone(),
-    );
+    let peer = injection.another(node);
+    let name = injection.testbed.nodes[node].name.clone();
     let observer = injection.testbed.nodes[peer].observer.clone();
     let is_up = || observer.status().ok().map(|status| status.has(&name, "up"));
     let deadline = injection.now() + WITHDRAWAL_TIME_MAX + grace + injection.latency_max;

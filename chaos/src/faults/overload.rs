@@ -97,7 +97,8 @@ fn kill(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 
 fn drain(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     begin(injection)?;
-    let (node, began) = (affect_fullest_node(injection), injection.now());
+    let node = affect_fullest_node(injection);
+    let began = injection.now();
     injection.step(format!("{} drains", injection.name(node)));
     if let Err(error) = injection.testbed.stop_node(node, RECOVERY_TIME_MAX) {
         injection.record_violation("ends-when-asked", format!("{error:#}"));
@@ -145,10 +146,8 @@ fn slow_node(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 fn pause(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let share = begin(injection)?;
     let node = affect_fullest_node(injection);
-    let (name, peer) = (
-        injection.testbed.nodes[node].name.clone(),
-        injection.another(node),
-    );
+    let name = injection.testbed.nodes[node].name.clone();
+    let peer = injection.another(node);
     let wait_for = |injection: &mut Injection<'_>, name: &str, state: &str| {
         let violation = format!("{name} is not {state}");
         wait_for_view(injection, peer, 2 * RECOVERY_TIME, violation, |status| {

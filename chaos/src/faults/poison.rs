@@ -60,7 +60,9 @@ fn supervise(injection: &mut Injection<'_>, logged: usize) -> anyhow::Result<Opt
     // The first crash is not recorded. A node that does not get the crash records of the others in
     // time crashes twice more.
     let deaths_max = 1 + 2 * injection.testbed.config.nodes;
-    let (began, mut deaths, mut restarts) = (Instant::now(), 0, BTreeMap::new());
+    let began = Instant::now();
+    let mut deaths = 0;
+    let mut restarts = BTreeMap::new();
     while deaths <= deaths_max && began.elapsed() < CONTAIN_TIME_MAX {
         for node in injection.testbed.running() {
             if injection.testbed.nodes[node].ended().is_some() {

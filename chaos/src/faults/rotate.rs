@@ -12,7 +12,8 @@ pub(super) const ROTATE: Fault = Fault {
 };
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
-    let (node, before) = (injection.victim(), epochs(injection)?);
+    let node = injection.victim();
+    let before = epochs(injection)?;
     for command in ["rotate-key", "rotate-certificates"] {
         injection.step(format!(
             "{} runs `muster cluster {command}`",

@@ -36,7 +36,8 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 
 fn reshard(injection: &mut Injection<'_>, from: usize, to: usize) -> anyhow::Result<()> {
     let servers = group_of(injection)?.servers();
-    let (from, to) = (&servers[from], &servers[to]);
+    let from = &servers[from];
+    let to = &servers[to];
     let step = format!(
         "{HASH_SLOTS} hash slots move from {} to {}",
         from.name, to.name

@@ -34,7 +34,8 @@ impl Takeover {
         let master = group
             .master(pair)
             .context("the Redis servers do not agree on a master")?;
-        let (replica, servers) = (partner(master), group.servers());
+        let replica = partner(master);
+        let servers = group.servers();
         Ok(Self {
             master,
             replica,

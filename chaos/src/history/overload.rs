@@ -188,7 +188,8 @@ mod tests {
             .map(|it| (it.offered, it.goodput, it.p95))
             .collect();
         assert_eq!(rows, [(4, 0, None), (0, 0, None), (0, 2, Some(at(2)))]);
-        let (why, tried) = (String::new(), Vec::new());
+        let why = String::new();
+        let tried = Vec::new();
         history.sessions.push(life(1));
         history.disconnections.push(Disconnection {
             life: 0,

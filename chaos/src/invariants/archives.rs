@@ -85,7 +85,8 @@ fn disorder(
     archive: &[MessageId],
     is_selected: &dyn Fn(&Message) -> bool,
 ) -> Vec<String> {
-    let (mut last, mut found) = (HashMap::new(), Vec::new());
+    let mut last = HashMap::new();
+    let mut found = Vec::new();
     for number in archive {
         let Some(message) = history
             .messages

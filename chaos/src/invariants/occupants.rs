@@ -25,8 +25,8 @@ fn check(history: &History, conditions: &RunConditions) -> Vec<String> {
             }
             continue;
         };
-        let (should, are): (BTreeSet<_>, BTreeSet<_>) =
-            (room.expected.iter().collect(), are.iter().collect());
+        let should: BTreeSet<_> = room.expected.iter().collect();
+        let are: BTreeSet<_> = are.iter().collect();
         for ghost in are.difference(&should) {
             found.push(format!("{}: {ghost} is a ghost", room.address));
         }

@@ -13,7 +13,9 @@ pub(super) const PER_PAIR: Invariant = Invariant {
 };
 
 fn check(history: &History, _: &RunConditions) -> Vec<String> {
-    let (mut last, mut seen, mut found) = (HashMap::new(), HashSet::new(), Vec::new());
+    let mut last = HashMap::new();
+    let mut seen = HashSet::new();
+    let mut found = Vec::new();
     for receipt in &history.receipts {
         let message = &history.messages[receipt.message];
         let Some((said_in, _)) = message.written else {

@@ -60,9 +60,11 @@ fn stalls(
     work: &str,
     is_stalled: fn(&ServiceSecond) -> bool,
 ) -> Vec<String> {
-    let (mut found, mut from) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut from = 0;
     for period in seconds.chunk_by(|one, next| is_stalled(one) == is_stalled(next)) {
-        let (first, to) = (&period[0], from + period.len());
+        let first = &period[0];
+        let to = from + period.len();
         if is_stalled(first) && period.len() >= STALL_SECONDS {
             let ServiceSecond {
                 online, waiting, ..

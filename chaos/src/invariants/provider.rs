@@ -58,7 +58,8 @@ fn wrong_readings(history: &History, job: Job) -> Vec<String> {
         } else {
             "during"
         };
-        let (seconds, account) = (reading.at.as_secs_f64(), &reading.account);
+        let seconds = reading.at.as_secs_f64();
+        let account = &reading.account;
         Some(format!(
             "{seconds:.2} s, {period} the command: {account} {}",
             defect(reading)?
@@ -137,7 +138,8 @@ fn usage(history: &History, _: &RunConditions) -> Vec<String> {
     let Some(provider) = &history.provider else {
         return vec![];
     };
-    let (counted, permitted) = (provider.counted_messages, permitted_usage(history));
+    let counted = provider.counted_messages;
+    let permitted = permitted_usage(history);
     if permitted.contains(&counted) {
         return vec![];
     }
@@ -335,7 +337,8 @@ mod tests {
                 ..message(Kind::Pair)
             };
             let is_permitted = |counted_messages: &u64| {
-                let (kills, counted_messages) = (vec![kill.clone()], *counted_messages);
+                let kills = vec![kill.clone()];
+                let counted_messages = *counted_messages;
                 let provider = ProviderHistory {
                     kills,
                     counted_messages,

@@ -52,7 +52,8 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
             .clone()
             .filter(|message| message.acked_at.is_some() && message.refused_at.is_none());
         let acked = acked.filter(|message| is_countable(history, message));
-        let (least, most) = (acked.count() as u64, written.count() as u64);
+        let least = acked.count() as u64;
+        let most = written.count() as u64;
         match count {
             None => found.push(format!("the notifications of client {phone} could not be counted")),
             Some(count) if (least..=most).contains(count) => {}

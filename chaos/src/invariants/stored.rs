@@ -91,10 +91,8 @@ fn last_wins(changes: &[Change], now: &[(ClientId, usize, u64)], read: &[ClientI
 }
 
 fn offline(history: &History, _: &RunConditions) -> Vec<String> {
-    let (left, read) = (
-        history.final_state.left_for_absent,
-        history.final_state.read_by_absent,
-    );
+    let left = history.final_state.left_for_absent;
+    let read = history.final_state.read_by_absent;
     if !history.final_state.restarted || read >= left {
         return Vec::new();
     }

@@ -90,7 +90,8 @@ impl Abuse {
     /// The next stanza of a client.
     fn next(&mut self, id: ClientId, context: &TrafficContext<'_>) -> String {
         self.sent += 1;
-        let (number, conference) = (self.sent, &self.conference);
+        let number = self.sent;
+        let conference = &self.conference;
         match self.kinds[id - self.first] {
             AbuseKind::Search => {
                 format!("<iq type='set' id='x{number}'><query xmlns='urn:xmpp:mam:2'/></iq>")
@@ -108,17 +109,13 @@ impl Abuse {
                 )
             }
             AbuseKind::Fill => {
-                let (to, text) = (
-                    context.bare(self.first + self.kinds.len()),
-                    "x".repeat(MESSAGE_BYTES),
-                );
+                let to = context.bare(self.first + self.kinds.len());
+                let text = "x".repeat(MESSAGE_BYTES);
                 format!("<message type='chat' to='{to}'><body>{text}</body></message>")
             }
             AbuseKind::Retract => {
-                let (to, retract) = (
-                    context.bare(self.first),
-                    "<retract xmlns='urn:xmpp:message-retract:1' id='none'/>",
-                );
+                let to = context.bare(self.first);
+                let retract = "<retract xmlns='urn:xmpp:message-retract:1' id='none'/>";
                 format!("<message type='chat' to='{to}' id='x{number}'>{retract}</message>")
             }
             AbuseKind::Flicker => format!("<presence><status>{number}</status></presence>"),

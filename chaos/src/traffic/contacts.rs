@@ -36,7 +36,8 @@ struct Contacts {
 
 pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
     let count = size.sites + 1;
-    let (seen, is_mutual) = (vec![None; count], vec![false; count]);
+    let seen = vec![None; count];
+    let is_mutual = vec![false; count];
     let contact = Contact {
         status: Some(0),
         seen,
@@ -129,7 +130,8 @@ impl Contacts {
             let other = (0..self.all.len())
                 .filter(|other| *other != index)
                 .find(is_wrong)?;
-            let (seen, status) = (contact.seen[other], self.all[other].status);
+            let seen = contact.seen[other];
+            let status = self.all[other].status;
             Some(format!(
                 "client {id} sees the status {seen:?} of client {}, which has {status:?}",
                 self.first + other
@@ -158,7 +160,8 @@ impl Traffic for Contacts {
     }
 
     fn on_stanza(&mut self, id: ClientId, stanza: &[u8], context: &mut TrafficContext<'_>) {
-        let (index, stanza) = (id - self.first, String::from_utf8_lossy(stanza));
+        let index = id - self.first;
+        let stanza = String::from_utf8_lossy(stanza);
         if stanza.starts_with("<presence") {
             self.presence(index, &stanza, context);
         } else if stanza.starts_with("<iq") {

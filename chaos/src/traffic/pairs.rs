@@ -53,7 +53,8 @@ pub(super) fn make_travellers(first: ClientId, size: &Size) -> Box<dyn Traffic> 
 
 /// The clients that talk in a run with overload.
 pub(super) fn make_talkers(first: ClientId, size: &Size) -> Box<dyn Traffic> {
-    let (count, every) = (2 * talking_pairs(size), TALKER_EVERY.div_f64(size.factor));
+    let count = 2 * talking_pairs(size);
+    let every = TALKER_EVERY.div_f64(size.factor);
     Box::new(Pairs {
         count,
         every,
@@ -71,7 +72,8 @@ impl Pairs {
     fn new(kind: Kind, first: ClientId, size: &Size) -> Self {
         // Each site has a local pair, and a pair with the next site.
         let (pairs, every) = size.scale_senders(PAIRS, 2, EVERY);
-        let (templates, next) = (Vec::new(), Vec::new());
+        let templates = Vec::new();
+        let next = Vec::new();
         Self {
             kind,
             first,
@@ -149,7 +151,8 @@ impl Traffic for Pairs {
         for index in 0..self.next.len() {
             if context.composing && context.now >= self.next[index] {
                 self.next[index] = context.now.max(self.next[index] + self.every);
-                let (from, to) = (self.first + index, self.partner(index));
+                let from = self.first + index;
+                let to = self.partner(index);
                 if !self.needs_both_online || context.is_online(from) && context.is_online(to) {
                     context.compose(self.kind, from, to, &mut self.templates[index]);
                 }

@@ -161,7 +161,8 @@ impl Traffic for Phones {
     fn tick(&mut self, context: &mut TrafficContext<'_>) {
         if self.templates.is_empty() {
             for pair in 0..self.phones.len() {
-                let (writer, phone) = (self.first + 2 * pair, self.first + 2 * pair + 1);
+                let writer = self.first + 2 * pair;
+                let phone = self.first + 2 * pair + 1;
                 context.open(writer);
                 context.open(phone);
                 self.templates.push(MessageTemplate::new(

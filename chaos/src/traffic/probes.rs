@@ -57,17 +57,14 @@ impl Probes {
 
     /// Connects a client without stream management to the node of the managed one.
     fn spawn_unmanaged(&self, id: ClientId, context: &TrafficContext<'_>) -> JoinHandle<()> {
-        let (node, account) = (
-            context.clients.addresses()[context.node(id)],
-            context.bare(id),
-        );
+        let node = context.clients.addresses()[context.node(id)];
+        let account = context.bare(id);
         let password = context.clients.settings().accounts.password.clone();
-        let (name, peer, room) = (
-            format!("u{id}-{}", context.now.as_millis()),
-            self.peer(id, context),
-            self.room.clone(),
-        );
-        let (history, is_composing) = (context.shared_history.clone(), self.is_composing.clone());
+        let name = format!("u{id}-{}", context.now.as_millis());
+        let peer = self.peer(id, context);
+        let room = self.room.clone();
+        let history = context.shared_history.clone();
+        let is_composing = self.is_composing.clone();
         let connect = move || -> anyhow::Result<()> {
             let mut client = BlockingClient::log_in(node, &account, &password)?;
             let mut probe = DuplicateProbe::new(name, client.address.clone(), peer, room);

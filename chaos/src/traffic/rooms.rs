@@ -67,7 +67,8 @@ pub(super) struct Rooms {
 }
 
 pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
-    let ((shared, every), has_sites) = (size.scale_senders(ROOMS, 1, EVERY), size.sites > 1);
+    let (shared, every) = size.scale_senders(ROOMS, 1, EVERY);
+    let has_sites = size.sites > 1;
     let room = |number: usize| {
         let site = number.checked_sub(shared);
         // A site can create a room with its prefix during a cut.
@@ -76,7 +77,8 @@ pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
             .unwrap_or_default();
         let address = format!("{prefix}room-{number}@{}", size.conference);
         let template = MessageTemplate::new(&address, "groupchat", MESSAGE_BYTES);
-        let (next, expected) = (Duration::ZERO, Vec::new());
+        let next = Duration::ZERO;
+        let expected = Vec::new();
         Room {
             address,
             site,
@@ -116,7 +118,8 @@ pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
 
 impl Rooms {
     fn enter(&mut self, index: usize, context: &mut TrafficContext<'_>) {
-        let (id, room) = (self.first + index, self.occupants[index].room);
+        let id = self.first + index;
+        let room = self.occupants[index].room;
         self.occupants[index] = Occupant {
             room,
             ..Occupant::default()
@@ -137,11 +140,10 @@ impl Rooms {
     }
 
     fn presence(&mut self, id: ClientId, stanza: &[u8], context: &mut TrafficContext<'_>) {
-        let (occupant, text) = (
-            &mut self.occupants[id - self.first],
-            String::from_utf8_lossy(stanza),
-        );
-        let (number, room) = (occupant.room, &self.rooms[occupant.room]);
+        let occupant = &mut self.occupants[id - self.first];
+        let text = String::from_utf8_lossy(stanza);
+        let number = occupant.room;
+        let room = &self.rooms[occupant.room];
         let nick = |from: String| {
             from.strip_prefix(&room.address)?
                 .strip_prefix("/n")?
@@ -154,10 +156,8 @@ impl Rooms {
         else {
             return;
         };
-        let (kind, is_persistent) = (
-            attribute(stanza, "type"),
-            context.history().persistent_rooms.contains_key(&number),
-        );
+        let kind = attribute(stanza, "type");
+        let is_persistent = context.history().persistent_rooms.contains_key(&number);
         if kind.is_none()
             && self.has_sites
             && is_persistent
@@ -205,7 +205,8 @@ impl Rooms {
 
     fn entered(&mut self, id: ClientId, is_new: bool, context: &mut TrafficContext<'_>) {
         let occupant = &mut self.occupants[id - self.first];
-        let (number, was_inside) = (occupant.room, occupant.is_inside);
+        let number = occupant.room;
+        let was_inside = occupant.is_inside;
         (occupant.is_inside, occupant.retry_at) = (true, None);
         occupant.seen.insert(id);
         if is_new {
@@ -266,15 +267,13 @@ impl Rooms {
     fn visit(&mut self, context: &mut TrafficContext<'_>) {
         self.next_visit = context.now + VISIT;
         for index in self.rooms.len() * SPEAKERS..self.occupants.len() {
-            let (
-                id,
-                Occupant {
-                    room,
-                    is_inside,
-                    has_left,
-                    ..
-                },
-            ) = (self.first + index, &self.occupants[index]);
+            let id = self.first + index;
+            let Occupant {
+                room,
+                is_inside,
+                has_left,
+                ..
+            } = &self.occupants[index];
             if *has_left {
                 self.enter(index, context);
             } else if *is_inside {
@@ -424,11 +423,9 @@ impl Traffic for Rooms {
 
     fn conclude(&self, history: &mut History) {
         for room in &self.rooms {
-            let (address, expected, actual) = (
-                room.address.clone(),
-                room.expected.clone(),
-                room.reported.clone(),
-            );
+            let address = room.address.clone();
+            let expected = room.expected.clone();
+            let actual = room.reported.clone();
             history.final_state.rooms.push(FinalRoomState {
                 address,
                 expected,

@@ -42,16 +42,12 @@ pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
 }
 
 fn spawn(id: ClientId, number: usize, context: &TrafficContext<'_>) -> JoinHandle<Option<String>> {
-    let (node, account) = (
-        context.clients.addresses()[context.node(id)],
-        context.bare(id),
-    );
+    let node = context.clients.addresses()[context.node(id)];
+    let account = context.bare(id);
     let password = context.clients.settings().accounts.password.clone();
     std::thread::spawn(move || {
-        let (client, id) = (
-            BlockingClient::log_in(node, &account, &password),
-            format!("{ID_PREFIX}{number}"),
-        );
+        let client = BlockingClient::log_in(node, &account, &password);
+        let id = format!("{ID_PREFIX}{number}");
         std::thread::sleep(PAUSE);
         let message =
             format!("<message to='{account}' type='chat' id='{id}'><body>alarm</body></message>");

@@ -24,10 +24,8 @@ struct Sleepers {
 }
 
 pub(super) fn make(writer: ClientId, size: &Size) -> Box<dyn Traffic> {
-    let (service, room) = (
-        format!("pubsub.{}", size.domain),
-        format!("sleepers@{}", size.conference),
-    );
+    let service = format!("pubsub.{}", size.domain);
+    let room = format!("sleepers@{}", size.conference);
     Box::new(Sleepers {
         writer,
         service,

@@ -215,7 +215,8 @@ impl TokenClient {
              <user-agent id='tokens-{}'/>{extension}</authenticate>",
             self.client
         )?;
-        let (mut text, mut buffer) = (String::new(), [0; 4096]);
+        let mut text = String::new();
+        let mut buffer = [0; 4096];
         loop {
             let length = stream.read(&mut buffer)?;
             text.push_str(std::str::from_utf8(&buffer[..length])?);

@@ -97,7 +97,8 @@ impl ArchiveReader {
             .as_ref()
             .map(|id| format!("<after>{id}</after>"))
             .unwrap_or_default();
-        let (to, max) = (&self.to, if self.is_read { 1 } else { 100 });
+        let to = &self.to;
+        let max = if self.is_read { 1 } else { 100 };
         let query = format!(
             "<iq type='set' id='archive'{to}><query xmlns='urn:xmpp:mam:2'>\
              <set xmlns='http://jabber.org/protocol/rsm'><max>{max}</max>{after}</set></query></iq>"

@@ -26,12 +26,15 @@ use crate::history::{History, SharedHistory};
 /// # Errors
 /// The harness failed, or the other program has ended.
 pub fn run(plan: &Plan, domain: &str, target: SocketAddr, out: &Path) -> anyhow::Result<History> {
-    let (shared_history, signals) = (SharedHistory::default(), Arc::new(Signals::default()));
+    let shared_history = SharedHistory::default();
+    let signals = Arc::new(Signals::default());
     let began = SystemTime::now().duration_since(UNIX_EPOCH)?;
     let traffic = traffic_of(plan, domain)?;
     let mut driver = TrafficDriver::new(traffic, plan, shared_history.clone(), signals.clone());
-    let (first_probe, absent) = (driver.count(), driver.count() + plan.nodes);
-    let (accounts, count) = (accounts_of(domain), absent + 1);
+    let first_probe = driver.count();
+    let absent = driver.count() + plan.nodes;
+    let accounts = accounts_of(domain);
+    let count = absent + 1;
     accounts.write(&out.join("accounts"), count, &accounts.password)?;
     step("import")?;
 

@@ -13,7 +13,8 @@ pub(super) fn start(
     accounts: &Accounts,
     numbers: &[usize],
 ) -> anyhow::Result<Vec<Testbed>> {
-    let (near, far) = (Balancer::open()?, Balancer::open()?);
+    let near = Balancer::open()?;
+    let far = Balancer::open()?;
     let authority = Some(config.directory.clone());
     let far_order = TestbedConfig {
         directory: config.directory.with_extension("far"),

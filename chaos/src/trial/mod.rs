@@ -124,7 +124,8 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
         std::fs::remove_dir_all(&directory).with_context(|| directory.display().to_string())?;
     }
     let mut accounts = accounts_of(DOMAIN);
-    let (shared_history, signals) = (SharedHistory::default(), Arc::new(Signals::default()));
+    let shared_history = SharedHistory::default();
+    let signals = Arc::new(Signals::default());
     let traffic = traffic_of(plan, DOMAIN)?;
     let mut driver = TrafficDriver::new(traffic, plan, shared_history.clone(), signals.clone());
     accounts.remote = RemoteAccounts {
@@ -195,10 +196,8 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     sites::search_stores(&testbeds, &accounts, &mut history);
     history.writes = testbeds[0].commits();
     for (testbed, other) in testbeds.iter().skip(1).zip(others) {
-        let (samples, writes) = (
-            std::mem::take(&mut other.write().samples),
-            testbed.commits(),
-        );
+        let samples = std::mem::take(&mut other.write().samples);
+        let writes = testbed.commits();
         let (name, incidents) = match &testbed.config.site {
             Some(site) => (SITE_NAMES[site.index], history.incidents.clone()),
             None => ("second cluster", Vec::new()),
@@ -224,7 +223,8 @@ fn start(
     accounts: &Accounts,
     population: &Population,
 ) -> anyhow::Result<Vec<Testbed>> {
-    let (mut environment, mut accounts) = (plan.environment.clone(), accounts.clone());
+    let mut environment = plan.environment.clone();
+    let mut accounts = accounts.clone();
     if let Some(overload) = plan.overload {
         environment.extend(overload.prepare(&place.out)?);
         // Ready keys spare the import and the clients one derivation for each account.
@@ -353,7 +353,8 @@ fn traffic_of(plan: &Plan, domain: &str) -> anyhow::Result<Vec<Box<dyn Traffic>>
             .map_or(0, |overload| overload.connections(plan.nodes)),
         has_defects: plan.has_defects(),
     };
-    let (mut all, mut first) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut first = 0;
     for name in &plan.loads {
         let kind = traffic::ALL.iter().find(|kind| kind.name == name);
         let kind =

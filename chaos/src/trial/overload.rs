@@ -47,7 +47,8 @@ impl Overload {
         if self.rsa {
             let file =
                 |name| anyhow::Ok(std::path::absolute(out.join(name))?.display().to_string());
-            let (certificate, key) = (file("rsa.pem")?, file("rsa.key")?);
+            let certificate = file("rsa.pem")?;
+            let key = file("rsa.key")?;
             let mut openssl = Command::new("openssl");
             openssl.args([
                 "req",

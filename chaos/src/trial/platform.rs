@@ -57,7 +57,8 @@ pub(super) fn start(
         .sum();
     let run =
         |testbed: &Testbed, line: &str| testbed.nodes[0].run(&Vec::from_iter(line.split(' ')));
-    let (listener, path) = (TcpListener::bind("127.0.0.1:0")?, out.join("journal.json"));
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let path = out.join("journal.json");
     let url = format!("http://{}", listener.local_addr()?);
     let records = Mutex::new(Records {
         file: File::create(&path)?,
@@ -82,7 +83,8 @@ pub(super) fn start(
             &format!("webhook add {JOURNAL} {url} --journal --batch-max 100 --addresses *"),
         )?;
     }
-    let (primary, [east, west]) = (&testbeds[0], GROUPS);
+    let primary = &testbeds[0];
+    let [east, west] = GROUPS;
     for (index, group) in GROUPS.iter().enumerate() {
         let members = [0, 1]
             .map(|it| accounts.bare(first + 2 * index + it))
@@ -94,14 +96,16 @@ pub(super) fn start(
         run(primary, &format!("group add-member {group} {members}"))?;
     }
     run(primary, &format!("group set {east} --sees {west}"))?;
-    let (file, count_only) = (out.join("wall.toml"), plan.has_defects());
+    let file = out.join("wall.toml");
+    let count_only = plan.has_defects();
     let wall = format!(
         "[[rules]]\nname = 'wall'\nfrom = ['group:{DOMAIN}/{east}']\nto = ['group:{DOMAIN}/{west}']\n\
          both_ways = true\naction = 'refuse'\ncount_only = {count_only}\n"
     );
     std::fs::write(&file, wall)?;
     primary.nodes[0].run(&["rules", "set", &file.to_string_lossy()])?;
-    let (from, to) = (accounts.bare(first + 1), accounts.bare(first + 3));
+    let from = accounts.bare(first + 1);
+    let to = accounts.bare(first + 3);
     for node in testbeds[1..plan.sites]
         .iter()
         .flat_map(|site| &site.nodes[..site.config.nodes])
@@ -235,7 +239,8 @@ impl JournalReceiver {
 
     /// Whether all records of a chain up to this head have arrived.
     fn has_received(&self, address: &str, head: &Value) -> bool {
-        let (records, (chain, last)) = (self.records(), position(address, head));
+        let records = self.records();
+        let (chain, last) = position(address, head);
         records
             .numbers
             .get(&chain)

@@ -71,10 +71,8 @@ impl ProbeClients {
 
 impl Load for ProbeClients {
     fn ready(&mut self, id: ClientId, clients: &mut Clients) {
-        let (own, absent) = (
-            clients.settings().accounts.full(id),
-            clients.settings().accounts.bare(self.absent),
-        );
+        let own = clients.settings().accounts.full(id);
+        let absent = clients.settings().accounts.bare(self.absent);
         clients.send(id, b"<presence/>");
         clients.send(
             id,

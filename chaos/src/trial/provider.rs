@@ -56,11 +56,9 @@ pub(super) fn read_usage(node: &Node, history: &mut History) -> anyhow::Result<(
         }
     }
 
-    let (counted, least, most) = (
-        provider.counted_messages,
-        permitted.start(),
-        permitted.end(),
-    );
+    let counted = provider.counted_messages;
+    let least = permitted.start();
+    let most = permitted.end();
     eprintln!("          the usage has {counted} messages, and may have {least} to {most}");
     Ok(())
 }

@@ -183,7 +183,8 @@ fn plot(
             .healed
             .or(incident.whole)
             .map_or(end, |to| to.as_secs_f64());
-        let (label, colour) = (incident.fault.to_owned(), colour(incident.fault).to_owned());
+        let label = incident.fault.to_owned();
+        let colour = colour(incident.fault).to_owned();
         plot.band(Band {
             from: incident.from.as_secs_f64(),
             to,

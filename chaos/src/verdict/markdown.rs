@@ -29,7 +29,8 @@ pub(super) fn page(
         more => format!("{more} promises were broken"),
     };
     let _ = writeln!(page, "# Chaos: {verdict}\n");
-    let (faults, loads) = (plan.faults.join(", "), plan.loads.join(", "));
+    let faults = plan.faults.join(", ");
+    let loads = plan.loads.join(", ");
     let _ = writeln!(
         page,
         "Seed {}, {} nodes, {:?}, {} minutes of {faults}, under {loads}.\n",
@@ -87,7 +88,8 @@ pub(super) fn page(
         let two = [0.5, 1.0]
             .map(|part| seconds(quantile(&impact.whole_after, part)))
             .join(" / ");
-        let (waited, resumed) = (three(&impact.waited), three(&impact.resumed_after));
+        let waited = three(&impact.waited);
+        let resumed = three(&impact.resumed_after);
         let _ = writeln!(
             page,
             "| {fault} | {} | {waited} | {resumed} | {two} |",
@@ -153,10 +155,8 @@ fn describe_sites(page: &mut String, history: &History, sites: &SiteHistory) {
 fn waited_longest(page: &mut String, history: &History, longest: &[&Disconnection]) {
     page.push_str("\n## Who was away longest\n\n| from | seconds | client | left | why | found | tried before |\n|---|---|---|---|---|---|---|\n");
     for absence in longest {
-        let (from, took) = (
-            absence.from.as_secs_f64(),
-            (absence.to - absence.from).as_secs_f64(),
-        );
+        let from = absence.from.as_secs_f64();
+        let took = (absence.to - absence.from).as_secs_f64();
         let client = history.sessions[absence.life].client;
         let Disconnection {
             left,
@@ -171,8 +171,10 @@ fn waited_longest(page: &mut String, history: &History, longest: &[&Disconnectio
             .filter(|more| *more > 0)
             .map(|more| format!("{more} more"));
         let tried: Vec<_> = tried.iter().take(SHOWN_MAX).cloned().chain(more).collect();
-        let (why, tried) = (without_tags(why), without_tags(&tried.join("; ")));
-        let (left, found) = (history.node_name(*left), history.node_name(*found));
+        let why = without_tags(why);
+        let tried = without_tags(&tried.join("; "));
+        let left = history.node_name(*left);
+        let found = history.node_name(*found);
         let _ = writeln!(
             page,
             "| {from:.2} | {took:.2} | {client} | {left} | {why} | {found} | {tried} |"

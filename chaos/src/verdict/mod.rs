@@ -57,7 +57,8 @@ pub fn judge_and_report(
     out: &Path,
 ) -> anyhow::Result<Vec<&'static str>> {
     let findings = judge(plan, history);
-    let (impact, longest) = (figures::impacts(history), figures::longest(history));
+    let impact = figures::impacts(history);
+    let longest = figures::longest(history);
     let report = Report {
         plan,
         held: findings.iter().all(|finding| finding.count == 0),

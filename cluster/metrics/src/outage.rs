@@ -138,7 +138,8 @@ mod tests {
 
     #[test]
     fn an_unsteady_service_causes_few_lines_and_its_lasting_outage_is_logged() {
-        let (outage, now) = (Outage::of("unsteady", ""), Instant::now() + 60 * PERIOD);
+        let outage = Outage::of("unsteady", "");
+        let now = Instant::now() + 60 * PERIOD;
         for round in 0..100 {
             assert_eq!(
                 [outage.begins_at(now), outage.ends().is_some()],

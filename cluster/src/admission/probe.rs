@@ -120,7 +120,9 @@ pub(super) async fn ask(
     register: &dyn ViewRegister,
     is_enough: impl Fn(&Member) -> bool,
 ) -> Result<ProbeResult, RegisterError> {
-    let (mut epoch, mut request, mut reads) = (None, 0, 0);
+    let mut epoch = None;
+    let mut request = 0;
+    let mut reads = 0;
     for _ in 0..READS_MAX {
         let Some(mut record) = Record::load(register).await? else {
             return Ok(ProbeResult::default());

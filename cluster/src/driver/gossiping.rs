@@ -36,13 +36,13 @@ pub(super) fn gossip(
         .network
         .clone()
         .expect("a node with bound sockets has a network");
-    let (shared, log_throttle, me) = (
-        resources.shared.clone(),
-        resources.log_throttle.clone(),
-        me.clone(),
-    );
-    let (version, advertise) = (resources.config.version.clone(), bound.gossip_address);
-    let (socket, cipher) = (bound.gossip.clone(), bound.cipher.clone());
+    let shared = resources.shared.clone();
+    let log_throttle = resources.log_throttle.clone();
+    let me = me.clone();
+    let version = resources.config.version.clone();
+    let advertise = bound.gossip_address;
+    let socket = bound.gossip.clone();
+    let cipher = bound.cipher.clone();
     async move {
         let setting = GossipConfig {
             me: &me,
@@ -100,7 +100,8 @@ async fn contact_members(shared: &Shared, me: &Member, greet: impl Fn(SocketAddr
     let mut ticks = ticker(CONTACT_EVERY);
     loop {
         ticks.tick().await;
-        let (table, facts) = (shared.table.load(), shared.reports.load());
+        let table = shared.table.load();
+        let facts = shared.reports.load();
         let is_heard = |member: &Member| {
             facts
                 .get(&member.node)
@@ -174,7 +175,9 @@ pub(super) async fn simulated_gossip(
         ticks.tick().await;
         let epoch = context.epoch();
         let load = *shared.load.lock();
-        let (incarnation, link, version) = (me.incarnation, me.link, String::new());
+        let incarnation = me.incarnation;
+        let link = me.link;
+        let version = String::new();
         let missing = shared.missing.load(Ordering::Relaxed);
         let register = Some(shared.is_register_up.load(Ordering::Relaxed));
         let fitness = shared.meter.lock().fitness;

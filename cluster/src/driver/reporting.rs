@@ -78,11 +78,9 @@ pub(super) fn log_changes(before: &View, view: &View, me: &NodeId) {
         .iter()
         .filter(|new| before.epoch > Epoch::ZERO && new.node != *me)
     {
-        let (old, member, epoch) = (
-            before.member(&new.node),
-            tracing::field::display(&new.node),
-            view.epoch.0,
-        );
+        let old = before.member(&new.node);
+        let member = tracing::field::display(&new.node);
+        let epoch = view.epoch.0;
         let is_same_run = old.is_some_and(|old| old.incarnation == new.incarnation);
         let was = old.map_or(State::Down, |old| old.state);
         match was {

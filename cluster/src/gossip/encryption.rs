@@ -263,7 +263,9 @@ mod tests {
     #[test]
     fn a_receiver_follows_each_step_of_a_rotation() {
         let key = |byte| Secret(vec![byte; 32]);
-        let (mut sender, mut old, mut receiver) = (seal(1, "c"), seal(1, "c"), seal(1, "c"));
+        let mut sender = seal(1, "c");
+        let mut old = seal(1, "c");
+        let mut receiver = seal(1, "c");
         receiver
             .keyring
             .replace(&Keyring::new(key(1), vec![key(2)]));

@@ -59,7 +59,8 @@ impl Node {
             .zip([Normal].iter().chain(peers))
             .map(member)
             .collect();
-        let (health, load) = (Health::default(), Load::default());
+        let health = Health::default();
+        let load = Load::default();
         Self {
             health,
             members,

@@ -82,7 +82,8 @@ pub(crate) async fn listen_simulated(context: Arc<LinkContext>, environment: Arc
         let Ok(permit) = handshakes.clone().try_acquire_owned() else {
             continue;
         };
-        let (context, from) = (context.clone(), environment.address());
+        let context = context.clone();
+        let from = environment.address();
         connections.spawn_local(async move {
             let handshake = timeout(
                 context.limits.handshake_time_max,

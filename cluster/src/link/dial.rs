@@ -245,7 +245,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn handshakes_take_turns_and_a_silent_peer_loses_its_permit() {
-        let (permits, began) = (Semaphore::new(1), Instant::now());
+        let permits = Semaphore::new(1);
+        let began = Instant::now();
         let taking = |millis| {
             with_permit(&permits, async move {
                 sleep(Duration::from_millis(millis)).await;

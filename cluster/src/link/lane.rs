@@ -54,7 +54,8 @@ impl Lanes {
         turn: OwnedMutexGuard<()>,
     ) -> JoinSet<Result<(), LinkError>> {
         let mut alone = JoinSet::new();
-        let (context, remote) = (context.clone(), remote.clone());
+        let context = context.clone();
+        let remote = remote.clone();
         let reading = self.next_thread();
         let writing = (self.runtimes.len() >= SPLIT_THREADS_MIN)
             .then(|| self.next_thread())
@@ -235,7 +236,8 @@ impl<'a> PartialMessage<'a> {
         last: Bytes,
     ) -> Result<Result<Delivery, Vec<u8>>, LinkError> {
         self.check_length(&last)?;
-        let (first, sink) = (self.bytes.clone(), context.receivers.sink.clone());
+        let first = self.bytes.clone();
+        let sink = context.receivers.sink.clone();
         let work = move || {
             let whole = [&first[..], &last[..]].concat();
             sink.decode(version, &whole).ok_or(whole)

@@ -217,7 +217,8 @@ impl Outbox {
     /// caller asks repeatedly.
     pub(crate) fn is_stuck(&self, is_up: bool, now: Duration, time_max: Duration) -> bool {
         let mut inner = self.inner.lock();
-        let (named, waits) = (inner.highest, is_up && inner.bytes > 0);
+        let named = inner.highest;
+        let waits = is_up && inner.bytes > 0;
         match inner.last_progress {
             Some((before, since)) if waits && before == named => {
                 now.saturating_sub(since) >= time_max

@@ -213,10 +213,8 @@ impl Membership {
         let leaves = state == State::Draining;
         let loses_to = |(peer, theirs): (&Member, super::GossipEntry)| {
             let reaches = theirs.register.unwrap_or(self.is_register_up);
-            let (mine, its) = (
-                (missing, !self.is_register_up, &self.me.node),
-                (theirs.missing, !reaches, &peer.node),
-            );
+            let mine = (missing, !self.is_register_up, &self.me.node);
+            let its = (theirs.missing, !reaches, &peer.node);
             reached!("draining-node-stays-for-silent-peer", if leaves && theirs.missing == 0);
             // A peer that reports no missing link may be about to fail itself.
             theirs.missing > 0 && peer.state == State::Up && (leaves || mine > its)

@@ -167,7 +167,8 @@ impl Suspicion {
     }
 
     pub(super) fn lost(&mut self, peer: Incarnation, now: Duration) {
-        let (are_many, silence_max) = (self.is_large_cluster(), self.silence_max());
+        let are_many = self.is_large_cluster();
+        let silence_max = self.silence_max();
         if let Some(PeerState { link, .. }) = self.peers.get_mut(&peer)
             && let Link::Up { heard } = *link
         {
@@ -397,10 +398,8 @@ impl Suspicion {
                     .map(|m| m.incarnation)
                     .filter(|voter| *voter != suspect)
             };
-            let (voters, agreed) = (
-                view.voters().count(),
-                others().filter(|v| agrees(*v)).count(),
-            );
+            let voters = view.voters().count();
+            let agreed = others().filter(|v| agrees(*v)).count();
             // The store decides between two halves that cannot reach each other. It does not vote
             // against a member that a voter still hears.
             let is_tie = 2 * agreed == voters && others().all(|v| agrees(v) || !self.is_linked(v));

@@ -522,8 +522,10 @@ impl TestCluster {
 
     fn happen(&mut self, dice: &mut StdRng) {
         let count = self.runs.len();
-        let (x, y) = (dice.random_range(0..count), dice.random_range(0..count));
-        let (a, b) = (self.runs[x], self.runs[y]);
+        let x = dice.random_range(0..count);
+        let y = dice.random_range(0..count);
+        let a = self.runs[x];
+        let b = self.runs[y];
         let cut = if dice.random() {
             Cut::Silent
         } else {

@@ -54,10 +54,8 @@ fn a_member_with_a_partial_share_takes_that_part_of_its_slots_and_moves_no_other
     for count in [2, 4] {
         let full = RoutingTable::new(named(count, 0));
         let first = full.view().members[0].clone();
-        let (me, drained) = (
-            first.incarnation,
-            full.view().with(first.clone().in_state(State::Draining)),
-        );
+        let me = first.incarnation;
+        let drained = full.view().with(first.clone().in_state(State::Draining));
         let drained = full.next(drained);
         let partial = drained.next(drained.view().with(Member {
             share_percent: 25,

@@ -20,7 +20,8 @@ impl Node {
         members[1..]
             .iter_mut()
             .for_each(|seen| seen.gossip.as_mut().unwrap().load = peers);
-        let (me, incarnation) = (NodeId::new("n0").unwrap(), Incarnation(0));
+        let me = NodeId::new("n0").unwrap();
+        let incarnation = Incarnation(0);
         let status = Status {
             epoch: Epoch::ZERO,
             me,

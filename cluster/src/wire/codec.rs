@@ -222,7 +222,8 @@ mod tests {
         let message: Vec<u32> = (0..PAYLOAD_MAX as u32).collect();
         let mut out = Vec::new();
         let count = encode_message(&mut out, 3, &message, MESSAGE_MAX).unwrap();
-        let (mut buffer, mut whole) = (BytesMut::from(&out[..]), Vec::new());
+        let mut buffer = BytesMut::from(&out[..]);
+        let mut whole = Vec::new();
         for number in 1..=count {
             let (kind, part) = frame::split(&mut buffer, PAYLOAD_MAX).unwrap().unwrap();
             assert_eq!(
@@ -253,7 +254,8 @@ mod tests {
                 encode_message(&mut out, 3, &message, MESSAGE_MAX).unwrap(),
                 frames
             );
-            let (mut buffer, mut whole) = (BytesMut::from(&out[6..]), Vec::new());
+            let mut buffer = BytesMut::from(&out[6..]);
+            let mut whole = Vec::new();
             for _ in 0..frames {
                 whole
                     .extend_from_slice(&frame::split(&mut buffer, PAYLOAD_MAX).unwrap().unwrap().1);

@@ -144,7 +144,9 @@ async fn recovery_changes_the_key_of_a_stopped_cluster() {
 
 #[tokio::test]
 async fn a_store_that_was_restored_onto_other_and_fewer_nodes_is_recovered() {
-    let (original, restored, copy) = (Fixture::new(), Fixture::new(), Fixture::new());
+    let original = Fixture::new();
+    let restored = Fixture::new();
+    let copy = Fixture::new();
     let _old = original.form(["a", "b", "c"]).await;
     let backup = original.stored().await;
     for stage in [&restored, &copy] {
@@ -152,7 +154,8 @@ async fn a_store_that_was_restored_onto_other_and_fewer_nodes_is_recovered() {
             .register
             .roll_back(backup.epoch, Some(backup.to_bytes()));
     }
-    let (a, x) = (restored.start("a").await, restored.start("x").await);
+    let a = restored.start("a").await;
+    let x = restored.start("x").await;
     a.sees("a", State::Joining).await;
     a.sees("x", State::Joining).await;
     assert_eq!(a.cluster.status().missing_majority(), [id("b"), id("c")]);

@@ -66,7 +66,8 @@ async fn many_keep_their_leases_and_know_their_round_trips_and_put_down_who_dies
 
 #[tokio::test]
 async fn gossip_reaches_all_of_many_nodes() {
-    let (stage, mut nodes) = (Fixture::new(), Vec::new());
+    let stage = Fixture::new();
+    let mut nodes = Vec::new();
     // Gossip counts all members of the view. These do not ask for slots, so the
     // test needs no lease.
     for number in 0..NODES {

@@ -142,7 +142,8 @@ struct End {
 
 impl End {
     fn pair() -> (End, End) {
-        let ((one, other), connection) = (duplex(64 << 10), Arc::new(()));
+        let (one, other) = duplex(64 << 10);
+        let connection = Arc::new(());
         (
             End {
                 stream: one,

@@ -54,10 +54,8 @@ async fn the_panic_of_a_task_stops_the_cluster() {
     for task in ["listener", "gossip", "none"] {
         let has_stopped = async {
             let config = Config::stand_alone(NodeId::new("a").unwrap());
-            let (register, inbox) = (
-                Arc::<MemoryRegister>::default(),
-                Arc::<TestInbox>::default(),
-            );
+            let register = Arc::<MemoryRegister>::default();
+            let inbox = Arc::<TestInbox>::default();
             let cluster =
                 Cluster::<u64>::simulate(config, register, inbox, Arc::new(FaultyNetwork(task)))
                     .unwrap();

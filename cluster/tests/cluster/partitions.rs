@@ -51,7 +51,8 @@ async fn of_two_isolated_nodes_the_store_selects_one_and_the_other_rejoins() {
     b.holds_its_lease().await;
     wire.lose(true, true);
     let (stays, loses_to) = {
-        let (mut one, mut other) = (a.cluster.liveness(), b.cluster.liveness());
+        let mut one = a.cluster.liveness();
+        let mut other = b.cluster.liveness();
         let lost = async {
             tokio::select! {
                 _ = one.wait_for(|f| *f == Liveness::Evicted) => (&b, &a),

@@ -59,17 +59,15 @@ impl Proxy {
     ) where
         S: AsyncRead + AsyncWrite + Send + 'static,
     {
-        let (switch, number) = (
-            self.switch.clone(),
-            self.switch.accepted.fetch_add(1, Ordering::Relaxed),
-        );
+        let switch = self.switch.clone();
+        let number = self.switch.accepted.fetch_add(1, Ordering::Relaxed);
         tokio::spawn(async move {
             if switch.blocked.load(Ordering::Relaxed) {
                 return switch.cut.notified().await;
             }
             let Some(far) = connect.await else { return };
-            let ((near_in, near_out), (far_in, far_out)) =
-                (tokio::io::split(near), tokio::io::split(far));
+            let (near_in, near_out) = tokio::io::split(near);
+            let (far_in, far_out) = tokio::io::split(far);
             let is_lost = |lost: &AtomicBool| {
                 lost.load(Ordering::Relaxed) || *switch.hung.lock() == Some(number)
             };

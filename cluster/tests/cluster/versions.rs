@@ -102,7 +102,8 @@ async fn start(
 
 /// Waits until one has the other as a member.
 async fn knows(one: &Cluster<VersionedText>, other: &Cluster<VersionedText>) -> Incarnation {
-    let (mut watch, other) = (one.watch(), other.incarnation());
+    let mut watch = one.watch();
+    let other = other.incarnation();
     let known = watch.wait_for(|table| table.member_of(other).is_some());
     drop(
         timeout(PATIENCE, known)

@@ -202,7 +202,9 @@ impl Archives {
         after: Option<&str>,
         running: Option<&Options>,
     ) -> Result<(Vec<Value>, Option<String>), ArchiveError> {
-        let (account, store, mut records) = (self.account(address).await?, &*self.storage, vec![]);
+        let account = self.account(address).await?;
+        let store = &*self.storage;
+        let mut records = vec![];
         let tables = Vec::from_iter(catalogue::all().filter(|table| is_exported(table)));
         let position = |text: &str| {
             let (name, id) = text.rsplit_once('.')?;

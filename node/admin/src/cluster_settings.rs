@@ -78,7 +78,8 @@ pub struct ListedRevision {
 
 /// The settings of the cluster, with their defaults and descriptions.
 pub fn list(config: &Config, document: &SettingsDocument, notes: Vec<String>) -> SettingList {
-    let (domains, mut settings) = (config.domain_names(), Vec::new());
+    let domains = config.domain_names();
+    let mut settings = Vec::new();
     let file = document.left_to_file(config);
     let stored = document
         .stored()
@@ -96,7 +97,8 @@ pub fn list(config: &Config, document: &SettingsDocument, notes: Vec<String>) ->
     tables.extend(domains.iter().map(|name| ("domain", &**name)));
     for (section, name) in tables {
         for definition in cluster_keys::definitions().filter(|it| it.section == section) {
-            let (key, default) = (definition.key(name), definition.default.clone());
+            let key = definition.key(name);
+            let default = definition.default.clone();
             let entry = document
                 .entries
                 .get(&key)

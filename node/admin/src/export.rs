@@ -94,7 +94,8 @@ impl Export<'_> {
         };
         for domain in self.domains {
             let [begin, end] = export::host(domain);
-            let (begin, end) = ([DOCUMENT[0], &begin].concat(), [&end, DOCUMENT[1]].concat());
+            let begin = [DOCUMENT[0], &begin].concat();
+            let end = [&end, DOCUMENT[1]].concat();
             for name in self.archives.providers.all(domain).await? {
                 let Some((account, credentials)) = self.account(&name).await? else {
                     continue;

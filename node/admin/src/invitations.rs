@@ -63,7 +63,8 @@ pub async fn create(
     issuer: Option<&BareJid>,
     api_token: Option<IssuingToken>,
 ) -> Result<Links, UserError> {
-    let (providers, options) = (&host.providers, host.options());
+    let providers = &host.providers;
+    let options = host.options();
     let (domain, owner, name) = addresses(options, request)?;
     let storage = providers.storage();
     for (jid, must_exist) in [
@@ -112,7 +113,8 @@ pub async fn create(
         writes.push(ISSUED_INVITATIONS.set(issuer, &token.path(), &invitation));
     }
     storage.write(Batch::unfenced(writes)).await?;
-    let (uri, page) = (invitation.uri(&token), token.web_page(&domain));
+    let uri = invitation.uri(&token);
+    let page = token.web_page(&domain);
     Ok(Links {
         uri,
         page,

@@ -148,7 +148,8 @@ impl Linker<'_> {
         entry: &LinkEntry,
         audit: impl FnOnce(&Credentials, &Credentials, bool),
     ) -> Result<(LinkResult, Option<&'static str>), UserError> {
-        let (host, jid) = (&self.users.host, self.users.account(&entry.jid)?);
+        let host = &self.users.host;
+        let jid = self.users.account(&entry.jid)?;
         let old = mirror::read(host, &jid)
             .await?
             .ok_or_else(|| UserError::Unknown(jid.clone()))?;
@@ -222,7 +223,8 @@ impl Linker<'_> {
         {
             return Err(refusal(jid, "the subject is empty or too long"));
         }
-        let (providers, domain) = (&self.users.host.providers, jid.domain().as_str());
+        let providers = &self.users.host.providers;
+        let domain = jid.domain().as_str();
         let oidc = self
             .settings
             .get(domain)
@@ -230,10 +232,8 @@ impl Linker<'_> {
         if let Some(oidc) = oidc.filter(|_| self.request.source != SourceName::Jwt) {
             subject = subject.map(|subject| oidc.user_id(&subject));
         }
-        let (sources, bearer) = (
-            providers.sources(domain),
-            providers.capabilities(domain).bearer,
-        );
+        let sources = providers.sources(domain);
+        let bearer = providers.capabilities(domain).bearer;
         let find = |kind| sources.iter().find(|source| source.kind() == kind);
         let absent = || {
             refusal(
@@ -296,7 +296,8 @@ impl Linker<'_> {
     /// Refuses a link that would lock out an administrator, or give a tenant's source rights
     /// outside its domain.
     fn check_roles(&self, jid: &BareJid, new: &Credentials) -> Result<(), UserError> {
-        let (options, domain) = (self.users.host.options(), jid.domain().as_str());
+        let options = self.users.host.options();
+        let domain = jid.domain().as_str();
         let Some(user) = new.external.as_ref().filter(|_| options.is_reserved(jid)) else {
             return Ok(());
         };

@@ -29,7 +29,8 @@ pub struct Logins {
 
 /// Collects the records of an account. The store is not needed, and the account need not exist.
 pub async fn of_account(system: &System, account: &BareJid) -> Logins {
-    let (mut logins, mut missing) = (Vec::new(), Vec::new());
+    let mut logins = Vec::new();
+    let mut missing = Vec::new();
     for (node, answer) in query_all(system, &rpc::Logins(account.to_string())).await {
         match answer {
             Some(records) => records
@@ -46,7 +47,8 @@ pub async fn of_account(system: &System, account: &BareJid) -> Logins {
 /// The last known login of each account, in seconds since 1970. A login writes nothing, so the
 /// store knows only ended sessions.
 pub async fn last(system: &System, accounts: &[String]) -> Vec<Option<u64>> {
-    let (storage, request) = (&*system.storage(), rpc::LastLogins(accounts.to_vec()));
+    let storage = &*system.storage();
+    let request = rpc::LastLogins(accounts.to_vec());
     let stored = accounts.iter().map(|account| async move {
         let logout = FEATURES
             .with(Codec::<LastLogout>::JSON)

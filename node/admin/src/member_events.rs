@@ -95,7 +95,8 @@ pub fn watch_members(system: System, state: Arc<AdminState>) {
 impl MemberWatcher {
     fn observe(&mut self, member: &MemberStatus) -> Option<Event> {
         let now = Instant::now();
-        let (node, state) = (member.member.node.to_string(), member.member.state);
+        let node = member.member.node.to_string();
+        let state = member.member.state;
         let is_lost = member.link == LinkStatus::Lost;
         let before = self.members.get(&node).copied();
         let lost_since =

@@ -126,7 +126,8 @@ pub async fn create_for(
     issuer: Principal<'_>,
     api_token: Option<IssuingToken>,
 ) -> Result<PasswordLink, UserError> {
-    let (host, account) = (&users.host, address.clone());
+    let host = &users.host;
+    let account = address.clone();
     let domain = host.options().domain(account.domain().as_str());
     let is_mirrored = credentials
         .as_ref()
@@ -241,7 +242,8 @@ pub async fn redeem(
     password: &str,
 ) -> Result<bool, UserError> {
     let host = &users.host;
-    let (lock, claim) = (hash(token), host.random());
+    let lock = hash(token);
+    let claim = host.random();
     let take = |held: Option<&u64>| Ok::<_, StoreError>(held.is_none().then_some(claim));
     if LOCK.with(Codec::JSON).update(host, &lock, take).await? != Some(claim) {
         return Ok(false);

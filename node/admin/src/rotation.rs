@@ -168,7 +168,8 @@ pub async fn rotate_secret(
             subject: Subject::ServerSecret(login_key),
         };
         run_step(system, domains, &rotation, &skipped).await?;
-        let (table, call) = (system.options().sites.table(), Call::Rotation(rotation));
+        let table = system.options().sites.table();
+        let call = Call::Rotation(rotation);
         for (id, site) in table.iter().flat_map(|table| table.peers()) {
             call.send::<()>(&system.accounts(), id)
                 .await

@@ -203,10 +203,8 @@ impl SessionStore {
             totp_required: self.totp_required(),
             branch: token.branch,
         };
-        let (sessions, account) = (
-            DASHBOARD_SESSIONS.with(Codec::<DashboardSession>::JSON),
-            &token.account,
-        );
+        let sessions = DASHBOARD_SESSIONS.with(Codec::<DashboardSession>::JSON);
+        let account = &token.account;
         match DASHBOARD_SESSIONS.all(account).read(storage).await {
             Err(StoreError::Unavailable(_)) => {}
             others => {
@@ -235,7 +233,8 @@ impl SessionStore {
         token: &SessionToken,
         now: Timestamp,
     ) -> Result<Validity, StoreError> {
-        let (id, storage) = (token.id(), providers.storage());
+        let id = token.id();
+        let storage = providers.storage();
         let stored = DASHBOARD_SESSIONS
             .with(Codec::JSON)
             .get(&token.account, &id)
@@ -329,10 +328,8 @@ mod tests {
         providers: &AccountProviders,
         now: Timestamp,
     ) -> SessionToken {
-        let (token, credentials) = (
-            SessionToken::new(admin()),
-            providers.scram_keys(&admin()).await,
-        );
+        let token = SessionToken::new(admin());
+        let credentials = providers.scram_keys(&admin()).await;
         node.begin(
             providers.storage(),
             &token,
@@ -346,16 +343,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_session_begins_and_ends_on_all_nodes() {
-        let (providers, one, other) = (
-            providers().await,
-            SessionStore::default(),
-            SessionStore::default(),
-        );
+        let providers = providers().await;
+        let one = SessionStore::default();
+        let other = SessionStore::default();
         let check = async |token, now| other.check(&providers, token, now).await.unwrap();
-        let (token, oldest) = (
-            log_in(&one, &providers, NOW).await,
-            log_in(&one, &providers, Timestamp(0)).await,
-        );
+        let token = log_in(&one, &providers, NOW).await;
+        let oldest = log_in(&one, &providers, Timestamp(0)).await;
         for _ in 1..SESSIONS_MAX {
             log_in(&one, &providers, NOW).await;
         }
@@ -375,7 +368,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_session_of_the_account_page_is_no_session_of_the_dashboard() {
-        let (providers, node) = (providers().await, SessionStore::default());
+        let providers = providers().await;
+        let node = SessionStore::default();
         let credentials = providers.scram_keys(&admin()).await.unwrap().unwrap();
         let token = SessionToken::new(admin()).for_account_page();
         node.begin(providers.storage(), &token, &credentials, NOW)
@@ -395,7 +389,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_branch_cannot_use_a_cookie_at_another_site() {
-        let (providers, node) = (providers().await, SessionStore::default());
+        let providers = providers().await;
+        let node = SessionStore::default();
         let credentials = providers.scram_keys(&admin()).await.unwrap().unwrap();
         let token = SessionToken::new(admin()).through(Some(SiteId(1)));
         node.begin(providers.storage(), &token, &credentials, NOW)
@@ -411,12 +406,11 @@ mod tests {
 
     #[tokio::test]
     async fn only_sessions_in_use_work_while_the_store_is_unavailable() {
-        let (providers, node) = (providers().await, SessionStore::default());
+        let providers = providers().await;
+        let node = SessionStore::default();
         let check = async |token, now| node.check(&providers, token, now).await.unwrap();
-        let (before, ended) = (
-            log_in(&node, &providers, NOW).await,
-            log_in(&node, &providers, NOW).await,
-        );
+        let before = log_in(&node, &providers, NOW).await;
+        let ended = log_in(&node, &providers, NOW).await;
         node.end(providers.storage(), &ended).await.unwrap();
         providers.storage().close().await;
         let during = log_in(&node, &providers, NOW).await;

@@ -84,7 +84,8 @@ pub(crate) fn fingerprint(settings: &StoredSettings) -> String {
 
 /// Groups the nodes by value. The settings stay in the order of the first node.
 fn merged(nodes: impl Iterator<Item = (String, Vec<Setting>)>) -> Vec<ClusterSetting> {
-    let (mut all, mut places) = (Vec::<ClusterSetting>::new(), HashMap::new());
+    let mut all = Vec::<ClusterSetting>::new();
+    let mut places = HashMap::new();
     for (node, settings) in nodes {
         for Setting {
             key,

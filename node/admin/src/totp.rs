@@ -134,10 +134,8 @@ impl Record {
     /// Counts an attempt, unless the rate limit refuses it. Attempts with dates in the future count
     /// for one time step.
     fn admit(&mut self, Clocks { now, date }: Clocks) -> bool {
-        let (date, step) = (
-            Duration::from_millis(date.0),
-            Duration::from_secs(STEP_SECONDS),
-        );
+        let date = Duration::from_millis(date.0);
+        let step = Duration::from_secs(STEP_SECONDS);
         let is_ahead = self.failures.full_at() > date + FAILURES.period + step;
         if is_ahead && now.since(self.tried_at).max(self.tried_at.since(now)) >= step {
             self.failures = TokenBucket::default();
@@ -147,10 +145,8 @@ impl Record {
     }
 
     fn redeem(&mut self, code: &str, now: Duration) -> Outcome {
-        let (current, code) = (
-            now.as_secs() / STEP_SECONDS,
-            code.replace(' ', "").parse().ok(),
-        );
+        let current = now.as_secs() / STEP_SECONDS;
+        let code = code.replace(' ', "").parse().ok();
         let fits =
             |step: &u64| Some(*step) > self.used_step && Some(code_at(&self.secret, *step)) == code;
         let Some(step) = (current.saturating_sub(1)..=current + 1).rfind(fits) else {

@@ -53,9 +53,13 @@ fn cursor(positions: &HashMap<u32, u64>) -> String {
 
 /// The events after a cursor. An empty cursor stands for the start of the trace.
 pub async fn read(system: &System, trace: &Trace, after: &str) -> TraceEvents {
-    let (mut positions, running) = (positions(after), trace.is_running(now()));
+    let mut positions = positions(after);
+    let running = trace.is_running(now());
     let request = rpc::ReadTrace(trace.id.to_string(), positions.clone());
-    let (mut events, mut missing, mut lost, mut more) = (Vec::new(), Vec::new(), 0, false);
+    let mut events = Vec::new();
+    let mut missing = Vec::new();
+    let mut lost = 0;
+    let mut more = false;
     for (node, page) in query_all(system, &request).await {
         let Some(page) = page.flatten() else {
             missing.push(node);

@@ -234,8 +234,8 @@ impl Users {
                 None => self.import_patiently(jid, secret).await,
             }
         });
-        let (mut imports, mut outcome) =
-            (imports.buffer_unordered(CONCURRENT_IMPORTS_MAX), Ok(count));
+        let mut imports = imports.buffer_unordered(CONCURRENT_IMPORTS_MAX);
+        let mut outcome = Ok(count);
         while let Some(imported) = imports.next().await {
             has_failed.fetch_or(imported.is_err(), Ordering::Relaxed);
             outcome = outcome.and_then(|count| imported.map(|_| count));
@@ -266,14 +266,16 @@ impl Users {
     /// An unchanged password revokes nothing, so an import can be repeated.
     async fn import_one(&self, jid: BareJid, secret: String) -> Result<BareJid, UserError> {
         let found = self.host.exists(&jid).await?;
-        let (exists, keys) = (found.is_some(), auth_password::read(&secret));
+        let exists = found.is_some();
+        let keys = auth_password::read(&secret);
         let is_unchanged = match (found, &keys) {
             (None, _) => false,
             (Some(old), Some(new)) => Hash::ALL
                 .into_iter()
                 .all(|hash| new.keys(hash).is_none() || new.keys(hash) == old.keys(hash)),
             (Some(old), None) => {
-                let (password, iterations) = (secret.clone(), self.iterations);
+                let password = secret.clone();
+                let iterations = self.iterations;
                 self.offload(&jid, move || {
                     sasl::is_password(&password, Some(&old), iterations)
                 })
@@ -347,7 +349,8 @@ impl Users {
                 records::PASSWORD_BYTES_MAX
             )));
         }
-        let (password, iterations) = (password.to_owned(), self.iterations);
+        let password = password.to_owned();
+        let iterations = self.iterations;
         let derived = self
             .offload(jid, move || {
                 Credentials::derive(&password, rand::random(), iterations)
@@ -398,7 +401,8 @@ impl Users {
 /// handles a part in each round, and all after a node has come or gone. A failing domain is part of
 /// each round, so the task fails until that domain works.
 pub fn resume_operations(system: System) {
-    let (mut epoch, mut after) = (Epoch::ZERO, String::new());
+    let mut epoch = Epoch::ZERO;
+    let mut after = String::new();
     let mut failing = Vec::<String>::new();
     system
         .tasks()

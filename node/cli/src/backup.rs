@@ -149,10 +149,8 @@ pub(super) fn backup(options: &Backup) -> Result<(), Failure> {
         .ok()
         .filter(|_| !is_piped)
         .unwrap_or_else(|| path.clone());
-    let (file, outcome) = (
-        file.display().to_string(),
-        written.as_ref().map_err(ToString::to_string),
-    );
+    let file = file.display().to_string();
+    let outcome = written.as_ref().map_err(ToString::to_string);
     let recorded = as_owner(&config, || {
         block_on(backup::history::record(&config, file, outcome))?.map_err(to_failure)
     });
@@ -436,7 +434,8 @@ fn print_json(
 
 /// The content of a backup as lines. `is_detailed` adds a line for each collection.
 fn describe(summary: &Summary, is_detailed: bool) -> String {
-    let (header, mut text) = (&summary.header, String::new());
+    let header = &summary.header;
+    let mut text = String::new();
     let count = |name: &str| summary.records.get(name).copied().unwrap_or(0);
     let mut line =
         |label: &str, value: &dyn std::fmt::Display| _ = writeln!(text, "{label:<10}{value}");

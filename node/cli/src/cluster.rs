@@ -350,11 +350,9 @@ fn table(status: &Value) -> String {
     } else {
         ", the store is unavailable"
     };
-    let (epoch, me, table) = (
-        text(&status["epoch"]),
-        text(&status["me"]),
-        output::table(rows),
-    );
+    let epoch = text(&status["epoch"]);
+    let me = text(&status["me"]);
+    let table = output::table(rows);
     format!(
         "epoch {epoch}, seen by {me}{register}\n{table}\n\
          CONNECTIONS: clients that are connected to the node. SESSIONS, ROOMS: those that the node owns.\n\

@@ -108,7 +108,8 @@ fn event_line(event: &TraceEvent) -> String {
         detail,
         ..
     } = event;
-    let (direction, outcome) = (name(event.direction), name(event.outcome));
+    let direction = name(event.direction);
+    let outcome = name(event.outcome);
     let kind = event.kind.as_deref().unwrap_or("-");
     let fields = fields(&[
         ("from", from),
@@ -132,10 +133,8 @@ pub(super) fn trace(command: &TraceCommand) -> Result<(), Failure> {
         .map_err(to_failure)?;
     let _entered = runtime.enter();
     let listen = |kind| signal(kind).map_err(to_failure);
-    let (mut interrupt, mut terminate) = (
-        listen(SignalKind::interrupt())?,
-        listen(SignalKind::terminate())?,
-    );
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
     let mut hangup = listen(SignalKind::hangup())?;
     let trace: Trace = read(node.post(
         "/traces",
@@ -146,11 +145,9 @@ pub(super) fn trace(command: &TraceCommand) -> Result<(), Failure> {
         trace.jid,
         time(trace.until)
     );
-    let (path, mut after, mut missing) = (
-        format!("/traces/{}", uri::encode(&trace.id)),
-        String::new(),
-        BTreeSet::new(),
-    );
+    let path = format!("/traces/{}", uri::encode(&trace.id));
+    let mut after = String::new();
+    let mut missing = BTreeSet::new();
     loop {
         let page: TraceEvents = read(node.get(&format!("{path}?after={after}"))?)?;
         if page.lost > 0 {

@@ -72,10 +72,8 @@ pub(super) fn run(options: &Doctor) -> Result<(), Failure> {
         Check::Certificates.finding(Severity::Error, what, issue.fix)
     }));
     output::print(&report, || show(&report));
-    let (errors, warnings) = (
-        report.count(Severity::Error),
-        report.count(Severity::Warning),
-    );
+    let errors = report.count(Severity::Error);
+    let warnings = report.count(Severity::Warning);
     let summary = format!("errors: {errors}, warnings: {warnings}");
     if errors > 0 || options.strict && warnings > 0 {
         return Err(to_failure(summary));

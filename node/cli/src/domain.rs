@@ -110,10 +110,8 @@ pub(super) struct Settings {
 pub(super) fn run(command: Command) -> Result<(), Failure> {
     let path = |name: &str| format!("/domains/{}", encode(name));
     let act = |domain: &Named, action: &str, state, reason: Option<SuspensionReason>| {
-        let (config, name) = (
-            domain.file.load()?,
-            normal_name(&domain.name).map_err(to_failure)?,
-        );
+        let config = domain.file.load()?;
+        let name = normal_name(&domain.name).map_err(to_failure)?;
         match Remote::find(&config)? {
             Some(node) => {
                 let query = reason

@@ -38,7 +38,8 @@ pub(super) struct Export {
 }
 
 pub(super) fn run(options: &Export) -> Result<(), Failure> {
-    let (config, path) = (options.file.load()?, &options.path);
+    let config = options.file.load()?;
+    let path = &options.path;
     let is_output = path == Path::new("-");
     let is_free = path.symlink_metadata().is_err()
         || fs::read_dir(path).is_ok_and(|mut all| all.next().is_none());

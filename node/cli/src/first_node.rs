@@ -199,11 +199,9 @@ pub(super) fn create(file: &ConfigFile, options: &LinkOptions) -> Result<(), Fai
         (None, Ok(false)) => Some(random_secret().into()),
         (None, _) => Some(setup::auth_secret(&config).map_err(to_failure)?),
     };
-    let (advertise, data, owner) = (
-        options.address(&config.storage)?,
-        &config.node.data,
-        FileOwner::of_service(),
-    );
+    let advertise = options.address(&config.storage)?;
+    let data = &config.node.data;
+    let owner = FileOwner::of_service();
     let files = NodeCredentials::generate(&config.node.id, auth.map(Secret))?.into_files(data);
     let transaction = Transaction::begin(data, &files, owner.as_ref())?;
     let lines = format!("\n{}", options.settings(advertise, data));

@@ -162,7 +162,8 @@ impl Members {
                 format!("{name}@{domain}")
             }
         };
-        let (path, mut count) = (format!("{}/members", self.group.path(&domain)), 0);
+        let path = format!("{}/members", self.group.path(&domain));
+        let mut count = 0;
         for accounts in self.accounts.chunks(MEMBERS_PER_REQUEST) {
             let answer = node
                 .post(&path, &change(accounts.iter().map(address).collect()))?

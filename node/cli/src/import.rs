@@ -257,13 +257,11 @@ fn start_reading(
     options: &Import,
     bar: ProgressBar,
 ) -> Result<(String, Receiver<Result<Chunk, ImportError>>), Failure> {
-    let (location, domain, uploads) = (
-        options.source.clone().unwrap_or_default(),
-        options.domain.clone(),
-        options.uploads.clone(),
-    );
-    let ((sender, chunks), (opened, description)) =
-        (mpsc::channel(CHUNKS_MAX), std::sync::mpsc::channel());
+    let location = options.source.clone().unwrap_or_default();
+    let domain = options.domain.clone();
+    let uploads = options.uploads.clone();
+    let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
+    let (opened, description) = std::sync::mpsc::channel();
     let read = move || {
         let source = match Source::open(
             &location,
@@ -343,7 +341,9 @@ fn create_report(path: &Path) -> Result<Box<dyn Write>, Failure> {
 /// Prints the counts and what was left out. `path` is the report; without one, the complete
 /// list is on the screen.
 fn conclude(options: &Import, report: Report, path: Option<&Path>) -> Result<(), Failure> {
-    let (counts, summary, lines) = (report.counts(), report.summary(), report.lines());
+    let counts = report.counts();
+    let summary = report.summary();
+    let lines = report.lines();
     let has_only_unknown_hosts = report.has_only_unknown_hosts();
     output::json(&report.to_json());
     let closed = report.close(&format!("\n{counts}"));

@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn a_write_after_a_step_pauses_while_users_wait() {
-        let (began, delay) = (Instant::now(), Duration::from_millis(130));
+        let began = Instant::now();
+        let delay = Duration::from_millis(130);
         let mut output = PacedOutput {
             output: Vec::new(),
             delay: || delay,

@@ -143,7 +143,8 @@ impl Remote {
         list: &str,
         limit: Option<u64>,
     ) -> Result<Value, Failure> {
-        let (mut all, mut after) = (Value::Null, String::new());
+        let mut all = Value::Null;
+        let mut after = String::new();
         let separator = if path.contains('?') { '&' } else { '?' };
         let wanted = |all: &Value| {
             limit
@@ -237,7 +238,8 @@ impl Remote {
             .fetch(request, body.as_bytes());
         let response =
             response.map_err(|error| to_failure(format!("the node did not answer: {error}")))?;
-        let (status, body) = (response.status(), response.body());
+        let status = response.status();
+        let body = response.body();
         if status.is_success() {
             let invalid =
                 |error| to_failure(format!("the response of the node is invalid: {error}"));

@@ -47,10 +47,8 @@ impl Server for ThisProgram {
         path: &str,
         body: Option<Value>,
     ) -> Result<up::Response> {
-        let (node, body) = (
-            Remote::over_tcp(http, token_file)?,
-            body.map(|json| json.to_string()),
-        );
+        let node = Remote::over_tcp(http, token_file)?;
+        let body = body.map(|json| json.to_string());
         Ok(
             match node.send(method, path, body.as_deref().map(|body| (JSON, body)))? {
                 Response::Success(value) => Ok(value),

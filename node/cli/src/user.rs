@@ -108,7 +108,8 @@ pub(super) fn remove(config: &Config, input: &Value) -> Result<Value, Failure> {
 }
 
 pub(super) fn set_password(config: &Config, input: &Value) -> Result<Value, Failure> {
-    let (jid, password) = (text(&input["jid"]), text(&input["password"]));
+    let jid = text(&input["jid"]);
+    let password = text(&input["password"]);
     with_users(config, async |users| {
         users.set_password(&jid, &password).await
     })

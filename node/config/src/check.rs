@@ -181,7 +181,8 @@ fn listeners(sections: &Sections, errors: &mut ConfigErrors) {
 /// Whether two listeners need the same port. `0.0.0.0` takes the port on all addresses of IPv4, and
 /// `[::]` on all addresses.
 fn overlap(one: &Listener, other: &Listener) -> bool {
-    let (a, b) = (one.address, other.address);
+    let a = one.address;
+    let b = other.address;
     let is_wildcard = [(a, b), (b, a)]
         .iter()
         .any(|(a, b)| a.ip().is_unspecified() && (a.is_ipv6() || b.is_ipv4()));
@@ -524,7 +525,8 @@ fn cluster(sections: &Sections, errors: &mut ConfigErrors) {
             .iter()
             .any(|listener| listener.kind == kind)
     };
-    let (link, gossip) = (has(Kind::Link), has(Kind::Gossip));
+    let link = has(Kind::Link);
+    let gossip = has(Kind::Gossip);
     if link != gossip {
         let fix = "add the other one, or remove both for a stand-alone node";
         errors.at("listener", "kinds \"link\" and \"gossip\" go together", fix);

@@ -90,7 +90,8 @@ static DEFINITIONS: LazyLock<Vec<Definition>> = LazyLock::new(|| {
             }
         }
     }
-    let (mut sections, mut all) = (json!(Sections::default()), Vec::new());
+    let mut sections = json!(Sections::default());
+    let mut all = Vec::new();
     sections["component"] = json!(Component::default());
     sections["peer"] = json!(Peer::default());
     sections["webhook"] = json!(Webhook::default());
@@ -153,10 +154,8 @@ pub fn find(key: &str) -> Option<(&'static Definition, &str)> {
 
 /// Why [`find`] does not know a key.
 pub fn refusal(key: &str) -> String {
-    let (content, section) = (
-        key.trim_end_matches(FILE_SUFFIX),
-        key.split('.').next().unwrap_or_default(),
-    );
+    let content = key.trim_end_matches(FILE_SUFFIX);
+    let section = key.split('.').next().unwrap_or_default();
     if find(content).is_some() {
         format!("{key}: the nodes read no files for the cluster (give the content as {content})")
     } else if find_any(content).is_some() || section == "listener" || key == "domain.name" {
@@ -222,7 +221,8 @@ pub fn with_domain(key: &str, domains: &[String]) -> String {
 pub fn flatten(tables: impl IntoIterator<Item = (String, Value)>) -> Values {
     let is_map =
         |key: &str| definitions().any(|it| it.default.is_object() && key.ends_with(&it.field));
-    let (mut open, mut flat) = (Vec::from_iter(tables), Values::new());
+    let mut open = Vec::from_iter(tables);
+    let mut flat = Values::new();
     while let Some((key, value)) = open.pop() {
         match value {
             Value::Object(table) if !is_map(&key) => {

@@ -83,7 +83,8 @@ impl Config {
                 .map(|issue| describe(issue, &tables))
                 .collect());
         }
-        let (old, options) = (self.clone(), new.options);
+        let old = self.clone();
+        let options = new.options;
         let domains = options
             .domains
             .iter()
@@ -155,7 +156,8 @@ impl Config {
     /// Adds flat keys to the tables of a file. Only known keys pass, so no value becomes
     /// the path of a file.
     fn with_values(&self, mut tables: Value, values: &Values) -> Result<Value, String> {
-        let (domains, written) = (self.domain_names(), self.written.of_cluster());
+        let domains = self.domain_names();
+        let written = self.written.of_cluster();
         for (key, value) in values {
             let (definition, name) =
                 cluster_keys::find(key).ok_or_else(|| cluster_keys::refusal(key))?;
@@ -169,7 +171,8 @@ impl Config {
             } else if definition.is_in_list() {
                 table = entry(table, name);
             }
-            let (mut field, mut value) = (definition.field.clone(), value.clone());
+            let mut field = definition.field.clone();
+            let mut value = value.clone();
             if definition.is_secret {
                 field.push_str(FILE_SUFFIX);
                 let bytes = value

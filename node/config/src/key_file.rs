@@ -149,7 +149,8 @@ pub(super) fn parse_ring(
     text: &str,
     mut other: impl FnMut(&str, Secret) -> Option<()>,
 ) -> Result<Vec<Secret>, String> {
-    let (mut used, mut keys) = (None, Vec::new());
+    let mut used = None;
+    let mut keys = Vec::new();
     for (index, line) in text.lines().map(str::trim).enumerate() {
         match line
             .split_once(' ')

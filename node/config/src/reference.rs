@@ -18,7 +18,9 @@ struct Item {
 }
 
 static ITEMS: LazyLock<Vec<Item>> = LazyLock::new(|| {
-    let (mut items, mut table, mut comment) = (Vec::<Item>::new(), "", Vec::new());
+    let mut items = Vec::<Item>::new();
+    let mut table = "";
+    let mut comment = Vec::new();
     for written in include_str!("../../../muster.toml").lines() {
         let line = written.trim_start_matches('#').trim();
         if line.is_empty() {
@@ -76,9 +78,11 @@ pub fn markdown() -> String {
         A key of a **node** is in that node's file. [Configuration](docs/configuration.md) explains both.\n\n\
         Each value below is the default, unless it is marked as an example.\n"
             .to_owned();
-    let (mut tables, mut is_repeated) = (Vec::new(), false);
+    let mut tables = Vec::new();
+    let mut is_repeated = false;
     for item in ITEMS.iter() {
-        let (line, text) = (item.line, item.text.replace('<', "\\<").replace('*', "\\*"));
+        let line = item.line;
+        let text = item.text.replace('<', "\\<").replace('*', "\\*");
         let Some(key) = item.key() else {
             is_repeated = tables.contains(&line);
             tables.push(line);

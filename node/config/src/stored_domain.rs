@@ -68,7 +68,8 @@ impl Config {
     /// # Errors
     /// The name that is taken, and its owner.
     pub fn check_names(&self, domain: &options::Domain) -> Result<(), String> {
-        let (domains, files) = (&self.options.domains, self.upload.host());
+        let domains = &self.options.domains;
+        let files = self.upload.host();
         let is_other = |other: &options::Domain| other.name != domain.name || !other.is_stored;
         let mut seen = Vec::new();
         for (name, _) in domain.hosts() {

@@ -36,7 +36,8 @@ impl Postgres {
     pub fn at(directory: &Path) -> Result<Self> {
         fs::create_dir_all(directory)
             .with_context(|| format!("{} cannot be created", directory.display()))?;
-        let (address, log) = (free_address()?, directory.join("log"));
+        let address = free_address()?;
+        let log = directory.join("log");
         Ok(Self {
             address,
             log,

@@ -93,7 +93,8 @@ fn directory_of(pid: i32, dir: &Path) -> Option<PathBuf> {
             cwd.join(config).parent()?.to_path_buf()
         };
     let real = |path: &Path| path.canonicalize().ok();
-    let (parent, dir) = (real(directory.parent()?)?, real(dir)?);
+    let parent = real(directory.parent()?)?;
+    let dir = real(dir)?;
     (parent == dir || network::is_site(&parent) && parent.parent() == Some(&dir))
         .then_some(directory)
 }

@@ -70,8 +70,8 @@ pub fn run() -> Result<()> {
                     .await
                     .map_err(|error| anyhow!("{listen}: {error}"))?;
                 // The handshake of TCP takes one round trip.
-                let (both, handshake) =
-                    (Direction::default(), Duration::from_millis(round_trip_ms));
+                let both = Direction::default();
+                let handshake = Duration::from_millis(round_trip_ms);
                 both.delay.send_replace(handshake / 2);
                 switches.push((from, to, both.is_cut.clone()));
                 let proxy = Proxy {
@@ -112,14 +112,16 @@ impl Proxy {
         mut targets: Vec<SocketAddr>,
         turn: usize,
     ) -> Option<()> {
-        let ([forward, back], first) = (self.directions, turn.checked_rem(targets.len())?);
+        let [forward, back] = self.directions;
+        let first = turn.checked_rem(targets.len())?;
         targets.rotate_left(first);
         sleep(self.handshake).await;
         let healed = async { tokio::join!(forward.wait_until_healed(), back.wait_until_healed()) };
         timeout(self.connect_time_max, healed).await.ok()?;
         let mut far = TcpStream::connect(&targets[..]).await.ok()?;
         near.set_nodelay(true).and(far.set_nodelay(true)).ok()?;
-        let ((from_near, to_near), (from_far, to_far)) = (near.split(), far.split());
+        let (from_near, to_near) = near.split();
+        let (from_far, to_far) = far.split();
         tokio::join!(
             forward.carry(from_near, to_far),
             back.carry(from_far, to_near)
@@ -185,9 +187,11 @@ mod tests {
         let line = Direction::default();
         let switch = line.is_cut.clone();
         line.delay.send_replace(Duration::from_millis(40));
-        let ((mut sender, from), (to, mut receiver)) = (duplex(READ_BYTES), duplex(READ_BYTES));
+        let (mut sender, from) = duplex(READ_BYTES);
+        let (to, mut receiver) = duplex(READ_BYTES);
         tokio::spawn(line.carry(from, to));
-        let (start, mut bytes) = (Instant::now(), vec![7; 4 * 1024 * 1024]);
+        let start = Instant::now();
+        let mut bytes = vec![7; 4 * 1024 * 1024];
         sender.write_all(&bytes).await.unwrap();
         receiver.read_exact(&mut bytes).await.unwrap();
         assert_eq!(start.elapsed(), Duration::from_millis(40));

@@ -35,7 +35,8 @@ impl Redis {
     pub fn at(directory: &Path, settings: &str) -> Result<Self> {
         std::fs::create_dir_all(directory)
             .with_context(|| format!("{} cannot be created", directory.display()))?;
-        let (address, is_sentinel) = (free_address()?, settings.contains("sentinel monitor"));
+        let address = free_address()?;
+        let is_sentinel = settings.contains("sentinel monitor");
         let persistence = if is_sentinel { "" } else { PERSISTENCE };
         let text = format!(
             "bind 127.0.0.1\nport {}\n{persistence}{settings}\n",
@@ -80,7 +81,8 @@ impl Redis {
         if self.process.is_some() {
             return self.signal(Signal::CONT);
         }
-        let (command, log) = (self.command(), self.directory.join("log"));
+        let command = self.command();
+        let log = self.directory.join("log");
         self.process
             .insert(Process::start(command, &log)?)
             .wait_until_listening(self.address, &log)

@@ -143,11 +143,9 @@ impl Slapd {
 
     /// The table `[domain.accounts.ldap]` for a client of all servers. More keys can follow.
     pub fn table(&self) -> String {
-        let (urls, password, ca) = (
-            self.urls(),
-            self.file("muster.password"),
-            self.file("ca.pem"),
-        );
+        let urls = self.urls();
+        let password = self.file("muster.password");
+        let ca = self.file("ca.pem");
         format!(
             "\n[domain.accounts.ldap]\nurls = {urls:?}\nbase = {BASE:?}\nbind_dn = {SERVICE_ACCOUNT:?}\n\
              password_file = {password:?}\nca_file = {ca:?}\n"
@@ -159,10 +157,8 @@ impl Slapd {
     /// # Errors
     /// OpenLDAP is not installed.
     pub fn command(&self, index: usize) -> io::Result<Command> {
-        let (file, urls) = (
-            format!("slapd-{index}.conf"),
-            [self.starttls_url(index), self.url(index)].join(" "),
-        );
+        let file = format!("slapd-{index}.conf");
+        let urls = [self.starttls_url(index), self.url(index)].join(" ");
         let mut command = self.program()?;
         command.args(["-d", "none", "-f", &file, "-h", &urls]);
         Ok(command)
@@ -305,7 +301,8 @@ impl Slapd {
 
     /// Writes a certificate for 127.0.0.1. The key of its certificate authority is not kept.
     fn write_certificates(&self) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-        let (authority_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
+        let authority_key = KeyPair::generate()?;
+        let key = KeyPair::generate()?;
         let mut authority = CertificateParams::new(Vec::new())?;
         authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         authority

@@ -68,10 +68,8 @@ impl Clients {
         let [waiting, waiting_known] = [(); 2].map(|()| {
             NetworkLimit::of_connections(Duration::ZERO, || count_excess("waiting_connections"))
         });
-        let (budget, needs_proxy_tls) = (
-            Budget::new(settings.rate_limited),
-            settings.needs_proxy_tls(),
-        );
+        let budget = Budget::new(settings.rate_limited);
+        let needs_proxy_tls = settings.needs_proxy_tls();
         Self {
             settings: settings.clone(),
             budget,

@@ -73,7 +73,8 @@ pub(super) async fn run(
         .conn_data::<Rc<Demand>>()
         .cloned()
         .unwrap_or_default();
-    let (holder, is_get) = (&demand.holder, request.method() == Method::GET);
+    let holder = &demand.holder;
+    let is_get = request.method() == Method::GET;
     holder.set_priority(Priority::Anonymous);
     if kind == BodyKind::File {
         // The transfer of a file is no login.
@@ -81,8 +82,10 @@ pub(super) async fn run(
     }
     let identified = clients.identify(request.head_mut(), holder);
     let body = RequestBody::attach(&mut request, kind, clients, demand.clone());
-    let (budget, head_bytes) = (&body.clients.budget, demand.take_bytes());
-    let (mut permit, mut memory) = (None, Memory::new());
+    let budget = &body.clients.budget;
+    let head_bytes = demand.take_bytes();
+    let mut permit = None;
+    let mut memory = Memory::new();
     let answer = async {
         permit = identified?;
         if [CONTENT_LENGTH, TRANSFER_ENCODING]
@@ -176,7 +179,8 @@ impl RequestBody {
         clients: Arc<Clients>,
         demand: Rc<Demand>,
     ) -> Rc<Self> {
-        let (payload, memory) = (request.take_payload(), RequestMemory::default());
+        let payload = request.take_payload();
+        let memory = RequestMemory::default();
         let length = match payload {
             Payload::None => Some(0),
             _ => header_text(request.headers(), CONTENT_LENGTH)
@@ -350,10 +354,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_evicted_request_gets_its_response_or_status_503_after_the_grace_period() {
-        let (proxies, tls) = (
-            vec!["10.0.0.1/32".parse().unwrap()],
-            Some(ListenerTls::Direct),
-        );
+        let proxies = vec!["10.0.0.1/32".parse().unwrap()];
+        let tls = Some(ListenerTls::Direct);
         let listener = Listener {
             kind: Kind::Http,
             tls,
@@ -371,7 +373,8 @@ mod tests {
             request
         };
         for (seconds, status) in [(1, 200), (3, 503)] {
-            let (clients, others) = (Arc::new(Clients::new(&listener)), PermitHolder::default());
+            let clients = Arc::new(Clients::new(&listener));
+            let others = PermitHolder::default();
             others.set_priority(Priority::Protected);
             let acquire = |network| {
                 clients

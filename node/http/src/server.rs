@@ -90,10 +90,8 @@ pub(super) fn tcp(
     clients: Arc<Clients>,
     content: Content,
 ) -> io::Result<Server> {
-    let (threads, connections_max) = (
-        clients.settings.threads,
-        clients.settings.connection_limit(),
-    );
+    let threads = clients.settings.threads;
+    let connections_max = clients.settings.connection_limit();
     let server = Server::build()
         .workers(threads)
         .max_concurrent_connections(connections_max.div_ceil(threads));
@@ -102,7 +100,8 @@ pub(super) fn tcp(
             .disable_signals()
             .shutdown_timeout(1)
             .listen("http", listener, move || {
-                let (clients, content) = (clients.clone(), content.clone());
+                let clients = clients.clone();
+                let content = content.clone();
                 fn_factory(move || Worker::start(clients.clone(), content.clone()))
             })?;
     Ok(server.run())
@@ -169,7 +168,8 @@ impl Worker {
             }));
         let http = Rc::new(http.new_service(()).await?);
         Ok(boxed::service(into_service(move |mut tcp: TcpStream| {
-            let (http, worker) = (http.clone(), worker.clone());
+            let http = http.clone();
+            let worker = worker.clone();
             async move {
                 let demand = Rc::<Demand>::default();
                 let holder = &demand.holder;
@@ -218,11 +218,9 @@ impl Worker {
                 .await?
                 .map(Some);
         };
-        let (queue, client, tcp) = (
-            system.admission_queue(),
-            (peer.ip(), &demand.holder),
-            tcp.into_std()?,
-        );
+        let queue = system.admission_queue();
+        let client = (peer.ip(), &demand.holder);
+        let tcp = tcp.into_std()?;
         let class = match queue.web_class(peer.ip()) {
             PeerClass::Web if is_known => PeerClass::Known,
             class => class,

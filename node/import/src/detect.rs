@@ -81,7 +81,8 @@ impl Findings {
             .iter()
             .any(|(name, kind)| kind.is_dir() && is_host(name));
         for (name, kind) in &entries {
-            let (path, text) = (directory.join(name), name.to_string_lossy());
+            let path = directory.join(name);
+            let text = name.to_string_lossy();
             if !kind.is_dir() {
                 if !["-wal", "-shm", "-journal", ".pid", ".sock"]
                     .iter()

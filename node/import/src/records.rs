@@ -141,7 +141,8 @@ impl Records {
 
     /// The further facts whose keys have this prefix.
     fn parts(&mut self, prefix: &[u8], owner: &Address) -> io::Result<Vec<Fact>> {
-        let (mut facts, mut bytes) = (Vec::new(), 0);
+        let mut facts = Vec::new();
+        let mut bytes = 0;
         while let Some((_, value)) = self.sorted.pop_within(prefix)? {
             self.progress.done += 1;
             bytes += value.len();

@@ -135,10 +135,8 @@ impl Source {
             }
             Format::EjabberdSql => {
                 for (database, domain) in databases {
-                    let (mut reader, place) = (
-                        ejabberd::sql::Reader::new(&domain, &directory),
-                        database.location.clone(),
-                    );
+                    let mut reader = ejabberd::sql::Reader::new(&domain, &directory);
+                    let place = database.location.clone();
                     database.read(&ejabberd::sql::TABLES, &mut out, &mut |row, out| {
                         reader.row(row, out);
                         Ok(())

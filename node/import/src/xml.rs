@@ -164,7 +164,8 @@ impl Element {
 
     /// The element of a start tag. Adds its declarations to the scope.
     pub fn open(name: &[u8], raw: &[u8], scope: &mut Scope) -> Parsed<Self> {
-        let (mut input, mut attributes) = (Cursor(raw.trim_ascii()), Vec::new());
+        let mut input = Cursor(raw.trim_ascii());
+        let mut attributes = Vec::new();
         while input.peek().is_some() {
             let key = checked_name(input.take_while(|byte| byte != b'=').trim_ascii())?;
             input.token("=").then(|| input.space()).ok_or(MALFORMED)?;

@@ -95,7 +95,8 @@ mod tests {
             site: None,
         };
         let http = |caller| {
-            let (method, uri) = ("POST".into(), "/".into());
+            let method = "POST".into();
+            let uri = "/".into();
             Call::Http(
                 origin(),
                 HttpCall {

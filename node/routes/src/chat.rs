@@ -105,7 +105,8 @@ impl Settings {
     /// The content security policy: the page reaches this listener, the other nodes and the
     /// uploaded files, and no other host.
     fn policy(&self) -> String {
-        let (files, nodes) = (self.files.join(" "), self.websockets.join(" "));
+        let files = self.files.join(" ");
+        let nodes = self.websockets.join(" ");
         format!(
             "default-src 'none'; script-src 'self' 'wasm-unsafe-eval'; style-src 'self' 'unsafe-inline'; \
              img-src 'self' data: blob: {files}; media-src 'self' data: blob: {files}; font-src 'self' data:; \

@@ -40,7 +40,8 @@ pub(super) async fn begin_session(
 
 /// The page whose script passes a device password to the chat.
 pub(super) fn open(language: Language, account: &BareJid, password: &str) -> HttpResponse {
-    let (account, password) = (escaped(account.as_str()), escaped(password));
+    let account = escaped(account.as_str());
+    let password = escaped(password);
     let text = language.text("The chat opens. It needs JavaScript.");
     let body = format!(
         "<p>{text}</p>\n\

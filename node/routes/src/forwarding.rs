@@ -338,7 +338,8 @@ impl Responder {
                 )
             }
             Call::Fingerprint(account, token) => {
-                let (token, found) = (parse(&token)?, system.providers().exists(&account).await);
+                let token = parse(&token)?;
+                let found = system.providers().exists(&account).await;
                 json!(
                     found
                         .map_err(|error| error.to_string())?

@@ -40,10 +40,8 @@ async fn find(
     system: &System,
     text: &str,
 ) -> Result<(Token, Invitation), HttpResponse> {
-    let (options, (text, name)) = (
-        &*system.options(),
-        text.split_once('@').unwrap_or((text, "")),
-    );
+    let options = &*system.options();
+    let (text, name) = text.split_once('@').unwrap_or((text, ""));
     let named = jid::BareJid::new(name)
         .ok()
         .and_then(|name| options.domain(name.as_str()));
@@ -263,10 +261,8 @@ fn welcome(
         "Your address is {address}.",
         &[("address", &bold(account.as_str()))],
     );
-    let (account, contact) = (
-        escaped(account.as_str()),
-        escaped(contact.map_or("", |jid| jid.as_str())),
-    );
+    let account = escaped(account.as_str());
+    let contact = escaped(contact.map_or("", |jid| jid.as_str()));
     let script = password.map(escaped).map(|password| {
         format!(
             "<script src=\"/chat/welcome.js\" data-jid=\"{account}\" data-password=\"{password}\" \

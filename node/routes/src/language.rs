@@ -166,7 +166,8 @@ impl Language {
             return format!("{} {reason}", self.error(state));
         }
 
-        let (mut parts, mut is_known) = (Vec::new(), false);
+        let mut parts = Vec::new();
+        let mut is_known = false;
         for sentence in text.splitn(SENTENCES_MAX, ". ") {
             let sentence = format!("{}.", sentence.strip_suffix('.').unwrap_or(sentence));
             let translated = self.error_sentence(&sentence);
@@ -234,7 +235,8 @@ fn fill(text: &str, values: &[(&str, &str)]) -> String {
 /// The values that make this sentence out of a text with placeholders. A value is one word, such as
 /// an address or a number.
 fn values_in<'a>(sentence: &'a str, text: &'a str) -> Option<Vec<(&'a str, &'a str)>> {
-    let (mut words, mut values) = (sentence.split(' '), Vec::new());
+    let mut words = sentence.split(' ');
+    let mut values = Vec::new();
     for expected in text.split(' ') {
         let word = words.next()?;
         match expected

@@ -216,7 +216,8 @@ async fn refuse_unknown_hosts(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
-    let (listener, head) = (request.app_data::<Data<HttpListener>>(), request.head());
+    let listener = request.app_data::<Data<HttpListener>>();
+    let head = request.head();
     let is_for_us = listener.is_some_and(|listener| {
         listener.allows_host(head) || listener.is_for_files(head) || listener.only_redirects()
     });

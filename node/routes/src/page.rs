@@ -156,7 +156,8 @@ pub(super) async fn start(
     else {
         return starting(&request);
     };
-    let (language, title) = (Language::of(&request), organisation(&domain));
+    let language = Language::of(&request);
+    let title = organisation(&domain);
     let lead = language.text("Messages and group chats, on your phone and your computer.");
     let mut body = format!("<h1>{title}</h1>\n<p class=\"lead\">{lead}</p>\n");
     body.extend(domain.unavailability().map(|text| alert(language, &text)));

@@ -126,12 +126,14 @@ pub(super) async fn set(
     if let Err(problem) = check(&system, &token.account, &filled.password) {
         return View::Refused(problem).respond(&request, &system);
     }
-    let (users, from) = (Users::of_node(&system), calling_site(&request));
+    let users = Users::of_node(&system);
+    let from = calling_site(&request);
     // The change has its own task. Otherwise a client that disconnects could stop it halfway,
     // before the audit log.
     let change = actix_rt::spawn(async move {
         let outcome = password_links::redeem(&users, &token, &filled.password).await;
-        let (account, confirmed) = (&token.account, matches!(outcome, Ok(true)));
+        let account = &token.account;
+        let confirmed = matches!(outcome, Ok(true));
         audit!(shared.options(), from, "password link", %account, confirmed, "use of a password link");
         outcome
     });

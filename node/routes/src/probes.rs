@@ -133,10 +133,8 @@ fn response(request: &[u8], shared: &Shared) -> String {
             .unwrap_or_default(),
     );
     let mut words = line.split(' ');
-    let (method, path) = (
-        words.next().unwrap_or_default(),
-        words.next().unwrap_or_default(),
-    );
+    let method = words.next().unwrap_or_default();
+    let path = words.next().unwrap_or_default();
     let (status, body) = match (method, path.split('?').next().unwrap_or_default()) {
         ("GET" | "HEAD", "/live") => health::liveness(shared),
         ("GET" | "HEAD", "/ready") => health::readiness(shared),
@@ -163,7 +161,8 @@ mod tests {
 
     #[test]
     fn a_flood_displaces_only_its_own_connections() {
-        let (probe, flood) = (IpAddr::from([192, 0, 2, 1]), IpAddr::from([192, 0, 2, 2]));
+        let probe = IpAddr::from([192, 0, 2, 1]);
+        let flood = IpAddr::from([192, 0, 2, 2]);
         let mut oldest_first = VecDeque::from([(probe, 0), (flood, 1), (flood, 2), (flood, 3)]);
         assert_eq!(
             [evict(&mut oldest_first), evict(&mut oldest_first)],

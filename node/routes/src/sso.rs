@@ -166,10 +166,8 @@ pub(super) fn page_domains(
     system: &System,
     named: Option<&str>,
 ) -> Vec<String> {
-    let (options, host) = (
-        &*system.options(),
-        listener::host_name(listener::host(request.head())),
-    );
+    let options = &*system.options();
+    let host = listener::host_name(listener::host(request.head()));
     let host = host
         .and_then(|host| options.domains.at_web_host(&host))
         .filter(|domain| domain.is_stored);

@@ -55,10 +55,8 @@ impl Shared {
         let stored_domains = Arc::new(StoredDomains::new(config, certificates.clone()));
         let mut admin = AdminState::default();
         admin.sessions.settings = Some(stored_domains.settings.clone());
-        let (settings, file) = (
-            stored_domains.settings.clone(),
-            config.admin.tokens_file.clone(),
-        );
+        let settings = stored_domains.settings.clone();
+        let file = config.admin.tokens_file.clone();
         let has_token = move |id: &str| {
             settings
                 .status()

@@ -240,10 +240,8 @@ pub async fn record_command(
         ("command", command),
         ("subject", subject),
     ];
-    let (mut queue, fields) = (
-        Queue::default(),
-        fields.map(|(name, it)| (name.to_owned(), it.to_owned())),
-    );
+    let mut queue = Queue::default();
+    let fields = fields.map(|(name, it)| (name.to_owned(), it.to_owned()));
     queue.push(muster_actors::now().0, &config.node.id, fields.into());
     let writes = queue
         .entries
@@ -254,7 +252,8 @@ pub async fn record_command(
 
 /// Stores new entries and removes old ones, as long as the node runs.
 pub fn start(system: &System) {
-    let (writer, expirer) = (system.clone(), system.clone());
+    let writer = system.clone();
+    let expirer = system.clone();
     system
         .tasks()
         .every("audit-log", Duration::from_millis(200), async move || {
@@ -296,7 +295,8 @@ async fn store_queue(
     options: &Options,
 ) -> Result<(), StoreError> {
     loop {
-        let (mut ids, mut writes) = (BTreeSet::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut ids = BTreeSet::new();
+        let mut writes = BTreeMap::<_, Vec<_>>::new();
         for entry in queue.lock().entries.iter().take(BATCH) {
             let partition = entry.partition(options);
             writes
@@ -327,7 +327,8 @@ async fn trim(store: &impl Store, partition: &str) -> Result<(), StoreError> {
     if AUDIT_LOG.count(partition).read(store).await? < ENTRIES_MAX + BATCH as u64 {
         return Ok(());
     }
-    let (mut shares, mut by_author) = (Shares::default(), BTreeMap::<_, Vec<_>>::new());
+    let mut shares = Shares::default();
+    let mut by_author = BTreeMap::<_, Vec<_>>::new();
     let mut pages = AUDIT_LOG.pages(partition, BATCH);
     while let Some(ids) = pages.next_names(store).await? {
         for id in ids {
@@ -374,17 +375,16 @@ pub async fn read(
     after: &str,
     limit: usize,
 ) -> Result<AuditPage, StoreError> {
-    let (search, mut page) = (
-        search.to_lowercase(),
-        AuditPage {
-            entries: vec![],
-            next: Some(after.to_owned()),
-        },
-    );
+    let search = search.to_lowercase();
+    let mut page = AuditPage {
+        entries: vec![],
+        next: Some(after.to_owned()),
+    };
     let batch = if search.is_empty() { limit + 1 } else { BATCH };
     for _ in 0..SEARCHED_BATCHES_MAX {
         let Some(after) = page.next.take() else { break };
-        let (mut ids, mut found) = (Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut found = Vec::new();
         for partition in PARTITIONS {
             let range = FieldRange {
                 after: after.clone(),
@@ -429,10 +429,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_author_displaces_only_its_own_entries_and_a_gap_is_reported() {
-        let (options, queue) = (
-            muster_proto::testing::options(),
-            Mutex::new(Queue::default()),
-        );
+        let options = muster_proto::testing::options();
+        let queue = Mutex::new(Queue::default());
         let store = AccountService::of_store(Arc::new(Memory::default()), options.clone(), None);
         let push = |at, who: &str| {
             queue
@@ -440,7 +438,8 @@ mod tests {
                 .push(at, "a", [("who".to_owned(), who.to_owned())].into())
         };
         let times = async |search: &str, limit| {
-            let (mut times, mut next) = (vec![], Some(String::new()));
+            let mut times = vec![];
+            let mut next = Some(String::new());
             while let Some(after) = next {
                 let page = read(&store, search, &after, limit).await.unwrap();
                 times.extend(page.entries.iter().map(|entry| entry.at));

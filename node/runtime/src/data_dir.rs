@@ -137,10 +137,8 @@ mod tests {
 
     #[test]
     fn a_running_node_has_only_the_ports_of_its_start() {
-        let (folder, text) = (
-            tempfile::tempdir().unwrap(),
-            "[node]\nid = 'a'\n[[domain]]\nname = 'capulet.lit'",
-        );
+        let folder = tempfile::tempdir().unwrap();
+        let text = "[node]\nid = 'a'\n[[domain]]\nname = 'capulet.lit'";
         let mut config = Config::parse(&folder.path().join("muster.toml"), text, &[]).unwrap();
         let listener = |port| Listener {
             address: ([127, 0, 0, 1], port).into(),

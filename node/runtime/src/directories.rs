@@ -117,8 +117,9 @@ impl Directories {
         system: System,
         domains: Arc<StoredDomains>,
     ) -> std::io::Result<Thread> {
-        let (thread, tasks, listing) =
-            (Thread(Arbiter::try_new()?), self.0.clone(), system.clone());
+        let thread = Thread(Arbiter::try_new()?);
+        let tasks = self.0.clone();
+        let listing = system.clone();
         let list = move || {
             self.update_metrics();
             configured(&listing, &domains)
@@ -236,7 +237,8 @@ impl Task {
 
     /// Each step runs one pass.
     fn passes(task: Arc<Assignment<Self>>, system: System) -> impl AsyncFnMut() -> Outcome {
-        let (mut kept, mut last_full_pass) = (None, Instant::now());
+        let mut kept = None;
+        let mut last_full_pass = Instant::now();
         let outage = Outage::of("synchronisation", &task.work.domain);
         async move || {
             let node = Responsible {
@@ -253,7 +255,8 @@ impl Task {
             let (mut synchroniser, directory) = kept
                 .take()
                 .unwrap_or_else(|| (Synchroniser::new(&task.domain, &task.settings), None));
-            let (requests, start) = (task.progress.lock().requests, Instant::now());
+            let requests = task.progress.lock().requests;
+            let start = Instant::now();
             if task.wants_full_pass.swap(false, Ordering::Relaxed)
                 || last_full_pass.elapsed() > FULL_INTERVAL
             {
@@ -287,7 +290,8 @@ impl Task {
 
     /// Logs the second failed pass in a row, and the next successful one.
     fn log_outcome(&self, outage: &Outage, report: &Report) {
-        let (domain, is_repeated) = (&self.domain, self.progress.lock().report.error.is_some());
+        let domain = &self.domain;
+        let is_repeated = self.progress.lock().report.error.is_some();
         if let Some(error) = &report.error {
             if is_repeated && !muster_actors::storage::has_outage() && outage.begins() {
                 tracing::warn!(
@@ -305,7 +309,8 @@ impl Task {
     /// before the next pass.
     fn finish_pass(&self, report: Report, requests: u64, duration: Duration) -> Duration {
         muster_directory_passes_total().increment(1);
-        let (mut progress, domain) = (self.progress.lock(), self.domain.as_str());
+        let mut progress = self.progress.lock();
+        let domain = self.domain.as_str();
         let before = std::mem::replace(&mut progress.report, report.clone());
         if report.is_behind {
             return Duration::ZERO;

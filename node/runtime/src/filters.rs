@@ -151,15 +151,13 @@ impl Filters {
     }
 
     async fn ask(self: Arc<Self>, identity: u64, question: Question) -> FilterAnswer {
-        let (
-            config,
-            Question {
-                filter,
-                rule,
-                owner,
-                message,
-            },
-        ) = (self.settings.config(), question);
+        let config = self.settings.config();
+        let Question {
+            filter,
+            rule,
+            owner,
+            message,
+        } = question;
         let Some(service) = config.filter(&filter, &owner).map(|it| self.service(it)) else {
             if self.missing.begins() {
                 tracing::warn!(
@@ -277,10 +275,8 @@ impl Service {
             "body": text_of(message),
             "xml": String::from_utf8_lossy(&xml),
         });
-        let (json, key) = (
-            json.to_string().into_bytes(),
-            signing_key(self.settings.secret_file.as_ref())?,
-        );
+        let json = json.to_string().into_bytes();
+        let key = signing_key(self.settings.secret_file.as_ref())?;
         let response = self
             .client
             .exchange(signed_post(&self.settings.url, &key, &id, &json), json)

@@ -235,10 +235,8 @@ pub async fn accept_all<A: AdmissionPolicy>(port: &mut Port, admission: A) {
         pending: PendingHeaders::default(),
         logged: None,
     };
-    let (address, outage) = (
-        port.address,
-        Outage::of("listener", port.address.to_string()),
-    );
+    let address = port.address;
+    let outage = Outage::of("listener", port.address.to_string());
     loop {
         while !acceptor.wants_connections() {
             let has_waiting = !acceptor.pending.is_empty();
@@ -451,8 +449,9 @@ mod tests {
     /// An open port for tests: its node, its address, and the admitted connections.
     async fn listening() -> (Rc<Node>, SocketAddr, UnboundedReceiver<TcpStream>) {
         let mut port = Port::reserve(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
-        let (node, address, (came, accepted)) =
-            (Rc::<Node>::default(), port.address(), unbounded_channel());
+        let node = Rc::<Node>::default();
+        let address = port.address();
+        let (came, accepted) = unbounded_channel();
         assert!(is_refused(address), "the node is starting");
         let policy = TestPolicy {
             node: node.clone(),

@@ -85,10 +85,8 @@ fn is_permitted(metadata: &Metadata<'_>) -> bool {
 
 /// Replaces the standard hook, which writes the text of a panic unescaped.
 fn log_panic(panic: &PanicHookInfo<'_>) {
-    let (thread, at) = (
-        std::thread::current(),
-        panic.location().map(tracing::field::display),
-    );
+    let thread = std::thread::current();
+    let at = panic.location().map(tracing::field::display);
     tracing::error!(target: "muster::panic", thread = thread.name(), at, why = panic.payload_as_str(), "a thread panicked");
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
@@ -160,11 +158,9 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, Self> for LineFormat
         mut out: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        let (node, level, target) = (
-            &self.node,
-            event.metadata().level(),
-            event.metadata().target(),
-        );
+        let node = &self.node;
+        let level = event.metadata().level();
+        let target = event.metadata().target();
         let fields = self.fields(
             event,
             if target == "muster::audit" {
@@ -173,16 +169,19 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, Self> for LineFormat
                 VALUE_CHARS_MAX
             },
         );
-        let (target, fields) = (fields.target.as_deref().unwrap_or(target), fields.text);
+        let target = fields.target.as_deref().unwrap_or(target);
+        let fields = fields.text;
         let span = cx.parent_span().and_then(|span| {
-            let (name, extensions) = (span.name(), span.extensions());
+            let name = span.name();
+            let extensions = span.extensions();
             let fields = extensions.get::<FormattedFields<Self>>()?;
             Some(match self.is_json {
                 true => format!(r#","span":{{"name":"{name}"{fields}}}"#),
                 false => format!("{name}{{{}}}: ", fields.trim_start()),
             })
         });
-        let (span, mut time) = (span.unwrap_or_default(), String::new());
+        let span = span.unwrap_or_default();
+        let mut time = String::new();
         SystemTime.format_time(&mut Writer::new(&mut time))?;
         if self.is_json {
             write!(
@@ -240,10 +239,8 @@ fn without_credentials(word: &str) -> [&str; 3] {
         return [word, "", ""];
     };
     // A password can contain `?`, and a query can contain `@`. Then nothing remains.
-    let (start, end) = (
-        rest.rfind('@').map_or(0, |at| at + 1),
-        rest.find('?').unwrap_or(rest.len()),
-    );
+    let start = rest.rfind('@').map_or(0, |at| at + 1);
+    let end = rest.find('?').unwrap_or(rest.len());
     [scheme, rest.get(start..end).unwrap_or_default(), space]
 }
 

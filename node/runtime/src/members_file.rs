@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn each_restart_begins_a_new_delay() {
-        let (mut down, start) = (DownMembers::default(), Instant::now());
+        let mut down = DownMembers::default();
+        let start = Instant::now();
         let mut overdue = |seconds, incarnation: Option<u64>| {
             let members = incarnation.map(|number| (id("a"), Incarnation(number)));
             down.update(members.into_iter(), start + Duration::from_secs(seconds))

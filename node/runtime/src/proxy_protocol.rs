@@ -293,7 +293,8 @@ mod tests {
         crate::listen::raise_descriptor_limit();
         let test = async {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let (mut pending, mut all) = (PendingHeaders::default(), Vec::new());
+            let mut pending = PendingHeaders::default();
+            let mut all = Vec::new();
             for _ in 0..=PENDING_MAX {
                 let (near, far) = connection(&listener).await;
                 pending.push(far, PROXY.parse().unwrap());

@@ -78,7 +78,8 @@ mod tests {
             DomainState::Suspended,
             DomainState::Removing,
         ] {
-            let (options, name) = (Options::default(), "a.test");
+            let options = Options::default();
+            let name = "a.test";
             options.domains.apply([(
                 name.to_owned(),
                 Some(Domain {

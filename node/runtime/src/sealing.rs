@@ -44,7 +44,8 @@ impl SealingKey {
         if secret.is_empty() {
             return Err(StoreError::Failed("the server secret is not loaded".into()));
         }
-        let (nonce, mut tag) = (rand::random::<[u8; NONCE_BYTES]>(), [0; TAG_BYTES]);
+        let nonce = rand::random::<[u8; NONCE_BYTES]>();
+        let mut tag = [0; TAG_BYTES];
         encrypt_aead(
             Cipher::aes_256_gcm(),
             &(self.derive)(&secret),
@@ -139,7 +140,8 @@ impl SealingKey {
     ) -> Result<usize, StoreError> {
         /// The number of concurrent queries.
         const PAGE_SIZE: usize = 128;
-        let (storage, mut outdated) = (system.storage(), 0);
+        let storage = system.storage();
+        let mut outdated = 0;
         for domain in system.options().domains.iter() {
             let mut range = FieldRange {
                 limit: PAGE_SIZE,

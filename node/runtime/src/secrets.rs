@@ -69,7 +69,8 @@ pub fn load_server_secret(config: &Config) -> Result<(), SetupError> {
 
 /// The same for a running node, which must keep the secret that has sealed its records.
 pub fn reload_server_secret(config: &Config) -> Result<ServerSecret, SetupError> {
-    let (secret, options) = (server_secret(config)?, &config.options);
+    let secret = server_secret(config)?;
+    let options = &config.options;
     if !secret
         .keys
         .contains(&Secret(options.server_secret.current()))

@@ -119,10 +119,8 @@ fn external(address: SocketAddr, certificate: Option<&(String, String)>) -> (boo
         Box::new(Tls(connect(address, certificate))),
         Default::default(),
     );
-    let (features, answer) = (
-        client.features("to='capulet.lit'"),
-        client.sasl("EXTERNAL", ""),
-    );
+    let features = client.features("to='capulet.lit'");
+    let answer = client.sasl("EXTERNAL", "");
     (features.contains("EXTERNAL"), answer.contains("<success"))
 }
 

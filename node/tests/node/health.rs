@@ -72,7 +72,8 @@ fn a_drained_node_refuses_connections_until_its_drain_is_cancelled() {
     );
     let running =
         start_node(Config::parse(&folder.path().join("muster.toml"), &text, &[]).unwrap());
-    let (system, runtime) = (running.system().unwrap(), actix_rt::System::new());
+    let system = running.system().unwrap();
+    let runtime = actix_rt::System::new();
     let connect = |kind| TcpStream::connect(running.addresses(kind)[0]);
     let answer = |mut connection: TcpStream, request: &str| {
         let mut heard = String::new();

@@ -8,11 +8,9 @@ use std::path::Path;
 fn every_metric_is_in_the_documentation() {
     let mut rows = BTreeMap::new();
     for metric in muster_metrics::all() {
-        let (name, unit, help) = (
-            metric.name,
-            metric.unit().as_str(),
-            metric.help.trim_end_matches('.'),
-        );
+        let name = metric.name;
+        let unit = metric.unit().as_str();
+        let help = metric.help.trim_end_matches('.');
         let kind = format!("{:?}", metric.kind).to_lowercase();
         let labels = metric
             .labels

@@ -165,7 +165,8 @@ fn users_of_a_directory_log_in_with_plain_and_exchange_messages() {
 #[test]
 #[ignore = "slow: make test-all"]
 fn an_unavailable_directory_causes_a_temporary_failure() {
-    let (data, directory) = (tempfile::tempdir().unwrap(), Arc::<Directory>::default());
+    let data = tempfile::tempdir().unwrap();
+    let directory = Arc::<Directory>::default();
     let node = start(data.path(), directory.clone());
     log_in(&node, "juliet");
     directory.is_unavailable.store(true, Ordering::SeqCst);

@@ -97,7 +97,8 @@ impl Jid {
         let room = |part: Option<&str>| part.map_or(0, |part| part.len() + 1);
         let mut text = String::with_capacity(room(local) + domain.len() + room(resource));
         let here = |text: &String| u16::try_from(text.len()).ok().and_then(NonZeroU16::new);
-        let (mut at, mut slash) = (None, None);
+        let mut at = None;
+        let mut slash = None;
         if let Some(local) = local {
             text.push_str(local);
             at = here(&text);
@@ -284,7 +285,8 @@ impl BareJid {
     /// # Errors
     /// One of them is not valid.
     pub fn of(name: &str, domain: &str) -> Result<Self, Error> {
-        let (name, domain) = (localpart::prepare(name)?, domainpart::prepare(domain)?);
+        let name = localpart::prepare(name)?;
+        let domain = domainpart::prepare(domain)?;
         Jid::join(Some(&name), &domain, None).map(Self)
     }
 

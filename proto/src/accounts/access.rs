@@ -57,10 +57,8 @@ impl Revocation {
         host: &impl AccountEnvironment,
         account: &BareJid,
     ) -> Result<bool, StoreError> {
-        let (domain, field) = (
-            account.domain().as_str(),
-            PendingOrder::Revoke(self.clone()).field(account),
-        );
+        let domain = account.domain().as_str();
+        let field = PendingOrder::Revoke(self.clone()).field(account);
         let Some(json) = ORDERS.raw().get(domain, &field).read(host).await? else {
             return Ok(false);
         };

@@ -113,7 +113,8 @@ pub(super) async fn delete_due(
     if host.options().holds_files() {
         return Ok(None);
     }
-    let (start, mut pages) = (host.clocks(), DISCARDED_FILES.pages(domain, PAGE_SIZE));
+    let start = host.clocks();
+    let mut pages = DISCARDED_FILES.pages(domain, PAGE_SIZE);
     let has_bucket = host
         .options()
         .upload

@@ -363,7 +363,8 @@ async fn complete_elsewhere(
     if !is_being_forgotten(host, address).await? {
         return Ok(());
     }
-    let (domain, field) = (address.domain().as_str(), elsewhere_field(address));
+    let domain = address.domain().as_str();
+    let field = elsewhere_field(address);
     let version = REMOVALS
         .get(domain, &field)
         .read(host)
@@ -449,7 +450,8 @@ async fn notify_all(
     lock: &Lock,
 ) -> Result<bool, AccountError> {
     let holder = |name: &String| name.split('\n').next().unwrap_or_default().to_owned();
-    let (mut pages, mut is_complete) = (index.pages(address, PAGE_SIZE), true);
+    let mut pages = index.pages(address, PAGE_SIZE);
+    let mut is_complete = true;
     while let Some(names) = pages.next_names(host).await? {
         if !host.has_cluster() {
             return Ok(false);

@@ -72,7 +72,8 @@ async fn send_items(host: &impl AccountEnvironment, account: &BareJid, lock: &Lo
     if Mark::select(account).read(host).await?.is_some() {
         return Ok(());
     }
-    let (domain, own_field) = (account.domain().as_str(), orders::contacts_field(account));
+    let domain = account.domain().as_str();
+    let own_field = orders::contacts_field(account);
     let generation = super::mirror::read(host, account)
         .await?
         .map(|found| found.generation);

@@ -174,7 +174,8 @@ pub fn writes(
             )
         }
         (Change::SetLogins(new, _), Some(stored)) => {
-            let (devices, subject) = (new.devices.clone(), new.subject.clone());
+            let devices = new.devices.clone();
+            let subject = new.subject.clone();
             (
                 to_json(&Credentials {
                     devices,

@@ -38,7 +38,8 @@ impl RetentionClock {
 
     /// Takes a regular reading of the clocks. The first reading is accepted.
     pub fn observe(&self, clocks: Clocks) {
-        let (has_jumped, mut readings) = (self.date(clocks) != clocks.date, self.0.lock());
+        let has_jumped = self.date(clocks) != clocks.date;
+        let mut readings = self.0.lock();
         if !has_jumped
             || readings
                 .jumped_at

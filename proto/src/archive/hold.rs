@@ -10,7 +10,8 @@ pub const HELD: &str = "This data is under a legal hold, so it cannot be removed
 impl Options {
     /// Whether a hold names this account or room, its host, or the domain of that host.
     pub fn is_held(&self, address: &BareJid) -> bool {
-        let (names, host) = (&self.legal_hold, address.domain().as_str());
+        let names = &self.legal_hold;
+        let host = address.domain().as_str();
         !names.is_empty()
             && (names.contains(address.as_str())
                 || names.contains(host)

@@ -47,7 +47,8 @@ fn element(ends: Option<[(String, Timestamp); 2]>) -> Element {
 
 /// The id and the time of the oldest or the newest message.
 fn end<M: Archiving>(machine: &M, newest: bool) -> Select<Option<(String, Timestamp)>> {
-    let (log, owner) = (M::log(), machine.archive_owner().clone());
+    let log = M::log();
+    let owner = machine.archive_owner().clone();
     log.page(
         &owner,
         Page {

@@ -200,7 +200,8 @@ impl ArchiveQuery {
         let time = |field: &Field| {
             datetime::parse(field.first()).ok_or_else(|| invalid_value(&field.var, field.first()))
         };
-        let (mut start, mut end) = (None, None);
+        let mut start = None;
+        let mut end = None;
         for field in form.fields.iter().filter(|field| !field.is_empty()) {
             match field.var.as_str() {
                 "FORM_TYPE" => {}
@@ -489,7 +490,8 @@ impl ArchiveQuery {
             limit,
             newest: self.backwards,
         };
-        let (log, owner) = (M::log(), &self.key.owner);
+        let log = M::log();
+        let owner = &self.key.owner;
         let query = match (&self.words, &self.with) {
             // Without the setting the store has no index, so a search of the API reads all entries.
             (Some(words), _) if step.options.archive_search => {
@@ -586,7 +588,8 @@ impl ArchiveQuery {
         if self.backwards {
             self.found.reverse();
         }
-        let (mut results, mut ids) = (vec![], vec![]);
+        let mut results = vec![];
+        let mut ids = vec![];
         for (id, xml) in std::mem::take(&mut self.found) {
             let entry = self.entry_for_reader(id, xml, machine, step);
             results.push(self.result(&entry));

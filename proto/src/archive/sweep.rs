@@ -65,10 +65,8 @@ pub async fn step(
     (name, kind): (&str, HostKind),
     visit_after: impl AsyncFnOnce(String) -> Result<Option<String>, StoreError>,
 ) -> Result<bool, StoreError> {
-    let (limits, now) = (
-        Limits::of_host(host.options(), name),
-        next_id(0, host.now()),
-    );
+    let limits = Limits::of_host(host.options(), name);
+    let now = next_id(0, host.now());
     if kind != HostKind::Users && (kind != HostKind::Rooms || !limits.is_any()) {
         return Ok(false);
     }
@@ -145,7 +143,8 @@ async fn examine(
     addresses: impl Iterator<Item = BareJid>,
     kind: HostKind,
 ) -> Result<(), StoreError> {
-    let (options, is_account) = (host.options(), kind == HostKind::Users);
+    let options = host.options();
+    let is_account = kind == HostKind::Users;
     let is_here = |address: &BareJid| {
         matches!(options.location(address), Location::Here) && !options.is_moving(address)
     };
@@ -182,7 +181,8 @@ async fn state_if_due(
     owner: &BareJid,
 ) -> Result<Option<(u64, StoredSize)>, StoreError> {
     let date = host.options().retention_clock.date(host.clocks());
-    let (limits, now) = (Limits::of(host.options(), owner), next_id(0, date));
+    let limits = Limits::of(host.options(), owner);
+    let now = next_id(0, date);
     let end = async |newest| {
         let size = log
             .size(

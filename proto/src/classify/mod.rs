@@ -304,10 +304,8 @@ impl Class<'_> {
     /// receipts do not count.
     #[inline]
     pub fn is_bounce(self) -> bool {
-        let (facts, signals) = (
-            self.stanza.facts,
-            Facts::CHAT_STATE | Facts::RECEIPT | Facts::MARKER,
-        );
+        let facts = self.stanza.facts;
+        let signals = Facts::CHAT_STATE | Facts::RECEIPT | Facts::MARKER;
         self.stanza.kind == Kind::Message(MessageType::Error)
             && facts.contains(Facts::ERROR)
             && self.stanza.to.as_ref().is_some_and(Jid::is_full)

@@ -179,7 +179,8 @@ fn from_stream(xml: &str) -> Stanza {
         "<stream:stream xmlns='jabber:client' xmlns:stream='{}'>{xml}",
         ns::STREAM
     );
-    let (mut reader, mut bytes) = (Reader::new(&Limits::DEFAULT), text.as_bytes());
+    let mut reader = Reader::new(&Limits::DEFAULT);
+    let mut bytes = text.as_bytes();
     loop {
         if let Event::Stanza(stanza) = reader.read(&mut bytes).unwrap().unwrap() {
             return stanza;
@@ -237,11 +238,9 @@ fn the_payload_alone_decides_the_class_and_its_treatment() {
 
 #[test]
 fn the_sender_and_the_type_decide_whether_a_phone_wakes() {
-    let (romeo, own, desk) = (
-        &format!("{ROOM}/Romeo"),
-        &format!("{ROOM}/Juliet"),
-        &format!("{JULIET}/desk"),
-    );
+    let romeo = &format!("{ROOM}/Romeo");
+    let own = &format!("{ROOM}/Juliet");
+    let desk = &format!("{JULIET}/desk");
     let carbon = |by: &str, side: &str, from: &str, children: &str| {
         let forwarded = format!(
             "<forwarded xmlns='{}'>{}</forwarded>",

@@ -67,7 +67,8 @@ impl Request {
 
     /// A request with the same head and without content. `None` if it had no sender.
     pub fn to_stanza(&self) -> Option<Stanza> {
-        let (from, to) = (Jid::new(&self.from).ok()?, Jid::new(&self.to).ok()?);
+        let from = Jid::new(&self.from).ok()?;
+        let to = Jid::new(&self.to).ok()?;
         Some(
             Stanza::iq(IqType::Get, &self.id, None)
                 .with_from(from)

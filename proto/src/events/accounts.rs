@@ -75,7 +75,8 @@ pub(super) fn on_event(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         _ => return,
     };
     if let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) {
-        let (sid, name) = (client.sid, client.jid.resource().as_str().to_owned());
+        let sid = client.sid;
+        let name = client.jid.resource().as_str().to_owned();
         sessions::announce(cx, kind, sid, &name);
     }
 }
@@ -93,7 +94,8 @@ pub fn on_received(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
         return;
     };
-    let (options, delivery) = (cx.step.env.options, cx.delivery);
+    let options = cx.step.env.options;
+    let delivery = cx.delivery;
     let filter = |it: &Receiver| {
         it.takes_received(stanza, options) && (it.journal_max.is_some() || !delivery.is_later_copy)
     };

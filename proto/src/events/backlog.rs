@@ -148,8 +148,8 @@ pub(super) fn is_author_full(
     options: &Options,
     filter: impl Fn(&Receiver) -> bool,
 ) -> bool {
-    let (Share { domain, account }, backlogs) =
-        (Share::of(room, options), options.event_backlogs.load());
+    let Share { domain, account } = Share::of(room, options);
+    let backlogs = options.event_backlogs.load();
     let mut full = options
         .receivers
         .iter()

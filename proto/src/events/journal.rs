@@ -81,10 +81,8 @@ impl Head {
         key: SigningKey,
         event: &mut Members,
     ) {
-        let (chain, number) = (
-            if self.number == 0 { id } else { self.chain },
-            self.number.saturating_add(1),
-        );
+        let chain = if self.number == 0 { id } else { self.chain };
+        let number = self.number.saturating_add(1);
         event.extend(members(
             json!({ "journal": journal, "chain": chain, "number": number, "previous": self.hash }),
         ));

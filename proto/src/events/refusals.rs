@@ -66,7 +66,8 @@ fn record<M: Machine>(
     owner: (&BareJid, &States),
     step: &mut Step<'_, M>,
 ) -> Option<FeatureChange> {
-    let (options, from) = (step.env.options, stanza.from.as_ref()?);
+    let options = step.env.options;
+    let from = stanza.from.as_ref()?;
     let rule = decision
         .refusing_rule(stanza)
         .filter(|_| !options.receivers.is_empty())?;

@@ -72,7 +72,8 @@ pub(super) fn announce(cx: &mut Cx<'_, '_>, kind: EventKind, sid: SessionId, cli
     if announced(cx).and_then(|all| all.get(&sid)) != session.as_ref() {
         let was_listed = announced(cx).is_some();
         cx.change::<AnnouncedSessions>(&(sid, session));
-        let (account, is_listed) = (&cx.session.address, announced(cx).is_some());
+        let account = &cx.session.address;
+        let is_listed = announced(cx).is_some();
         writes.extend((is_listed != was_listed).then(|| index_write(account, is_listed)));
         writes.push(cx.session.features.write(account, AnnouncedSessions::NAME));
     }

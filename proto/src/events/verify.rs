@@ -114,10 +114,8 @@ impl Verifier {
         let mut record = members(record);
         record.retain(|name, _| name != "hash" && name != "signature");
         // A chain begins with the number 1.
-        let (is_changed, hashes) = (
-            number == 0 || !is_signed || hash(&record) != own,
-            (before.hash, own, at),
-        );
+        let is_changed = number == 0 || !is_signed || hash(&record) != own;
+        let hashes = (before.hash, own, at);
         let differs = *self
             .chain(&address, chain)
             .records
@@ -197,7 +195,9 @@ impl Chain {
             true => format!("record {first} is missing"),
             false => format!("records {first} to {last} are missing"),
         };
-        let (mut problems, mut last, mut last_hash) = (vec![], self.start.number, &self.start.hash);
+        let mut problems = vec![];
+        let mut last = self.start.number;
+        let mut last_hash = &self.start.hash;
         if self.heads.iter().all(|head| head.number < last) && last > 0 {
             problems.push(format!(
                 "the stored head was lost or set back after record {last}"

@@ -142,10 +142,8 @@ impl<P: Protocol> ExternalDomain<P> {
         let Some(connection) = self.connection(sid) else {
             return vec![];
         };
-        let (mut number, mut relayed) = (
-            connection.queue.acked(),
-            connection.relayed.iter().peekable(),
-        );
+        let mut number = connection.queue.acked();
+        let mut relayed = connection.relayed.iter().peekable();
         let own = connection.queue.queue.iter().filter(|_| {
             number = number.wrapping_add(1);
             relayed.next_if(|it| it.0 == number).is_none()
@@ -240,11 +238,14 @@ fn is_share_full(queue: &SmQueue, bytes_max: usize, stanza: &Stanza, env: &Env<'
     let count_max = env.options.limits.resume_queue_max.saturating_mul(factor);
     let fills =
         |held: usize, all: usize, max: usize| held / SHARE_FACTOR >= max.saturating_sub(all).max(1);
-    let (length, bytes) = (queue.queue.len(), queue.bytes + stanza.bytes());
+    let length = queue.queue.len();
+    let bytes = queue.bytes + stanza.bytes();
     if !fills(length, length, count_max) && !fills(bytes, bytes, bytes_max) {
         return false;
     }
-    let (mut count, mut own_count, mut own_bytes) = (0, 0, 0);
+    let mut count = 0;
+    let mut own_count = 0;
+    let mut own_bytes = 0;
     for queued in queue.queue.iter().map(|it| &it.stanza) {
         let counts = usize::from(queue.is_attached() || !matches!(queued.kind, Kind::Presence(_)));
         count += counts;

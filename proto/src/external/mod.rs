@@ -256,7 +256,8 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
         match change {
             Change::Added(sid, socket, state) => {
                 self.sid_last = sid;
-                let (queue, relayed) = (SmQueue::default(), VecDeque::new());
+                let queue = SmQueue::default();
+                let relayed = VecDeque::new();
                 self.connections.push(Connection {
                     sid,
                     socket,

@@ -98,7 +98,8 @@ impl<'a, H: AccountEnvironment> Operation<'a, H> {
         members: &[&Member],
         changes: &mut MemberChanges,
     ) -> Result<(), GroupError> {
-        let (host, owner) = (self.host, self.id.to_string());
+        let host = self.host;
+        let owner = self.id.to_string();
         let addresses = members.iter().map(|member| &member.address);
         let known =
             BTreeMap::from_iter(GROUP_MEMBERS.get_many(&owner, addresses).read(host).await?);
@@ -234,7 +235,8 @@ async fn missing_accounts(
     addresses: &[&BareJid],
 ) -> Result<Vec<BareJid>, StoreError> {
     let listed = ACCOUNTS.get_many(domain, addresses).read(host).await?;
-    let (listed, mut missing) = (BTreeMap::from_iter(listed), vec![]);
+    let listed = BTreeMap::from_iter(listed);
+    let mut missing = vec![];
     for address in addresses
         .iter()
         .copied()
@@ -437,7 +439,8 @@ pub async fn change_members(
 ) -> Result<MemberChanges, GroupError> {
     require_primary(host)?;
     stored::get(host, id).await?.ok_or(GroupError::Unknown)?;
-    let (mut operation, mut changes) = (Operation::new(host, id), MemberChanges::default());
+    let mut operation = Operation::new(host, id);
+    let mut changes = MemberChanges::default();
     let add: BTreeMap<_, _> = add.iter().map(|member| (&member.address, member)).collect();
     let remove: Vec<_> = remove
         .iter()

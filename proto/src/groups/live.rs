@@ -224,7 +224,8 @@ impl LiveGroups {
 
     /// The rooms that groups grant to an account, up to the limit of its list.
     pub fn rooms_of(&self, account: &BareJid) -> BTreeSet<BareJid> {
-        let (table, mut rooms) = (self.0.table.read(), BTreeSet::new());
+        let table = self.0.table.read();
+        let mut rooms = BTreeSet::new();
         for room in table
             .groups_of(account)
             .flat_map(|loaded| &loaded.group.rooms)
@@ -294,7 +295,8 @@ impl LiveGroups {
         after: &str,
         limit: usize,
     ) -> Vec<(String, Group, usize)> {
-        let (table, text) = (self.0.table.read(), text.to_lowercase());
+        let table = self.0.table.read();
+        let text = text.to_lowercase();
         let following = (Bound::Excluded(after), Bound::Unbounded);
         let groups = table
             .domains

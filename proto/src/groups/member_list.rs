@@ -144,10 +144,8 @@ impl MemberList {
     }
 
     fn compare(&self, old: &Self) -> Vec<BareJid> {
-        let (mut new, mut old) = (
-            self.members().iter().peekable(),
-            old.members().iter().peekable(),
-        );
+        let mut new = self.members().iter().peekable();
+        let mut old = old.members().iter().peekable();
         let mut addresses = vec![];
         loop {
             let order = match (new.peek(), old.peek()) {
@@ -156,10 +154,8 @@ impl MemberList {
                 (None, Some(_)) => Ordering::Greater,
                 (Some(new), Some(old)) => new.address.cmp(&old.address),
             };
-            let (new, old) = (
-                new.next_if(|_| order.is_le()),
-                old.next_if(|_| order.is_ge()),
-            );
+            let new = new.next_if(|_| order.is_le());
+            let old = old.next_if(|_| order.is_ge());
             addresses.extend(
                 new.or(old)
                     .filter(|_| new != old)

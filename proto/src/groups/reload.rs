@@ -67,7 +67,8 @@ async fn read(
 }
 
 fn set(host: &impl AccountEnvironment, id: &GroupId, new: Option<Loaded>, affected: &mut Affected) {
-    let (options, before) = (host.options(), host.options().generation());
+    let options = host.options();
+    let before = host.options().generation();
     options.groups.set(id, new, affected);
     let owner = options
         .rules

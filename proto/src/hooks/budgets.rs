@@ -19,10 +19,8 @@ impl Budgets {
     /// Takes one token from the bucket of this name, if it has one.
     pub fn take(&mut self, name: &'static str, rate: &Rate, now: ClusterTime) -> bool {
         let bucket = self.buckets.entry(name).or_default();
-        let (is_taken, full_at) = (
-            bucket.take(1, rate, Duration::from_millis(now.0)),
-            bucket.full_at(),
-        );
+        let is_taken = bucket.take(1, rate, Duration::from_millis(now.0));
+        let full_at = bucket.full_at();
         self.keep_until(full_at);
         is_taken
     }

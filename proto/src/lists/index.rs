@@ -204,7 +204,8 @@ async fn update_page(
     list: &Key,
     mut addresses: BTreeSet<String>,
 ) -> Result<(), StoreError> {
-    let (mut written, none) = (Terms::new(), BTreeSet::new());
+    let mut written = Terms::new();
+    let none = BTreeSet::new();
     for _ in 0..ROUNDS_MAX {
         let indexed = Terms::from_iter(
             LIST_ENTRIES

@@ -111,13 +111,11 @@ impl Search {
 
     /// Reads the reply of one site, or the united replies of several.
     pub fn matches(&self, reply: Reply) -> Matches {
-        let (mut matches, mut cuts) = (
-            Matches {
-                is_whole: true,
-                ..Matches::default()
-            },
-            vec![],
-        );
+        let mut matches = Matches {
+            is_whole: true,
+            ..Matches::default()
+        };
+        let mut cuts = vec![];
         let Reply::Map(fields) = reply else {
             return matches;
         };
@@ -312,10 +310,8 @@ impl<S: Store> Scan<'_, S> {
     }
 
     async fn use_index(&mut self) -> Result<(), StoreError> {
-        let (conditions, is_of_users) = (
-            self.search.conditions(),
-            matches!(self.search.filter, Filter::Users(_)),
-        );
+        let conditions = self.search.conditions();
+        let is_of_users = matches!(self.search.filter, Filter::Users(_));
         for limit in [CANDIDATES_FIRST, CANDIDATES_MAX] {
             let mut first = None;
             for condition in &conditions {
@@ -412,14 +408,16 @@ impl<S: Store> Scan<'_, S> {
     /// Checks all indexed entries that follow the cursor, until the page is full or the limit of
     /// candidates is reached.
     async fn read_in_order(&mut self) -> Result<(), StoreError> {
-        let (search, by_occupants) = (self.search, self.search.by_occupants().is_some());
+        let search = self.search;
+        let by_occupants = self.search.by_occupants().is_some();
         let (map, prefix) = if by_occupants {
             (LIST_TERMS.table, RANK)
         } else {
             (LIST_ENTRIES.table, "")
         };
-        let (mut after, mut limit, mut checked) =
-            (search.after.clone(), search.limit.min(CANDIDATES_MAX), 0);
+        let mut after = search.after.clone();
+        let mut limit = search.limit.min(CANDIDATES_MAX);
+        let mut checked = 0;
         if let Some(filter) = search
             .by_occupants()
             .filter(|it| search.is_backwards && it.occupants_min > 0)

@@ -145,7 +145,8 @@ fn the_pages_of_an_index_have_the_matches_of_the_whole_list() {
 
 #[test]
 fn a_page_ends_where_one_site_has_reached_its_limit() {
-    let (mut long, mut short) = (MemoryStore::default(), MemoryStore::default());
+    let mut long = MemoryStore::default();
+    let mut short = MemoryStore::default();
     for number in 0..10_100 {
         let name = if number % 2 == 0 { "even" } else { "odd" };
         long.persist(&[room(&format!("r{number:05}@c"), name, true)]);
@@ -155,7 +156,8 @@ fn a_page_ends_where_one_site_has_reached_its_limit() {
         room("r06000@c", "even odd", true),
     ]);
     short.persist(&[room("z@c", "even odd", true)]);
-    let (long, mut search) = (indexed(long), search("even odd", 0, false));
+    let long = indexed(long);
+    let mut search = search("even odd", 0, false);
     let mut page = || {
         let Matches {
             entries, is_cut, ..
@@ -193,7 +195,8 @@ fn a_check_finds_the_changes_that_no_node_has_applied() {
         room("r00002@c", "Renamed", true),
         Write::RemoveField(rooms(), "r01099@c".into()),
     ];
-    let (mut old, mut new) = (indexed(store_with(0..1_100)), store_with(0..1_100));
+    let mut old = indexed(store_with(0..1_100));
+    let mut new = store_with(0..1_100);
     old.persist(&changes);
     new.persist(&changes);
     let shown = at_sites(&[&old], &search("rare", 0, false)).entries;
@@ -236,7 +239,8 @@ impl ListWriter for Overtaken {
 
 #[test]
 fn an_update_that_another_node_overtakes_leaves_a_correct_index() {
-    let (mut store, mut expected) = (indexed(store_with(0..1_100)), store_with(0..1_100));
+    let mut store = indexed(store_with(0..1_100));
+    let mut expected = store_with(0..1_100);
     store.persist(&[room("r00002@c", "Small hall", true)]);
     let newer = room("r00002@c", "Great house", true);
     expected.persist(std::slice::from_ref(&newer));
@@ -252,10 +256,8 @@ fn an_update_that_another_node_overtakes_leaves_a_correct_index() {
 
 #[test]
 fn a_long_list_has_the_number_of_its_last_count() {
-    let (mut store, list) = (
-        MemoryStore::default(),
-        crate::accounts::stored::ACCOUNTS.key("x"),
-    );
+    let mut store = MemoryStore::default();
+    let list = crate::accounts::stored::ACCOUNTS.key("x");
     let account = |number: u64| Write::SetField(list.clone(), number.to_string(), vec![]);
     store.persist(&Vec::from_iter((0..10_001).map(account)));
     store.check_list(&list, NOW).unwrap();

@@ -129,7 +129,8 @@ impl<M: Machine> Step<'_, M> {
         waits: u8,
         then: Then<M, Outcome>,
     ) {
-        let (address, attempt) = (account.clone(), operation.clone());
+        let address = account.clone();
+        let attempt = operation.clone();
         let ask = |to| Ask::Operate(address, attempt, to);
         self.ask(ask, move |machine, outcome: Outcome, step| {
             match (&operation, outcome) {

@@ -279,7 +279,8 @@ impl<M: Machine> Step<'_, M> {
     }
 
     fn enter(&mut self, request: RunningRequest, owns_continuations: bool) -> OuterWork {
-        let (first_effect, random) = (self.out.effects.len(), self.env.random);
+        let first_effect = self.out.effects.len();
+        let random = self.env.random;
         let progress = request.0.lock();
         let was_repeating = progress.run == Run::Repeating;
         self.env.random = progress
@@ -427,7 +428,8 @@ impl<M: Machine> Step<'_, M> {
             }
         }
         for (record, entry) in requests {
-            let (stanza, _guard) = (record.stanza.clone(), guard(&record.stanza));
+            let stanza = record.stanza.clone();
+            let _guard = guard(&record.stanza);
             let run = if record.first_write.is_some() {
                 Run::Repeating
             } else {

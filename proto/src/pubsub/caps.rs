@@ -135,7 +135,8 @@ fn hashed_text(query: &Element) -> Option<String> {
             ]
             .map(Option::unwrap_or_default)
         });
-    let (identities, features) = (Vec::from_iter(identities), Vec::from_iter(features(query)));
+    let identities = Vec::from_iter(identities);
+    let features = Vec::from_iter(features(query));
     let forms = query
         .children()
         .filter(|child| child.is("x", ns::DATA))

@@ -367,7 +367,8 @@ impl Config {
     /// Sets one field; `false` if the server does not know it. A field without a value
     /// clears a text or a list.
     fn set(&mut self, field: &Field, form: &Form) -> Result<bool, StanzaError> {
-        let (var, name) = (field.var.as_str(), field.var.trim_start_matches("pubsub#"));
+        let var = field.var.as_str();
+        let name = field.var.trim_start_matches("pubsub#");
         if field.values.len() > VALUES_MAX
             || field
                 .values

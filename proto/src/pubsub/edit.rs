@@ -103,7 +103,8 @@ pub fn edit<C: NodeContainer>(
     edit: Edit,
     then: impl FnOnce(&mut C, Result<(), StanzaError>, &mut Step<'_, C>) + Send + 'static,
 ) {
-    let (none, now) = (Nodes::default(), cx.step.date.0);
+    let none = Nodes::default();
+    let now = cx.step.date.0;
     let nodes = cx.session.nodes().unwrap_or(&none);
     let known = nodes.get(&edit.node);
     let new = Node {

@@ -84,7 +84,8 @@ pub(super) fn read<C: NodeContainer>(
         items,
         move |_, found, step| match found {
             Ok(found) => {
-                let (pubsub, mut inner) = (el("pubsub", ns::PUBSUB), Vec::new());
+                let pubsub = el("pubsub", ns::PUBSUB);
+                let mut inner = Vec::new();
                 writer::enclosing(&pubsub, ns::CLIENT, &mut inner, |inherited, inner| {
                     writer::list(
                         &el("items", ns::PUBSUB).with("node", name),
@@ -196,7 +197,8 @@ fn page(
 
 /// Whether the next item fits into an answer with at most this number of items and bytes.
 fn fits_page(max: usize, bytes_max: usize) -> impl FnMut(&&Item) -> bool {
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     move |item| {
         (count, bytes) = (count + 1, bytes + item.bytes);
         count <= max && (count == 1 || bytes <= bytes_max)

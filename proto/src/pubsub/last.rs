@@ -98,7 +98,8 @@ fn delay(cx: &mut Cx<'_, '_>, to: &Jid, basis: Basis, names: Vec<String>, wait: 
         names: names.into_iter().collect(),
         due,
     };
-    let (all, contact) = (delayed(cx.session), to.to_bare());
+    let all = delayed(cx.session);
+    let contact = to.to_bare();
     let same = all.iter().position(|it| it.to == *to && it.basis == basis);
     new.names.extend(
         same.into_iter()
@@ -301,7 +302,9 @@ fn send<C: NodeContainer>(
     basis: Basis,
     step: &mut Step<'_, C>,
 ) {
-    let (mut events, mut stored, mut bytes) = (vec![], vec![], 0);
+    let mut events = vec![];
+    let mut stored = vec![];
+    let mut bytes = 0;
     for name in &names {
         let Some((node, item)) = sendable_item(session, name, to, step) else {
             continue;

@@ -451,10 +451,8 @@ impl NodeContainer for PubsubNode {
 
     fn change_node(&mut self, change: &Change, step: &mut Step<'_, Self>) -> Vec<Write> {
         let users = index::affected_users(self.node(&change.node), change);
-        let (before, named) = (
-            self.entries(&users, step.options),
-            change.named_subscribers(),
-        );
+        let before = self.entries(&users, step.options);
+        let named = change.named_subscribers();
         let mut origins = self.transient.origins.take().unwrap_or_default();
         let options = step.options;
         let mut count = |node: Option<&Node>, is_added: bool| {
@@ -490,11 +488,10 @@ impl NodeContainer for PubsubNode {
 
     fn charge_events(&mut self, by: &BareJid, bytes: usize, step: &mut Step<'_, Self>) -> bool {
         self.on_timer(step);
-        let (events, origin) = (&mut self.transient.events, step.options.quota_key(by));
-        let (rate, now) = (
-            event_rate(&step.options.limits),
-            Duration::from_millis(step.now.0),
-        );
+        let events = &mut self.transient.events;
+        let origin = step.options.quota_key(by);
+        let rate = event_rate(&step.options.limits);
+        let now = Duration::from_millis(step.now.0);
         let has_bucket = events.len() < ORIGINS_MAX || events.contains_key(origin);
         if has_bucket
             && events

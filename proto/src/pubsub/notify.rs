@@ -186,7 +186,8 @@ impl Notifications {
         if events.is_empty() || is_superseded(name, cx.step) {
             return Self::default();
         }
-        let (session, env) = (&*cx.session, &cx.step.env);
+        let session = &*cx.session;
+        let env = &cx.step.env;
         let may_see = |reader: &Jid| may_be_notified(session, env, node, reader);
         // A subscriber may have lost access since it subscribed.
         let subscribers = node.subscribers.iter().filter(|(jid, state)| {

@@ -40,7 +40,8 @@ fn subscription<'a, C: NodeContainer>(
     iq: &Stanza,
     request: &Element,
 ) -> Result<(String, jid::Jid, &'a Node), StanzaError> {
-    let (name, jid) = (name_attribute(request, "node")?, subscriber(iq, request)?);
+    let name = name_attribute(request, "node")?;
+    let jid = subscriber(iq, request)?;
     let node = cx.session.node(&name).ok_or_else(|| not_found(&name))?;
     match node.subscribers.contains_key(&jid) {
         true => Ok((name, jid, node)),

@@ -106,15 +106,14 @@ fn subscription_page<C: NodeContainer>(
     let cursor = cursor
         .map(|id| Jid::stored(&id).map_err(|_| Condition::ItemNotFound))
         .transpose()?;
-    let (cursor, is_backwards) = (
-        cursor.map_or(Bound::Unbounded, Bound::Excluded),
-        text("before").is_some(),
-    );
+    let cursor = cursor.map_or(Bound::Unbounded, Bound::Excluded);
+    let is_backwards = text("before").is_some();
     let following: Box<dyn Iterator<Item = _>> = match is_backwards {
         true => Box::new(node.subscribers.range((Bound::Unbounded, cursor)).rev()),
         false => Box::new(node.subscribers.range((cursor, Bound::Unbounded))),
     };
-    let (mut bytes, bytes_max) = (0, page_bytes_max(sender(iq)?, cx.step));
+    let mut bytes = 0;
+    let bytes_max = page_bytes_max(sender(iq)?, cx.step);
     let fits = |(jid, _): &(&Jid, _)| {
         bytes += SUBSCRIPTION_TAG_BYTES + name.len() + jid.as_str().len();
         bytes <= bytes_max

@@ -96,7 +96,8 @@ pub(super) fn fits_others<C: NodeContainer>(
     let Some(all) = cx.session.nodes() else {
         return Ok(());
     };
-    let (options, creator) = (cx.step.options, node.config.creator.as_ref());
+    let options = cx.step.options;
+    let creator = node.config.creator.as_ref();
     let is_of_administrator = creator.is_some_and(|creator| {
         options.is_administrator(creator, cx.session.address().domain().as_str())
     });
@@ -127,7 +128,8 @@ pub(super) fn fits_others<C: NodeContainer>(
                 (sum.0 + memory, sum.1 + stored)
             })
     };
-    let (used, is_stranger) = (used_by(cx, creator), is_stranger(cx, node, user));
+    let used = used_by(cx, creator);
+    let is_stranger = is_stranger(cx, node, user);
     let used = (used.others_memory, used.others_stored);
     let text = match () {
         () if exceeds(used, if is_stranger { 4 } else { 6 }) => {

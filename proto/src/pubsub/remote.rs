@@ -247,7 +247,8 @@ pub fn observe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 }
 
 fn available(cx: &mut Cx<'_, '_>, from: &Jid, presence: &Stanza) {
-    let (contact, now) = (from.to_bare(), cx.step.now.0);
+    let contact = from.to_bare();
+    let now = cx.step.now.0;
     if !is_contact(cx.session, &contact) {
         return;
     }
@@ -292,7 +293,8 @@ fn available(cx: &mut Cx<'_, '_>, from: &Jid, presence: &Stanza) {
 
 /// A contact has probed the account, because one of its clients has come online.
 pub(super) fn probed(cx: &mut Cx<'_, '_>, from: &Jid) {
-    let (contact, now) = (from.to_bare(), cx.step.now.0);
+    let contact = from.to_bare();
+    let now = cx.step.now.0;
     let is_old = |client: &Client| now.saturating_sub(client.since) >= LOGIN_MILLIS;
     if from.is_bare() {
         for (jid, client) in clients_of(cx.session, &contact)
@@ -409,7 +411,8 @@ fn use_list(cx: &mut Cx<'_, '_>, jid: &Jid, client: Client, list: String, nodes:
             ..client
         }),
     );
-    let (contact, now) = (jid.to_bare(), cx.step.now.0);
+    let contact = jid.to_bare();
+    let now = cx.step.now.0;
     let approval = cx
         .session
         .transient()
@@ -489,14 +492,13 @@ fn send_queries(cx: &mut Cx<'_, '_>) {
             .value::<Queries>()
             .open
             .push(jid.clone());
-        let (caps, sent) = (
-            Caps {
-                id: client.caps,
-                node,
-            },
-            cx.step.now,
-        );
-        let (to, query) = (jid.clone(), caps.query());
+        let caps = Caps {
+            id: client.caps,
+            node,
+        };
+        let sent = cx.step.now;
+        let to = jid.clone();
+        let query = caps.query();
         cx.session.request(
             IqType::Get,
             to,

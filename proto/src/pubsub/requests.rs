@@ -118,10 +118,8 @@ fn create<C: NodeContainer>(
     pubsub: &Element,
     request: &Element,
 ) -> Result<IqAnswer, StanzaError> {
-    let (random, is_unnamed) = (
-        format!("{:016x}", cx.step.random),
-        request.attr("node").is_none_or(str::is_empty),
-    );
+    let random = format!("{:016x}", cx.step.random);
+    let is_unnamed = request.attr("node").is_none_or(str::is_empty);
     let node = if is_unnamed {
         random.clone()
     } else {
@@ -150,14 +148,12 @@ fn create<C: NodeContainer>(
     )?;
     let created =
         el("pubsub", ns::PUBSUB).child(el("create", ns::PUBSUB).with("node", node.clone()));
-    let (change, iq) = (
-        Change {
-            node,
-            config: Some(config),
-            ..Change::default()
-        },
-        iq.clone(),
-    );
+    let change = Change {
+        node,
+        config: Some(config),
+        ..Change::default()
+    };
+    let iq = iq.clone();
     save(cx, change, vec![], move |_, saved, step| match saved {
         Ok(()) => step.route(iq.result(is_instant.then_some(&created))),
         Err(error) => step.refuse(&iq, error),
@@ -270,12 +266,10 @@ fn retract<C: NodeContainer>(
     request: &Element,
 ) -> Result<IqAnswer, StanzaError> {
     let name = name_attribute(request, "node")?;
-    let (from, items) = (
-        sender(iq)?,
-        request
-            .children()
-            .filter(|item| item.is("item", ns::PUBSUB)),
-    );
+    let from = sender(iq)?;
+    let items = request
+        .children()
+        .filter(|item| item.is("item", ns::PUBSUB));
     let ids: Vec<_> = items
         .filter_map(|item| item.attr("id"))
         .map(ToOwned::to_owned)

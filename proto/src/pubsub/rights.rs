@@ -37,7 +37,8 @@ fn is_implicit_owner<C: NodeContainer>(
 ) -> bool {
     match session.is_service() {
         true => {
-            let (options, service) = (env.options, session.address().domain().as_str());
+            let options = env.options;
+            let service = session.address().domain().as_str();
             node.config.creator.as_ref() == Some(&user.account)
                 || options.administers(user, service)
                 // The server deletes the nodes of a removed domain.
@@ -183,7 +184,8 @@ pub(super) fn audit_role<C: NodeContainer>(
             .administers(&user, service.domain().as_str())
         && may_read(cx.session, cx.step, node, &user.account).is_err()
     {
-        let (kind, payload) = (iq.kind.type_name().unwrap_or_default(), iq.children());
+        let kind = iq.kind.type_name().unwrap_or_default();
+        let payload = iq.children();
         let action = payload
             .first()
             .and_then(|it| it.children().next())

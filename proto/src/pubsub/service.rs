@@ -43,10 +43,8 @@ pub fn answer(cx: &mut Cx<'_, '_, impl Machine>, iq: &Stanza) -> Result<IqAnswer
         .into_iter()
         .next()
         .ok_or(Condition::BadRequest)?;
-    let (service, user) = (
-        iq.to.as_ref().ok_or(Condition::BadRequest)?.to_domain(),
-        sender(iq)?.to_bare(),
-    );
+    let service = iq.to.as_ref().ok_or(Condition::BadRequest)?.to_domain();
+    let user = sender(iq)?.to_bare();
     let request = payload
         .children()
         .next()
@@ -117,10 +115,8 @@ pub(super) fn apply_rules(
     let (Some(_), Some(payload), [child]) = (&iq.id, &iq.payload, &children[..]) else {
         return Err(Condition::BadRequest.into());
     };
-    let (is_set, node) = (
-        iq.kind == Kind::Iq(IqType::Set),
-        child.attr("node").filter(|node| !node.is_empty()),
-    );
+    let is_set = iq.kind == Kind::Iq(IqType::Set);
+    let node = child.attr("node").filter(|node| !node.is_empty());
     let query = match (is_set, &*payload.ns, child.name(), node) {
         (false, ns::PUBSUB, "pubsub", _) => return requests::read(cx, iq),
         (true, ns::PUBSUB, "pubsub", _) => return requests::write(cx, iq),
@@ -129,10 +125,8 @@ pub(super) fn apply_rules(
         (false, ns::DISCO_INFO, "query", Some(node)) => discovery::info(cx, iq, node)?,
         (false, ns::DISCO_ITEMS, "query", Some(node)) => discovery::items_of(cx, iq, node)?,
         (false, ns::DISCO_ITEMS, "query", None) => {
-            let (service, visible) = (
-                iq.to.as_ref().map_or("", |to| to.domain().as_str()),
-                discovery::visible(cx, iq),
-            );
+            let service = iq.to.as_ref().map_or("", |to| to.domain().as_str());
+            let visible = discovery::visible(cx, iq);
             disco::items(
                 None,
                 visible
@@ -175,7 +169,8 @@ pub(crate) fn forget_sender(presence: Stanza, retries: u32, step: &mut Step<'_, 
     let (Some(from), Some(to)) = (&presence.from, &presence.to) else {
         return;
     };
-    let (user, service) = (from.to_bare(), to.to_domain());
+    let user = from.to_bare();
+    let service = to.to_domain();
     step.query(
         PUBSUB_MEMBERSHIPS.all_names(&user),
         move |_, reply, step| {
@@ -249,12 +244,12 @@ impl NodeListRequest {
         memberships: Vec<(BareJid, Membership)>,
         step: &mut Step<'_, impl Machine>,
     ) {
-        let (mut listings, mut memberships) = (
-            BTreeMap::from_iter(listings),
-            BTreeMap::from_iter(memberships),
-        );
+        let mut listings = BTreeMap::from_iter(listings);
+        let mut memberships = BTreeMap::from_iter(memberships);
         let mut view = PubsubNode::new(self.service.clone());
-        let (mut page, mut bytes, bytes_max) = (vec![], 0, page_bytes_max(&self.user, step));
+        let mut page = vec![];
+        let mut bytes = 0;
+        let bytes_max = page_bytes_max(&self.user, step);
         for name in names.iter().take(self.limit) {
             if bytes >= bytes_max {
                 break;
@@ -291,18 +286,16 @@ impl NodeListRequest {
     }
 
     fn partial_node(&self, listing: Listing, membership: Membership) -> Change {
-        let (
-            Listing {
-                node,
-                title,
-                access,
-                ..
-            },
-            Membership {
-                affiliation,
-                subscriptions,
-            },
-        ) = (listing, membership);
+        let Listing {
+            node,
+            title,
+            access,
+            ..
+        } = listing;
+        let Membership {
+            affiliation,
+            subscriptions,
+        } = membership;
         Change {
             node,
             config: Some(Config {

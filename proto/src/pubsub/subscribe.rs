@@ -73,7 +73,8 @@ pub(super) fn subscribe<C: NodeContainer>(
     request: &Element,
 ) -> Result<IqAnswer, StanzaError> {
     let delivers = options.map(options::delivers).transpose()?.flatten();
-    let (name, jid) = (name_attribute(request, "node")?, subscriber(iq, request)?);
+    let name = name_attribute(request, "node")?;
+    let jid = subscriber(iq, request)?;
     let answer =
         |state| el("pubsub", ns::PUBSUB).child(element(ns::PUBSUB, &name, &jid, Some(state)));
     let sid = cx.sid.filter(|_| cx.session.is_user(&jid));
@@ -131,10 +132,8 @@ pub(super) fn subscribe<C: NodeContainer>(
         fits_others(cx, node, &jid, subscription_bytes(&jid), 0)?;
     }
     let answer = iq.result(Some(&answer(state)));
-    let (subscribers, is_new) = (
-        vec![(jid.clone(), Some(state))],
-        !node.subscribers.contains_key(&jid),
-    );
+    let subscribers = vec![(jid.clone(), Some(state))];
+    let is_new = !node.subscribers.contains_key(&jid);
     let silent = delivers
         .map(|delivers| (jid.clone(), !delivers))
         .into_iter()
@@ -176,7 +175,8 @@ pub(super) fn unsubscribe<C: NodeContainer>(
     iq: &Stanza,
     request: &Element,
 ) -> Result<IqAnswer, StanzaError> {
-    let (name, jid) = (name_attribute(request, "node")?, subscriber(iq, request)?);
+    let name = name_attribute(request, "node")?;
+    let jid = subscriber(iq, request)?;
     let node = cx.session.node(&name);
     if cx.session.is_user(&jid) && node.is_none_or(|node| !node.subscribers.contains_key(&jid)) {
         return Ok(IqAnswer::Result(None));
@@ -188,7 +188,8 @@ pub(super) fn unsubscribe<C: NodeContainer>(
     {
         return Err(options::not_subscribed().of_type(ErrorType::Cancel));
     }
-    let (ended, iq) = (vec![(jid, None)], iq.clone());
+    let ended = vec![(jid, None)];
+    let iq = iq.clone();
     let change = Change {
         node: name.clone(),
         subscribers: ended.clone(),

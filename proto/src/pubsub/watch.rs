@@ -124,7 +124,8 @@ pub fn at_account(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     if state != START && state != STOP {
         apply_report(cx, &state, &name, from);
     } else if from.is_bare() && !remote::is_remote(from, cx.step) && cx.session.exists {
-        let (node, is_added) = ((from.to_bare(), name), state == START);
+        let node = (from.to_bare(), name);
+        let is_added = state == START;
         if is_added && cx.session.resources.is_empty() {
             cx.step
                 .route(notice(OFFLINE, &node.1, &cx.session.address, from));
@@ -246,7 +247,8 @@ pub(super) fn apply_report<C: NodeContainer>(
     name: &str,
     from: &Jid,
 ) {
-    let (user, is_remote) = (from.to_bare(), remote::is_remote(from, cx.step));
+    let user = from.to_bare();
+    let is_remote = remote::is_remote(from, cx.step);
     let node = cx.session.node(name);
     let Some(node) = node.filter(|node| !watched(node, Some(&user)).is_empty()) else {
         if !is_remote {

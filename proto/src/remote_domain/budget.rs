@@ -49,14 +49,10 @@ impl RemoteDomain {
                 return Ok(());
             }
         }
-        let (rules, now) = (
-            step.options.federation.rules(),
-            Duration::from_millis(step.now.0),
-        );
-        let (rule, budget) = (
-            rules.rule_for(self.address.as_str()),
-            &mut self.transient.budget,
-        );
+        let rules = step.options.federation.rules();
+        let now = Duration::from_millis(step.now.0);
+        let rule = rules.rule_for(self.address.as_str());
+        let budget = &mut self.transient.budget;
         let bytes = budget.charge(true, stanza.content_bytes() as u64, &rule.bytes(), now);
         let stanzas = budget.charge(false, 1, &rule.stanzas(), now);
         self.budgets.keep_until(self.transient.budget.full_at());

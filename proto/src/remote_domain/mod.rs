@@ -327,9 +327,8 @@ impl RemoteDomain {
         error: &StanzaError,
         step: &mut Step<'_, Self>,
     ) {
-        let (waiting, sender) = (self.unconfirmed(sid), |it: &Stanza| {
-            it.from.as_ref().map(Jid::to_bare)
-        });
+        let waiting = self.unconfirmed(sid);
+        let sender = |it: &Stanza| it.from.as_ref().map(Jid::to_bare);
         let first = waiting.first().and_then(sender);
         self.commit(Change::Removed(sid), step);
         for stanza in waiting {

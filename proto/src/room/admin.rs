@@ -307,7 +307,8 @@ impl Room {
     /// all others (§8.2).
     pub(super) fn apply_items(&mut self, items: Vec<Item>, iq: &Stanza, step: &mut Step<'_, Self>) {
         let actor = self.sender(iq).map(|sender| sender.nick().to_owned());
-        let (by, mut updates) = (changer(iq, step), Vec::new());
+        let by = changer(iq, step);
+        let mut updates = Vec::new();
         let are_few = items.len() <= CHANGES_MAX;
         let bans_domains = items
             .iter()
@@ -446,7 +447,8 @@ impl Room {
                 let is_absent = here.is_empty();
                 for occupant in here {
                     let now = self.occupant_affiliation(&occupant, step);
-                    let (reason, versions) = (reason.clone(), versions.clone());
+                    let reason = reason.clone();
+                    let versions = versions.clone();
                     let notice = Notice {
                         reason,
                         actor: actor.cloned(),

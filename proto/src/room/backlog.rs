@@ -20,8 +20,8 @@ struct BacklogBudget(TokenBucket);
 impl Room {
     /// Charges one entry of a backlog. Returns the time for which its confirmation waits.
     pub fn backlog_pause(&mut self, env: &Env<'_>) -> Duration {
-        let (BacklogBudget(bucket), now) =
-            (self.transient.value(), Duration::from_millis(env.now.0));
+        let BacklogBudget(bucket) = self.transient.value();
+        let now = Duration::from_millis(env.now.0);
         let pause = bucket.wait_time(1, &STANZAS, now);
         if pause < OVERDUE_AFTER {
             bucket.charge(1, &STANZAS, now);
@@ -39,8 +39,10 @@ mod tests {
     #[test]
     fn a_long_backlog_is_slowed_down_after_a_burst() {
         let mut room = Room::new("ball@conference.capulet.lit".parse().unwrap());
-        let (options, features) = (&crate::testing::options(), &Features::new(vec![]));
-        let (now, queue) = (ClusterTime(1_000_000), Default::default());
+        let options = &crate::testing::options();
+        let features = &Features::new(vec![]);
+        let now = ClusterTime(1_000_000);
+        let queue = Default::default();
         let env = Env {
             now,
             date: Default::default(),

@@ -84,7 +84,8 @@ impl Room {
         {
             return;
         }
-        let (mut with_real_jid, mut without_real_jid) = (Vec::new(), Vec::new());
+        let mut with_real_jid = Vec::new();
+        let mut without_real_jid = Vec::new();
         let mut add = |occupant: &Occupant| {
             let list = if self.sees_jids(occupant.role) {
                 &mut with_real_jid

@@ -266,7 +266,8 @@ impl Room {
         from: &FullJid,
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
-        let (user, now) = (from.to_bare(), Duration::from_millis(step.now.0));
+        let user = from.to_bare();
+        let now = Duration::from_millis(step.now.0);
         let cost = self
             .occupants
             .session_count()
@@ -303,7 +304,8 @@ impl Room {
         if people == 0 {
             return Ok(());
         }
-        let (now, rate) = (Duration::from_millis(step.now.0), presences(step));
+        let now = Duration::from_millis(step.now.0);
+        let rate = presences(step);
         let (people, cost) = (
             people as u64,
             (people * self.occupants.session_count()) as u64,
@@ -381,7 +383,8 @@ impl Room {
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
         let Some(from) = &iq.from else { return Ok(()) };
-        let (now, rate) = (Duration::from_millis(step.now.0), reading(step));
+        let now = Duration::from_millis(step.now.0);
+        let rate = reading(step);
         let share = self.budget.of_user(&from.to_bare(), step);
         if share.is_some_and(|share| share.reading.wait_time(1, &rate, now).is_zero()) {
             return Ok(());

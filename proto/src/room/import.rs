@@ -43,7 +43,8 @@ impl ImportedRoom {
         fields: impl Iterator<Item = Field>,
         limits: &Limits,
     ) -> Vec<String> {
-        let (config, mut refused) = (&mut self.0.config, vec![]);
+        let config = &mut self.0.config;
+        let mut refused = vec![];
         // The password alone turns the protection on.
         for field in fields.filter(|field| field.var != "muc#roomconfig_passwordprotectedroom") {
             let name = field.var.clone();

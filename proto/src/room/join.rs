@@ -164,10 +164,8 @@ impl Room {
         }
         self.notify_features(&RoomEvent::Joining(&user, stanza), step);
         let affiliation = self.affiliation(&user, step);
-        let (nick, role) = (
-            jid.resource().as_str(),
-            affiliation.default_role(&self.config),
-        );
+        let nick = jid.resource().as_str();
+        let role = affiliation.default_role(&self.config);
         self.reveal(nick, step);
         let is_hidden = self
             .occupants
@@ -313,10 +311,8 @@ impl Room {
             let Some(given) = x.and_then(|x| x.get_child("password", ns::MUC)) else {
                 return Err(Condition::NotAuthorized.text("This room needs a password."));
             };
-            let (is_guest, is_wrong) = (
-                x.is_some_and(|x| x.has_child("guest", ns::GUEST)),
-                given.text() != *password,
-            );
+            let is_guest = x.is_some_and(|x| x.has_child("guest", ns::GUEST));
+            let is_wrong = given.text() != *password;
             self.charge_password(&user, is_guest, is_wrong, step)?;
             if is_wrong {
                 return Err(Condition::NotAuthorized.text("The password is wrong."));

@@ -268,8 +268,10 @@ impl Room {
         let Some(occupant) = self.lost_sender(&stanza, step).filter(|_| is_for_occupants) else {
             return self.message(kind, stanza, step);
         };
-        let (jid, first) = (occupant.shown().jid.clone(), step.out.effects.len());
-        let (entered, left) = (Change::Entered(occupant), Change::Left(jid.clone()));
+        let jid = occupant.shown().jid.clone();
+        let first = step.out.effects.len();
+        let entered = Change::Entered(occupant);
+        let left = Change::Left(jid.clone());
         step.record(&entered);
         self.apply(entered);
         self.message(kind, stanza, step);

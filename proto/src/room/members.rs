@@ -208,10 +208,8 @@ impl Room {
         if !is_of_app || !self.shows_content(&user, step) {
             return Err(not_inside());
         }
-        let (jid, affiliation) = (
-            self.assign_nick(&user, step)?,
-            self.affiliation(&user, step),
-        );
+        let jid = self.assign_nick(&user, step)?;
+        let affiliation = self.affiliation(&user, step);
         // A moderator can have taken the voice of another device.
         let roles = self.occupants.of_user(&user).map(|occupant| occupant.role);
         let role = roles.fold(affiliation.default_role(&self.config), Ord::min);

@@ -252,7 +252,8 @@ impl Machine for Room {
 
     fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
         let mut replies = replies.into_iter();
-        let (heads, stored) = (replies.next(), self.read_stored(replies.collect()));
+        let heads = replies.next();
+        let stored = self.read_stored(replies.collect());
         let heads = heads.map_or(Ok(()), |it| {
             journal::restore(&mut self.features, self.address.as_str(), it)
         });
@@ -439,7 +440,8 @@ impl Room {
             Verdict::Drop => return,
             Verdict::Refuse(error) => return step.refuse(&stanza, error),
         }
-        let (trace, before) = (stanza.trace, step.out.effects.len());
+        let trace = stanza.trace;
+        let before = step.out.effects.len();
         match stanza.kind {
             Kind::Presence(kind) => self.presence(kind, stanza, step),
             Kind::Message(kind) if step.arrival.is_some() => {

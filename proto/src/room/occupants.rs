@@ -59,7 +59,8 @@ impl Totals {
             .sum();
         self.presence_bytes = operation(self.presence_bytes, bytes);
         if occupant.is_hidden {
-            let (domain, sessions) = (occupant.user.to_domain(), occupant.sessions.len());
+            let domain = occupant.user.to_domain();
+            let sessions = occupant.sessions.len();
             self.hidden_sessions = operation(self.hidden_sessions, sessions);
             let count = operation(self.hidden_by_domain.remove(&domain).unwrap_or(0), sessions);
             self.hidden_by_domain

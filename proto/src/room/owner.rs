@@ -105,10 +105,8 @@ impl Room {
             .offered_config(step)
             .changed(form, &step.options.limits)
             .and_then(|mut config| {
-                let (settings, items) = (
-                    self.changed_settings(form, &mut config, step)?,
-                    self.affiliation_changes(form, step)?,
-                );
+                let settings = self.changed_settings(form, &mut config, step)?;
+                let items = self.affiliation_changes(form, step)?;
                 let affected = affected(&self.occupants, &self.config, &config);
                 let remain = affected
                     .iter()
@@ -230,7 +228,8 @@ impl Room {
         step: &mut Step<'_, Self>,
     ) {
         let old = self.config.clone();
-        let (was_locked, was_listed) = (self.locked, self.is_listed());
+        let was_locked = self.locked;
+        let was_listed = self.is_listed();
         self.commit(Change::Configured(config), step);
         settings
             .iter()
@@ -262,7 +261,8 @@ impl Room {
     fn adapt_occupants(&mut self, old: &Config, step: &mut Step<'_, Self>) {
         let mut updates = Vec::new();
         for (occupant, role) in affected(&self.occupants, old, &self.config) {
-            let (affiliation, was_shown) = (occupant.affiliation, old.broadcasts(occupant.role));
+            let affiliation = occupant.affiliation;
+            let was_shown = old.broadcasts(occupant.role);
             let change = match role == occupant.role {
                 true => OccupantUpdate::of(occupant, was_shown),
                 false => {

@@ -237,7 +237,8 @@ impl Room {
                     jid: jid.clone(),
                     presence: unavailable(),
                 }];
-                let (user, affiliation) = (jid.to_bare(), *affiliation);
+                let user = jid.to_bare();
+                let affiliation = *affiliation;
                 let who = Occupant {
                     jid: occupant,
                     user,

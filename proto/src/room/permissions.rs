@@ -55,10 +55,8 @@ impl Room {
             return Err(Condition::Forbidden.text("Only moderators may do that."));
         }
         let target = self.occupants.by_nickname(nick).ok_or_else(no_occupant)?;
-        let (own, theirs) = (
-            self.affiliation(user, env),
-            self.occupant_affiliation(target, env),
-        );
+        let own = self.affiliation(user, env);
+        let theirs = self.occupant_affiliation(target, env);
         let is_admin = own >= Affiliation::Admin;
         let itself = target.user == user.account;
         let allowed = match (target.role, role) {

@@ -173,8 +173,8 @@ impl Room {
     /// Restores the room from the store. Without a document the room does not exist,
     /// whatever else is stored.
     pub(super) fn read_stored(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
-        let ([document, affiliations, history, states, listing], owner) =
-            (answers(replies)?, self.address.as_str());
+        let [document, affiliations, history, states, listing] = answers(replies)?;
+        let owner = self.address.as_str();
         let Some(document) = ROOM.decode(owner, document).transpose() else {
             self.writing.has_stale_listing = listing.into_document()?.is_some();
             return Ok(());
@@ -276,7 +276,8 @@ impl Room {
             move |room: &mut Self, reply: Result<u64, StoreError>, step: &mut Step<'_, Self>| {
                 room.writing.pending = room.writing.pending.saturating_sub(1);
                 room.writing.busy = false;
-                let (trace, before) = (request.trace, step.out.effects.len());
+                let trace = request.trace;
+                let before = step.out.effects.len();
                 then(room, reply, request, step);
                 traced(trace, &mut step.out.effects[before..]);
                 room.write_stale(step);

@@ -96,10 +96,8 @@ impl Room {
         if generation == self.granted.users.generation && self.granted.users.unchecked.is_empty() {
             return;
         }
-        let (mut users, mut old) = (
-            std::mem::take(&mut self.granted.users.unchecked),
-            BTreeMap::new(),
-        );
+        let mut users = std::mem::take(&mut self.granted.users.unchecked);
+        let mut old = BTreeMap::new();
         if std::mem::replace(&mut self.granted.users.generation, generation) != generation {
             old = std::mem::take(&mut self.granted.users.classes);
             users = self

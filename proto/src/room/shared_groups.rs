@@ -221,7 +221,8 @@ impl Room {
     /// The absent users who have gained or lost their membership since the `old` lists, with their
     /// former affiliations.
     fn changed_absent(&self, old: &[MemberList]) -> Vec<(BareJid, Affiliation)> {
-        let (new, mut users) = (&self.granted.lists, BTreeSet::new());
+        let new = &self.granted.lists;
+        let mut users = BTreeSet::new();
         if self.occupants.is_empty() {
             return vec![];
         }

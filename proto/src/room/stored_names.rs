@@ -44,13 +44,11 @@ impl Serialize for Config {
                 .and_then(|it| it.trim().parse().ok())
                 .unwrap_or(0)
         });
-        let (config, values) = (
-            Rest(self.clone()),
-            Values {
-                slow_mode_seconds: seconds,
-                forward_mentions: flag > 0,
-            },
-        );
+        let config = Rest(self.clone());
+        let values = Values {
+            slow_mode_seconds: seconds,
+            forward_mentions: flag > 0,
+        };
         match serializer.is_human_readable() {
             true => Flat { config, values }.serialize(serializer),
             false => (config, values).serialize(serializer),

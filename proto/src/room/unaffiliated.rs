@@ -29,7 +29,8 @@ impl Room {
         x: Option<&Element>,
         env: &Env<'_>,
     ) -> Result<(), StanzaError> {
-        let (options, home) = (env.options, user.domain().as_str());
+        let options = env.options;
+        let home = user.domain().as_str();
         let service = self.address.domain().as_str();
         // The users of one domain neither use up the quota of another, nor evade their own.
         let crosses_quota = options.domain(home).is_some_and(|own| {
@@ -74,10 +75,8 @@ impl Room {
     /// Whether the limit of the service allows one more connection of this user. Another server may
     /// fill half of the room.
     pub(super) fn has_capacity_for(&self, user: &Requester, env: &Env<'_>) -> bool {
-        let (taken, max) = (
-            self.occupants.session_count(),
-            env.options.limits.room_occupants_max,
-        );
+        let taken = self.occupants.session_count();
+        let max = env.options.limits.room_occupants_max;
         if !self.is_stranger(user, env) {
             return taken < max.saturating_add(max / RESERVE_DIVISOR);
         }
@@ -102,10 +101,8 @@ impl Room {
     /// Whether one more stranger can register. Strangers may use half of `room_affiliations_max`,
     /// and one origin a quarter of that half.
     pub(super) fn fits_registration(&self, user: &BareJid, env: &Env<'_>) -> bool {
-        let (origin, max) = (
-            env.options.quota_key(user),
-            env.options.limits.room_affiliations_max / 2,
-        );
+        let origin = env.options.quota_key(user);
+        let max = env.options.limits.room_affiliations_max / 2;
         let related = self
             .self_registered()
             .filter(|other| env.options.quota_key(other) == origin);

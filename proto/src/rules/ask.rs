@@ -211,7 +211,8 @@ pub fn changed(
         content.retain(|it| !it.is("body", ns::CLIENT) && !it.is("html", XHTML));
         content.insert(0, el("body", ns::CLIENT).text_of(body));
     }
-    let (mut xml, mut new) = (Vec::new(), message.clone());
+    let mut xml = Vec::new();
+    let mut new = message.clone();
     content
         .iter()
         .for_each(|it| writer::element(it, ns::CLIENT, &mut xml));
@@ -223,7 +224,8 @@ pub fn changed(
 /// internal elements.
 fn read_children(xml: &[u8], limits: &Limits) -> Option<Vec<Element>> {
     let whole = [&b"<message>"[..], xml, b"</message>"].concat();
-    let (mut reader, mut rest) = (Reader::of_messages(limits), &whole[..]);
+    let mut reader = Reader::of_messages(limits);
+    let mut rest = &whole[..];
     reader.skip_oversized(Profile::Client);
     match reader.read(&mut rest) {
         Ok(Some(Event::Stanza(message))) if rest.is_empty() => Some(message.children()),

@@ -204,10 +204,8 @@ impl ListedSenders {
 
     /// Whether one of the named lists has this address or its domain.
     pub fn contains(&self, names: &[String], address: &Jid) -> bool {
-        let (lists, hashes) = (
-            self.0.load(),
-            [address.as_bare_str(), address.domain().as_str()].map(hash),
-        );
+        let lists = self.0.load();
+        let hashes = [address.as_bare_str(), address.domain().as_str()].map(hash);
         names
             .iter()
             .filter_map(|name| lists.get(name))

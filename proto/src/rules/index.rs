@@ -70,7 +70,8 @@ fn occurring(search: &NFA, text: &[u8]) -> HashSet<usize, RandomState> {
     let mut state = search
         .start_state(Anchored::No)
         .expect("an NFA supports unanchored searches");
-    let (mut seen, mut found) = (HashSet::<_, RandomState>::default(), HashSet::default());
+    let mut seen = HashSet::<_, RandomState>::default();
+    let mut found = HashSet::default();
     for byte in text {
         state = search.next_state(Anchored::No, state, *byte);
         if search.is_match(state) && seen.insert(state) {
@@ -104,7 +105,8 @@ impl RuleList {
             owner: owner.to_owned(),
             ..Self::default()
         };
-        let (mut names, mut texts) = (BTreeSet::new(), HashMap::<Vec<u8>, SparseBits>::new());
+        let mut names = BTreeSet::new();
+        let mut texts = HashMap::<Vec<u8>, SparseBits>::new();
         for (position, rule) in rules.iter().enumerate() {
             if !names.insert(&rule.name) {
                 return Err(format!("two rules have the name {:?}", rule.name));
@@ -241,7 +243,8 @@ impl RuleList {
                 .zip(rules)
                 .for_each(|(found, rules)| *found |= rules);
         }
-        let (sender, receiver) = (self.sides(from), self.sides(to));
+        let sender = self.sides(from);
+        let receiver = self.sides(to);
         let contact = &self.by_contact[traffic.is_contact.map_or(2, usize::from)];
         let domain = &self.by_same_domain[usize::from(from.shares_domain(to))];
         let mut needs_text = 0;

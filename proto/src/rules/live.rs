@@ -102,11 +102,9 @@ impl LiveRules {
 
     /// A hash that is equal for two users whom the rules cannot distinguish in this room.
     pub(crate) fn class_in(&self, room: &BareJid, user: &Jid, options: &Options) -> u64 {
-        let (room, user, mut hasher) = (
-            Party::of(room, options),
-            Party::of(user, options),
-            DefaultHasher::new(),
-        );
+        let room = Party::of(room, options);
+        let user = Party::of(user, options);
+        let mut hasher = DefaultHasher::new();
         user.domain().hash(&mut hasher);
         for owner in [Some(ALL_DOMAINS), room.domain(), user.domain()]
             .into_iter()
@@ -200,7 +198,8 @@ impl<'a> Traffic<'a> {
         if options.rules.is_empty() || self.from.as_bare_str() == self.to.as_bare_str() {
             return Decision::default();
         }
-        let (from, to) = (Party::of(self.from, options), Party::of(self.to, options));
+        let from = Party::of(self.from, options);
+        let to = Party::of(self.to, options);
         if (from.is_server() || to.is_server()) && from.shares_domain(&to) {
             return Decision::default();
         }
@@ -227,7 +226,8 @@ impl<'a> Traffic<'a> {
     }
 
     fn evaluate(&self, from: &Party<'_>, to: &Party<'_>, options: &Options) -> Decision {
-        let (lists, mut matches) = (options.rules.0.lists.load(), vec![]);
+        let lists = options.rules.0.lists.load();
+        let mut matches = vec![];
         let room = self.room.map(|room| Party::of(room, options));
         let applies = |name: &&str| room.as_ref().is_none_or(|room| room.domain() == Some(name));
         let owners = match from.shares_domain(to) {

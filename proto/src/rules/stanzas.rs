@@ -24,7 +24,8 @@ impl<'a> Traffic<'a> {
         if options.rules.is_empty() {
             return None;
         }
-        let (from, to) = (stanza.from.as_ref()?, stanza.to.as_ref()?);
+        let from = stanza.from.as_ref()?;
+        let to = stanza.to.as_ref()?;
         let has = |facts| stanza.facts.intersects(facts);
         let also = |kind: TrafficKind, is_so: bool| kind.bit() * u8::from(is_so);
         let kinds = match stanza.kind {

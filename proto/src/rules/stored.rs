@@ -104,7 +104,8 @@ pub fn writes(host: &impl AccountEnvironment, list: &RuleList) -> Vec<Write> {
 /// # Errors
 /// The store failed. The copy keeps its state.
 pub async fn reload(host: &impl AccountEnvironment) -> Result<BTreeSet<String>, StoreError> {
-    let (live, mut lists) = (&host.options().rules, vec![]);
+    let live = &host.options().rules;
+    let mut lists = vec![];
     let revisions = BTreeMap::from_iter(RULE_REVISIONS.all(CLUSTER).read(host).await?);
     let owners = crate::groups::differing(&live.0.revisions.lock(), &revisions);
     for owner in &owners {

@@ -47,10 +47,8 @@ fn readings(text: &str) -> Vec<u8> {
 /// The text, in which only ASCII letters can be capitals. A message with one plain
 /// body is not parsed.
 pub(super) fn of(stanza: &Stanza, is_to_room: bool) -> Cow<'_, [u8]> {
-    let (mut text, nick) = (
-        String::new(),
-        stanza.to.as_ref().and_then(|to| to.resource()),
-    );
+    let mut text = String::new();
+    let nick = stanza.to.as_ref().and_then(|to| to.resource());
     match stanza.kind {
         Kind::Presence(PresenceType::Available) if is_to_room => {
             text.extend(nick.map(|it| it.as_str()))

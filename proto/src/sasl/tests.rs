@@ -92,11 +92,9 @@ fn log_in(
     };
     let first = String::from_utf8(challenge).unwrap();
     let mut parts = first.split(',').map(|part| &part[2..]);
-    let (nonce, salt, rounds) = (
-        parts.next().unwrap(),
-        parts.next().unwrap(),
-        parts.next().unwrap(),
-    );
+    let nonce = parts.next().unwrap();
+    let salt = parts.next().unwrap();
+    let rounds = parts.next().unwrap();
     let salt = STANDARD.decode(salt).unwrap();
     let salted = hash.pbkdf2(
         prepare(password).unwrap().as_bytes(),

@@ -120,10 +120,8 @@ impl Session {
             .clamp(SLOW_PERCENT, STOPPED_PERCENT);
         // The square keeps the pause short while stored messages fill the queue only a little
         // beyond the threshold.
-        let (excess, range) = (
-            (fullest - SLOW_PERCENT) as u32,
-            (STOPPED_PERCENT - SLOW_PERCENT) as u32,
-        );
+        let excess = (fullest - SLOW_PERCENT) as u32;
+        let range = (STOPPED_PERCENT - SLOW_PERCENT) as u32;
         OVERDUE_AFTER * excess.pow(2) / range.pow(2)
     }
 }
@@ -144,8 +142,10 @@ mod tests {
         world.account("juliet@capulet.lit");
         world.enter("juliet@capulet.lit/balcony");
         let mut session = world.session("juliet@capulet.lit").unwrap().clone();
-        let (sid, socket) = (session.resources[0].sid, session.resources[0].socket);
-        let (now, cursor) = (Timestamp(1), Cursor::default());
+        let sid = session.resources[0].sid;
+        let socket = session.resources[0].socket;
+        let now = Timestamp(1);
+        let cursor = Cursor::default();
         let arrival = Arrival {
             site: SiteId(1),
             partition: Partition(0),
@@ -154,7 +154,8 @@ mod tests {
             is_backlog: true,
             is_replay: false,
         };
-        let (options, features) = (&options(), &Features::new(vec![]));
+        let options = &options();
+        let features = &Features::new(vec![]);
         let env = Env {
             now: ClusterTime(1),
             date: now,

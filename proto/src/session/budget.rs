@@ -372,12 +372,11 @@ impl Session {
     /// Charges work whose cost is only known afterwards. The debt has a limit, because one request
     /// of an honest user can cost much.
     pub fn charge_work(&mut self, points: u64, env: &Env<'_>) {
-        let (now, rate) = (
-            Duration::from_millis(env.now.0),
-            work_rate(&env.options.limits),
-        );
+        let now = Duration::from_millis(env.now.0);
+        let rate = work_rate(&env.options.limits);
         let per_minute = rate.tokens * (MINUTE.as_secs() / WORK_PERIOD.as_secs());
-        let (is_exempt, work) = (self.is_exempt(env), &mut self.transient.budget.work);
+        let is_exempt = self.is_exempt(env);
+        let work = &mut self.transient.budget.work;
         if !is_exempt && work.wait_time(0, &rate, now) < MINUTE {
             work.charge(points.min(per_minute), &rate, now);
         }
@@ -386,11 +385,10 @@ impl Session {
     /// Charges work that follows from a message, unless the account is far over its budget. Then
     /// the work is not done.
     pub fn try_charge_work(&mut self, points: u64, env: &Env<'_>) -> bool {
-        let (now, rate) = (
-            Duration::from_millis(env.now.0),
-            work_rate(&env.options.limits),
-        );
-        let (is_exempt, work) = (self.is_exempt(env), &mut self.transient.budget.work);
+        let now = Duration::from_millis(env.now.0);
+        let rate = work_rate(&env.options.limits);
+        let is_exempt = self.is_exempt(env);
+        let work = &mut self.transient.budget.work;
         let may = work.wait_time(0, &rate, now) <= DEBT_MAX;
         if may && !is_exempt {
             work.charge(points, &rate, now);

@@ -140,10 +140,8 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
         crate::events::admit_sent(self, &message, step.options)?;
-        let (address_kind, destination) = (
-            self.address_kind(message.to.as_ref(), step),
-            self.destination(message.to.as_ref(), step),
-        );
+        let address_kind = self.address_kind(message.to.as_ref(), step);
+        let destination = self.destination(message.to.as_ref(), step);
         match filter_and_announce(&mut Cx::new(address_kind, self, None, step), &mut message) {
             Verdict::Pass if destination == Destination::Own => self.handle_inbound(message, step),
             Verdict::Pass => step.route(message),

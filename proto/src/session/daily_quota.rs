@@ -82,7 +82,8 @@ impl Session {
 
     /// Whether the account can send a message of this size today.
     pub(super) fn fits_daily_quota(&self, bytes: u64, env: &Env<'_>) -> bool {
-        let (now, rate) = (Duration::from_millis(env.date.0), rate(&env.options.limits));
+        let now = Duration::from_millis(env.date.0);
+        let rate = rate(&env.options.limits);
         self.daily_budget(env)
             .wait_time(self.transient.unstored.bytes + bytes, &rate, now)
             .is_zero()

@@ -178,7 +178,8 @@ impl Session {
             .as_ref()
             .filter(|from| step.is_replay() && !self.is_own(from))
             .cloned();
-        let (kind, first) = (stanza.kind, step.out.effects.len());
+        let kind = stanza.kind;
+        let first = step.out.effects.len();
         match stanza.kind {
             Kind::Message(_) => self.with_shared_delivery(step, |session, step| {
                 session.filter_and_deliver(stanza, step)

@@ -259,10 +259,8 @@ impl Machine for Session {
             states,
             heads,
         ] = answers(replies)?;
-        let (owner, credentials) = (
-            self.address.as_str(),
-            crate::accounts::stored::account(&self.address, &account),
-        );
+        let owner = self.address.as_str();
+        let credentials = crate::accounts::stored::account(&self.address, &account);
         let newest_id = |page: Reply| {
             page.into_page()
                 .map(|entries| entries.last().map_or(0, |(id, _)| *id))
@@ -414,10 +412,8 @@ impl Machine for Session {
     }
 
     fn repeat_request(&mut self, request: RunningRequest, iq: Stanza, step: &mut Step<'_, Self>) {
-        let (first, address_kind) = (
-            step.out.effects.len(),
-            self.address_kind(iq.to.as_ref(), step),
-        );
+        let first = step.out.effects.len();
+        let address_kind = self.address_kind(iq.to.as_ref(), step);
         step.serve(request, |step| {
             if self.can_repeat(&iq) {
                 self.serve_request(address_kind, &iq, step);

@@ -104,10 +104,8 @@ impl Session {
         if !self.transient.delivery.is_active {
             return;
         }
-        let (after, takes_more) = (
-            self.offline.last_sent,
-            first.iter().any(|sid| self.has_small_backlog(*sid)),
-        );
+        let after = self.offline.last_sent;
+        let takes_more = first.iter().any(|sid| self.has_small_backlog(*sid));
         let reads_unwritten = takes_more && self.are_all_unwritten();
         let delivery = &mut self.transient.delivery;
         delivery.reads_unwritten = reads_unwritten;
@@ -137,7 +135,8 @@ impl Session {
         while std::mem::take(&mut self.transient.delivery.reads_unwritten)
             && let Some((first, until)) = self.transient.delivery.paused.take()
         {
-            let (after, delivery) = (self.offline.last_sent, &self.transient.delivery);
+            let after = self.offline.last_sent;
+            let delivery = &self.transient.delivery;
             let page = delivery
                 .unwritten_after(after)
                 .take(delivery.page_messages());
@@ -236,7 +235,8 @@ impl Session {
             if self.transient.is_storing() {
                 return; // the delivery continues when the write completes
             }
-            let (count, taken) = (self.offline.count, self.offline.last_sent);
+            let count = self.offline.count;
+            let taken = self.offline.last_sent;
             return self.commit(Change::OfflineSent(count, taken), step);
         };
         let last = *last;
@@ -288,7 +288,8 @@ impl Session {
             let Some(resource) = self.resource(sid) else {
                 continue;
             };
-            let (socket, is_managed) = (resource.socket, resource.managed.is_some());
+            let socket = resource.socket;
+            let is_managed = resource.managed.is_some();
             if !is_managed {
                 self.transient.delivery.awaited.retain(|(of, _)| *of != sid);
                 self.transient.delivery.awaited.push((sid, id));

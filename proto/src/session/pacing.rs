@@ -252,7 +252,8 @@ impl Session {
             self.release_stanzas(sid, step);
             self.release_contacts(sid, step);
             self.release_probes(sid, step);
-            let (is_bound, has_work) = (self.resource(sid).is_some(), self.deferred(sid).is_some());
+            let is_bound = self.resource(sid).is_some();
+            let has_work = self.deferred(sid).is_some();
             self.transient.windows.end_release(sid, is_bound, has_work);
         }
     }

@@ -26,7 +26,8 @@ impl Session {
     /// The unacknowledged messages (XEP-0198) of clients that are disconnected or slow to
     /// acknowledge. `None`: there are none.
     pub fn queued_messages(&self, clocks: Clocks) -> Option<QueuedMessages> {
-        let (mut messages, mut since) = (0, clocks.now);
+        let mut messages = 0;
+        let mut since = clocks.now;
         for managed in self
             .resources
             .iter()

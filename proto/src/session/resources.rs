@@ -208,7 +208,8 @@ impl Session {
             .iter()
             .find(|resource| resource.socket == socket)
         {
-            let (sid, jid) = (resource.sid, resource.jid.clone());
+            let sid = resource.sid;
+            let jid = resource.jid.clone();
             return self.confirm_bind(socket, sid, jid, &request, step);
         }
         let name = request.resource.as_deref();

@@ -256,7 +256,8 @@ impl Session {
             return;
         }
 
-        let (sid, bytes) = (resource.sid, managed.bytes);
+        let sid = resource.sid;
+        let bytes = managed.bytes;
         if !self.may_replay(bytes, step) {
             let reason = "your session was resumed too often; please wait some seconds";
             let reason = StreamError::with_text(StreamCondition::ResourceConstraint, reason);
@@ -398,7 +399,8 @@ impl Session {
         };
         if managed.is_resumable() {
             let until = ClusterTime(step.now.0 + step.options.limits.resume_seconds_max * 1_000);
-            let (nonce, handled) = (managed.nonce, managed.inbound_handled);
+            let nonce = managed.nonce;
+            let handled = managed.inbound_handled;
             self.commit(
                 Change::Expired(ExpiredResource {
                     sid,

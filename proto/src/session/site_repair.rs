@@ -174,7 +174,8 @@ impl Session {
     /// Sends the presence of a client to its receivers at that site again, and
     /// checks its rooms there.
     fn refresh(&self, client: &Resource, site: SiteId, step: &mut Step<'_, Self>) {
-        let (env, options) = (step.env, step.options);
+        let env = step.env;
+        let options = step.options;
         let is_there = |to: &Jid| is_local(&to.to_bare(), options) && options.is_at(to, site);
         if let Some(presence) = &client.presence {
             let mut subscribers = self.presence_subscribers(step);
@@ -317,7 +318,8 @@ impl Session {
         let Some(client) = sids.first().and_then(|sid| self.resource(*sid)) else {
             return true;
         };
-        let (sid, room) = (client.sid, from.to_bare());
+        let sid = client.sid;
+        let room = from.to_bare();
         let was_joined = client.has_joined(&room);
         // The presence can belong to an earlier occupancy, in which case no
         // confirmation follows it.

@@ -114,10 +114,8 @@ impl Session {
 
     /// The origin of a message, unless it has used up its share of the offline store.
     fn origin_with_share<'a>(&self, message: &'a Stanza, env: &Env<'_>) -> Option<&'a str> {
-        let (origin, max) = (
-            env.options.quota_key(message.from.as_ref()?),
-            env.options.limits.offline_messages_max,
-        );
+        let origin = env.options.quota_key(message.from.as_ref()?);
+        let max = env.options.limits.offline_messages_max;
         let senders = self.features.get::<OfflineSenders>();
         let count = senders
             .and_then(|senders| senders.0.get(origin))
@@ -131,11 +129,10 @@ impl Session {
     /// Whether one more subscription request of this sender can wait for the user's answer.
     /// Contacts have 50 % more space.
     pub(super) fn fits_subscription_request(&self, from: &Jid, env: &Env<'_>) -> bool {
-        let (origin, count_max) = (
-            env.options.quota_key(from),
-            env.options.limits.roster_items_max,
-        );
-        let (mut all, mut own) = (0, 0);
+        let origin = env.options.quota_key(from);
+        let count_max = env.options.limits.roster_items_max;
+        let mut all = 0;
+        let mut own = 0;
         for (sender, request) in &self.requests {
             all += request.bytes();
             own += if env.options.quota_key(sender) == origin {

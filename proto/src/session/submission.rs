@@ -69,7 +69,8 @@ impl Session {
             return None;
         }
         let head = stanza.child(SUBMIT, ns::INSPECTION)?;
-        let (mut message, to) = (stanza.clone(), Jid::stored(head.attr("to")?).ok()?);
+        let mut message = stanza.clone();
+        let to = Jid::stored(head.attr("to")?).ok()?;
         let to = env.options.respelled(&to).unwrap_or(to);
         message.set_children(
             stanza

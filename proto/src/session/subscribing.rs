@@ -234,10 +234,8 @@ impl Session {
 
 /// The error for a new contact in a full roster.
 pub(super) fn roster_full(env: &Env<'_>) -> StanzaError {
-    let (items, bytes) = (
-        env.options.limits.roster_items_max,
-        env.options.limits.roster_bytes_max,
-    );
+    let items = env.options.limits.roster_items_max;
+    let bytes = env.options.limits.roster_bytes_max;
     let text = format!(
         "Your contact list is full: it may have {items} contacts, and {bytes} bytes of names and groups."
     );

@@ -144,7 +144,8 @@ impl Session {
         is_trusted: bool,
         step: &mut Step<'_, Self>,
     ) {
-        let (old, account) = (self.subscription_state(contact), self.address.clone());
+        let old = self.subscription_state(contact);
+        let account = self.address.clone();
         let presence = |kind| {
             Stanza::presence(kind)
                 .with_from(account.clone())

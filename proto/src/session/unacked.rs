@@ -60,7 +60,8 @@ impl Session {
             copy_group
                 .into_iter()
                 .for_each(|copy_group| copy_group.read |= !resource.is_closing());
-            let (socket, bytes) = (resource.socket, stanza.bytes());
+            let socket = resource.socket;
+            let bytes = stanza.bytes();
             step.socket(socket, ToSocket::Stanza(stanza));
             return self.count_backlog(sid, socket, bytes, step);
         };
@@ -247,7 +248,8 @@ impl Session {
     /// The messages that no client has confirmed and that are not stored offline, each once
     /// and with its date.
     pub fn undelivered(&self, clocks: Clocks) -> Vec<Stanza> {
-        let (mut copy_groups, domain) = (BTreeSet::new(), self.address.domain().as_str());
+        let mut copy_groups = BTreeSet::new();
+        let domain = self.address.domain().as_str();
         let message = |queued: &UnackedStanza| {
             let stanza = match queued.stanza.facts.contains(Facts::CARBON) {
                 true => carbon_original(&queued.stanza, &self.address)?,

@@ -65,10 +65,8 @@ fn share_large_group(from: &Jid, to: &Jid, options: &Options) -> bool {
     if options.groups.generation() == 0 || to.is_full() || from.domain() != to.domain() {
         return false;
     }
-    let (lists, sender) = (
-        options.groups.visible(&to.to_bare(), options),
-        from.to_bare(),
-    );
+    let lists = options.groups.visible(&to.to_bare(), options);
+    let sender = from.to_bare();
     lists
         .iter()
         .any(|list| list.members().len() > LOADED_GROUP_MAX && list.member(&sender).is_some())

@@ -60,10 +60,8 @@ impl Session {
             _ => false,
         });
         let output_of = |&client: &Client| {
-            let (mut output, mut number) = (
-                UnreplicatedOutput::default(),
-                self.managed(client.0)?.1.sent,
-            );
+            let mut output = UnreplicatedOutput::default();
+            let mut number = self.managed(client.0)?.1.sent;
             for change in out.changes.iter().rev() {
                 match change {
                     Change::Sent(sid, queued) if *sid == client.0 => {
@@ -103,7 +101,8 @@ impl Session {
         let unacked = self
             .managed(sid)
             .map_or(0, |(_, managed)| managed.queue.len());
-        let (mut acked, mut bytes) = (unacked..sent, 0);
+        let mut acked = unacked..sent;
+        let mut bytes = 0;
         deferred.retain(|older| match older {
             Change::Acked(of, _) => *of != sid,
             Change::Sent(of, queued) if *of == sid && acked.next().is_some() => {
@@ -127,7 +126,8 @@ impl Session {
         copies: Vec<(SessionId, Option<SocketCopy>)>,
         features: &Features,
     ) -> Then<Self, ()> {
-        let (confirmed, mut lost) = (self.offline.confirmed, Vec::new());
+        let confirmed = self.offline.confirmed;
+        let mut lost = Vec::new();
         for (sid, copy) in copies {
             if copy.and_then(|copy| self.apply_copy(sid, copy)).is_none() {
                 lost.push(sid);

@@ -155,7 +155,8 @@ mod tests {
 
     #[test]
     fn a_verifier_serves_a_named_or_detached_session_and_ends_with_it() {
-        let (mut world, account) = (World::new(options()), BareJid::new(JULIET).unwrap());
+        let mut world = World::new(options());
+        let account = BareJid::new(JULIET).unwrap();
         let verifier = |password: &str| Verifier::of_password(&account, password, &[3; 32]);
         let find = |world: &World, wanted, session: Option<&str>| {
             let query = VerifierQuery {

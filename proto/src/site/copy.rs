@@ -232,7 +232,8 @@ pub async fn groups(site: &impl CopyEnvironment) -> Result<(), StoreError> {
 async fn groups_of(site: &impl CopyEnvironment, domain: &str) -> Result<bool, StoreError> {
     let revisions = original(site, fields(GROUP_REVISIONS.table, domain)).await?;
     let own = fields(GROUP_REVISIONS.table, domain).read(site).await?;
-    let (mut ids, mut is_complete) = (Vec::from_iter(differing(&own, &revisions)), true);
+    let mut ids = Vec::from_iter(differing(&own, &revisions));
+    let mut is_complete = true;
     // A removed group may have granted a role, so it goes first.
     ids.sort_by_key(|id| revisions.contains_key(id));
     for some in ids.chunks(READS_AT_ONCE) {

@@ -156,7 +156,8 @@ impl SiteProfile {
     /// # Errors
     /// Their versions, domains or secrets do not fit.
     pub fn check(&self, own_name: &str, other: &Self, name: &str) -> Result<(), SiteRefusal> {
-        let (ours, theirs) = (&self.version, &other.version);
+        let ours = &self.version;
+        let theirs = &other.version;
         if ours.protocol.min(theirs.protocol) < ours.protocol_min.max(theirs.protocol_min) {
             return Err(RefusalReason::Version.because(format!(
                 "{own_name} speaks the versions {} to {} of the site protocol, and {name} speaks {} to {}. Upgrade the older site",
@@ -199,9 +200,8 @@ impl SiteTable {
         certificate: Option<&SiteCertificate>,
         dialled: Option<SiteId>,
     ) -> Result<(), SiteRefusal> {
-        let (own_name, wrong_name) = (self.name(self.me), |text: String| {
-            Err(RefusalReason::Name.because(text))
-        });
+        let own_name = self.name(self.me);
+        let wrong_name = |text: String| Err(RefusalReason::Name.because(text));
         let Some(Site {
             name, generation, ..
         }) = theirs.own().filter(|_| theirs.sites.len() <= SITES_MAX)
@@ -271,7 +271,8 @@ mod tests {
     #[test]
     fn each_wrong_identity_is_refused_with_its_reason() {
         let reason = |change: fn(&mut SiteTable, &mut SiteTable, &mut SiteCertificate)| {
-            let (mut ours, mut theirs) = (table(0), table(1));
+            let mut ours = table(0);
+            let mut theirs = table(1);
             let mut certificate = SiteCertificate {
                 name: "mantua".into(),
                 serial: 5,

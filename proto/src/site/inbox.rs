@@ -179,7 +179,8 @@ impl Inbox {
         if entry.is_notice() {
             return self.open.is_empty();
         }
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for (number, (since, size)) in self.open.iter().rev() {
             let age = now.saturating_sub(*since);
             if age >= OVERDUE_AFTER {

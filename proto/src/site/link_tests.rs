@@ -25,10 +25,11 @@ const START: Duration = Duration::ZERO;
 
 /// The options of the primary site, which has one peer.
 pub(super) fn site_options() -> Options {
-    let (options, site) = (options(), |name: &str| Site {
+    let options = options();
+    let site = |name: &str| Site {
         name: name.into(),
         ..Site::default()
-    });
+    };
     options.sites.set_table(SiteTable {
         me: SiteId::PRIMARY,
         version: 1,
@@ -197,11 +198,9 @@ fn the_format_of_entries_is_fixed_and_tolerates_additions() {
 
 #[test]
 fn stanzas_have_the_class_of_the_table_for_cuts() {
-    let (romeo, juliet, room) = (
-        "romeo@montague.lit/r",
-        "juliet@capulet.lit",
-        "ball@conference.capulet.lit/r",
-    );
+    let romeo = "romeo@montague.lit/r";
+    let juliet = "juliet@capulet.lit";
+    let room = "ball@conference.capulet.lit/r";
     let typing = "<composing xmlns='http://jabber.org/protocol/chatstates'/>";
     let watch = format!("<watch xmlns='{}'/>", crate::ns::RAI);
     let cases = [
@@ -410,7 +409,8 @@ fn the_id_of_a_message_is_stored_in_one_batch_with_all_its_copies() {
     let append = |name| {
         Effect::<Session>::Persist(vec![Write::Append(Key::new(name, juliet), 1, vec![])], None)
     };
-    let (partition, cursor) = (Partition(2), at(1, 5));
+    let partition = Partition(2);
+    let cursor = at(1, 5);
     let arrival = Arrival {
         site: TOKYO,
         partition,

@@ -297,7 +297,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_recovery_and_a_change_by_the_primary_site_both_survive_a_merge() {
-        let (mut primary, mut recovered) = (table(0), table(1));
+        let mut primary = table(0);
+        let mut recovered = table(1);
         primary.change(SiteId(1), |site| site.addresses = vec!["old:1".into()]);
         primary.change(SiteId(2), |site| site.is_removed = true);
         primary.add(site("padua", None).unwrap()).unwrap();
@@ -319,7 +320,8 @@ pub(super) mod tests {
 
     #[test]
     fn an_outdated_copy_stops_until_it_is_recovered_itself() {
-        let (mut old, mut recovered) = (table(1), table(1));
+        let mut old = table(1);
+        let mut recovered = table(1);
         recovered.recover(1_000);
         old.merge(&recovered);
         assert_eq!(old.sites[1].generation, 0);

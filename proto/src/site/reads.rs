@@ -59,7 +59,8 @@ impl ReplyPart {
             ),
             Reply::Count(count) => Self::Count(count),
             Reply::Map(fields) => {
-                let (mut part, mut bytes) = (vec![], 0);
+                let mut part = vec![];
+                let mut bytes = 0;
                 for (name, value) in fields
                     .into_iter()
                     .filter(|(name, _)| Some(name.as_str()) > after)

@@ -149,7 +149,8 @@ impl Options {
         }: &HomeEntry,
     ) -> bool {
         let me = self.sites.me();
-        let (was_here, is_here) = (self.authenticating_site(address) == me, record.home == me);
+        let was_here = self.authenticating_site(address) == me;
+        let is_here = record.home == me;
         self.can_have_record(address)
             && self
                 .sites

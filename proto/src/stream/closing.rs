@@ -116,7 +116,8 @@ impl Stream {
             (Phase::Confirmation, CONFIRM_MILLIS_MAX)
         };
         if let Some(counters) = &mut self.sm_counters {
-            let (until, ack_sent) = (ClusterTime(step.now.0 + millis), counters.ack_sent);
+            let until = ClusterTime(step.now.0 + millis);
+            let ack_sent = counters.ack_sent;
             let closing = Closing {
                 phase,
                 until,
@@ -135,10 +136,8 @@ impl Stream {
         let (State::Open(_), Some(counters)) = (&self.state, &mut self.sm_counters) else {
             return;
         };
-        let (is_confirmed, unacknowledged) = (
-            counters.acked == counters.written,
-            counters.unacknowledged(),
-        );
+        let is_confirmed = counters.acked == counters.written;
+        let unacknowledged = counters.unacknowledged();
         let Some(closing) = &mut counters.closing else {
             return;
         };

@@ -89,7 +89,8 @@ impl Stream {
     ) -> State {
         self.write_header(Some(&account), step);
         if let Ok(found) = found {
-            let (hashes, credentials) = (offered_hashes(found.as_ref()), Some(found));
+            let hashes = offered_hashes(found.as_ref());
+            let credentials = Some(found);
             self.peer = Peer::Named(Box::new(ClaimedAccount {
                 account,
                 hashes,
@@ -109,8 +110,8 @@ impl Stream {
         step: &mut StreamStep<'_>,
     ) -> State {
         self.write_header(Some(&account), step);
-        let (is_offer_guessed, hashes) =
-            (hashes.is_none(), hashes.unwrap_or_else(|| Hash::ALL.into()));
+        let is_offer_guessed = hashes.is_none();
+        let hashes = hashes.unwrap_or_else(|| Hash::ALL.into());
         self.peer = Peer::Named(Box::new(ClaimedAccount {
             account,
             hashes,

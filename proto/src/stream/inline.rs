@@ -104,10 +104,8 @@ impl Stream {
         self.raise_size_limit(step);
         let data = data.map(|data| el("additional-data", ns::SASL2).text_of(data));
         requests.answers.splice(0..0, data);
-        let (mut request, nonce) = (
-            std::mem::take(&mut requests.token),
-            self.nonces.generate(step),
-        );
+        let mut request = std::mem::take(&mut requests.token);
+        let nonce = self.nonces.generate(step);
         requests.invalidates = request.invalidate;
         let has_token =
             request.request.is_some() || matches!(exchange.mechanism(), Mechanism::Token(_));
@@ -302,7 +300,8 @@ impl Stream {
 
 /// Writes `<success/>` with this address and the answers to the inline requests.
 fn write_success(address: &str, answers: Vec<Element>, step: &mut StreamStep<'_>) {
-    let (mut before, mut after) = (vec![], vec![]);
+    let mut before = vec![];
+    let mut after = vec![];
     for answer in answers {
         if answer.ns() == ns::SASL2 {
             before.push(answer)

@@ -405,7 +405,8 @@ impl Stream {
                 WriteOutcome::Duplicate
             };
         }
-        let (mut wrote, start) = (WriteOutcome::Written, bytes.len());
+        let mut wrote = WriteOutcome::Written;
+        let start = bytes.len();
         match &mut counters.egress {
             None => framing.stanza(stanza, bytes),
             Some(egress) => {

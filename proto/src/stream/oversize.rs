@@ -114,10 +114,8 @@ impl Stream {
         fault: &StreamError,
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
-        let (mut error, reason) = (
-            refusal("The server", fault),
-            fault.text.clone().unwrap_or_default(),
-        );
+        let mut error = refusal("The server", fault);
+        let reason = fault.text.clone().unwrap_or_default();
         if fault.condition == StreamCondition::PolicyViolation {
             step.push(Effect::TooLarge {
                 stanza: stanza.clone(),

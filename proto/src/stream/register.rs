@@ -195,10 +195,8 @@ fn parse_registration(iq: &Stanza, domain: &Domain) -> Result<(BareJid, String),
     let missing = || {
         StanzaError::from(Condition::NotAcceptable).text("A user name and a password are needed.")
     };
-    let (username, password) = (
-        value("username").ok_or_else(missing)?,
-        value("password").ok_or_else(missing)?,
-    );
+    let username = value("username").ok_or_else(missing)?;
+    let password = value("password").ok_or_else(missing)?;
     check(&password, domain.password_chars_min)?;
     let account = BareJid::of(&username, &domain.name);
     let refusal =

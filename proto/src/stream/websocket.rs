@@ -125,7 +125,8 @@ impl Decoder {
 
     /// Checks the header of a frame (§5.2, §5.4, §5.5).
     fn begin(&mut self, header: &[u8]) -> Result<Frame, &'static str> {
-        let (is_last, opcode) = (header[0] & FIN != 0, header[0] & 0xf);
+        let is_last = header[0] & FIN != 0;
+        let opcode = header[0] & 0xf;
         if header[0] & RESERVED != 0 {
             return Err("a WebSocket frame with an extension that was not negotiated");
         }

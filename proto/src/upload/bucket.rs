@@ -137,17 +137,17 @@ impl Bucket {
     fn sign(&self, permit: &SignedRequest<'_>, now: Timestamp) -> String {
         // 2013-05-24T00:00:00.000Z becomes 20130524T000000Z.
         let stamp = datetime::stamp(now).replace(['-', ':'], "");
-        let (date, time) = (&stamp[..8], format!("{}Z", &stamp[..15]));
+        let date = &stamp[..8];
+        let time = format!("{}Z", &stamp[..15]);
         let scope = format!("{date}/{}/s3/aws4_request", self.region);
-        let (host, folder) = (
-            &self.url[Position::BeforeHost..Position::AfterPort],
-            self.url.path().trim_end_matches('/'),
-        );
+        let host = &self.url[Position::BeforeHost..Position::AfterPort];
+        let folder = self.url.path().trim_end_matches('/');
         let mut names: Vec<_> = permit.headers.iter().map(|(name, _)| *name).collect();
         names.push("host");
         let names = names.join(";");
         let (key_id, secret) = self.access_key.current();
-        let (credential, seconds) = (format!("{key_id}/{scope}"), permit.seconds.to_string());
+        let credential = format!("{key_id}/{scope}");
+        let seconds = permit.seconds.to_string();
         let mut query = vec![
             ("X-Amz-Algorithm", "AWS4-HMAC-SHA256"),
             ("X-Amz-Credential", &credential),

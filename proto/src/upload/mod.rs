@@ -219,10 +219,8 @@ impl FileLocation {
     /// Operators choose the beginning of such paths, so only the last two segments count.
     pub fn imported(path: &str) -> Option<Self> {
         let mut segments = path.rsplit('/');
-        let (name, random) = (
-            segments.next()?,
-            segments.next().filter(|random| !random.is_empty())?,
-        );
+        let name = segments.next()?;
+        let random = segments.next().filter(|random| !random.is_empty())?;
         let id = URL_SAFE_NO_PAD.encode(&Hash::Sha256.digest(random.as_bytes())[..ID_BYTES]);
         Some(Self {
             day: IMPORTED_DAY,

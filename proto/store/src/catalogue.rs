@@ -207,10 +207,8 @@ impl Table {
     pub fn report_damage(&self, owner: &str, field: &str) -> StoreError {
         /// After so many lines for a table, the intervals between lines double.
         const LOGGED_MAX: u64 = 64;
-        let (table, count) = (
-            self.name,
-            self.damaged_reads.fetch_add(1, Ordering::Relaxed) + 1,
-        );
+        let table = self.name;
+        let count = self.damaged_reads.fetch_add(1, Ordering::Relaxed) + 1;
         if count <= LOGGED_MAX || count.is_power_of_two() {
             tracing::error!(
                 table,

@@ -210,10 +210,8 @@ impl FieldRange {
     /// The lower bound of the names, and their upper bound, which is excluded.
     pub fn bounds(&self, is_backwards: bool) -> (Bound<&str>, String) {
         // No name contains U+10FFFF, so this bound sorts after all names with the prefix.
-        let (start, end) = (
-            Bound::Included(self.prefix.as_str()),
-            format!("{}\u{10ffff}", self.prefix),
-        );
+        let start = Bound::Included(self.prefix.as_str());
+        let end = format!("{}\u{10ffff}", self.prefix);
         match (self.after.is_empty(), is_backwards) {
             (false, true) => (start, end.min(self.after.clone())),
             (false, false) if self.after >= self.prefix => (Bound::Excluded(&self.after), end),

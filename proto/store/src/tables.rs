@@ -356,7 +356,8 @@ impl<V: 'static> Document<V> {
 impl<K: Field + ?Sized, V: 'static> Map<K, V> {
     /// The value of a field, if it exists.
     pub fn get(self, owner: impl AsRef<str>, field: &K) -> Select<Option<V>> {
-        let (key, field) = (self.key(owner), field.to_string());
+        let key = self.key(owner);
+        let field = field.to_string();
         let query = Query::Field(key.clone(), field.clone());
         Select::new(query, move |reply| {
             self.decode_one(&key.owner, &field, reply)

@@ -129,19 +129,17 @@ pub(super) struct Root {
 impl ElementParser {
     /// Prepares the parser for the next child of a stream.
     pub(super) fn reset(&mut self) {
-        let (open, scopes) = (
-            std::mem::take(&mut self.open),
-            std::mem::take(&mut self.scopes),
-        );
-        let (own, of_root) = (
-            std::mem::take(&mut self.attributes),
-            std::mem::take(&mut self.root.attributes),
-        );
+        let open = std::mem::take(&mut self.open);
+        let scopes = std::mem::take(&mut self.scopes);
+        let own = std::mem::take(&mut self.attributes);
+        let of_root = std::mem::take(&mut self.root.attributes);
         let root = Root {
             attributes: emptied(of_root),
             ..Root::default()
         };
-        let (open, scopes, attributes) = (emptied(open), emptied(scopes), emptied(own));
+        let open = emptied(open);
+        let scopes = emptied(scopes);
+        let attributes = emptied(own);
         *self = Self {
             open,
             scopes,
@@ -327,8 +325,9 @@ impl ElementParser {
         let (ns, used) = name.ok_or_else(|| not_well_formed("a prefix that is not declared"))?;
         let is_client = ns == ns::CLIENT || (self.open.len() == 1 && is_content(ns, outer));
         let other = (self.open.len() == 1 && !is_client).then(|| ns.into());
-        let (mut facts, mut payload, is_internal) =
-            (Facts::empty(), None, ns.starts_with(ns::INTERNAL));
+        let mut facts = Facts::empty();
+        let mut payload = None;
+        let is_internal = ns.starts_with(ns::INTERNAL);
         if self.open.len() == 2 {
             let local = tag.name.local.text(bytes);
             facts = Facts::of(local, ns);
@@ -381,7 +380,8 @@ impl ElementParser {
 
     /// The costs including the element that was just opened.
     fn cost_with(&self, bytes: &[u8], tag: Tag, ns: &str, attributes: &[Attribute]) -> Cost {
-        let (mut cost, prefix) = (self.cost, tag.name.prefix);
+        let mut cost = self.cost;
+        let prefix = tag.name.prefix;
         let declarations = self.scopes.len() - self.open.last().map_or(0, |open| open.scopes);
         cost.element(
             ns,
@@ -458,7 +458,8 @@ impl ElementParser {
         attributes: &[Attribute],
         outer: &StreamNamespaces,
     ) -> Result<(), StreamError> {
-        let (mut borrowed, mut cost) = (0, self.cost);
+        let mut borrowed = 0;
+        let mut cost = self.cost;
         let mut previous: Option<Span> = None;
         for attribute in attributes {
             let (uri, used) = self.namespace(bytes, outer, attribute.name)?;

@@ -26,7 +26,8 @@ fn accepted(text: &str) -> Stanza {
 
 /// Messages that expand much and need no stream header.
 fn hostile() -> Vec<String> {
-    let (long, short) = ("u".repeat(120_000), "u".repeat(120));
+    let long = "u".repeat(120_000);
+    let short = "u".repeat(120);
     let repeated = |declaration: &str, ns: &str, child: &str, count| {
         message(&format!(
             "<x {declaration}='{ns}'>{}</x>",
@@ -63,7 +64,8 @@ fn a_stanza_that_expands_much_is_skipped_on_every_stream() {
             (Profile::Component, 4_096),
             (Profile::Server, 1 << 20),
         ] {
-            let (mut reader, mut events) = (reader(), vec![]);
+            let mut reader = reader();
+            let mut events = vec![];
             reader.skip_oversized(profile);
             for mut chunk in format!("{text}<presence/>").as_bytes().chunks(size) {
                 events.extend(std::iter::from_fn(|| reader.read(&mut chunk).unwrap()));

@@ -149,7 +149,8 @@ mod tests {
     ];
 
     fn frames(pieces: &[&[u8]]) -> Vec<String> {
-        let (mut framer, mut found) = (Framer::default(), Vec::new());
+        let mut framer = Framer::default();
+        let mut found = Vec::new();
         for piece in pieces {
             framer.feed(piece, |frame| match frame {
                 Frame::Header(bytes) | Frame::Stanza(bytes) => {

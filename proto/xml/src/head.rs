@@ -70,7 +70,9 @@ impl Head {
             return Ok(None);
         }
         let mut stanza = Parts::new(Kind::Iq(IqType::Get));
-        let (mut error, mut invalid_from, mut invalid_to) = (None, None, None);
+        let mut error = None;
+        let mut invalid_from = None;
+        let mut invalid_to = None;
         let mut kind = None;
         let mut extra = String::new();
         for attribute in &parser.root.attributes {
@@ -105,7 +107,8 @@ impl Head {
                 }
             }
         }
-        let (known, fallback) = (Kind::parse(name, kind.as_deref()), fallback(name));
+        let known = Kind::parse(name, kind.as_deref());
+        let fallback = fallback(name);
         stanza.kind = known.unwrap_or(fallback);
         (stanza.facts, stanza.payload) = (parser.facts, parser.payload.take());
         stanza.extra = add_stream_namespaces(extra, parser.borrowed, outer);

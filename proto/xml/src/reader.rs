@@ -144,7 +144,8 @@ impl Reader {
     /// A reader of a new stream.
     pub fn new(limits: &Limits) -> Self {
         let bounds = Bounds::new(limits);
-        let (buffer, tag) = (Vec::new(), Arc::default());
+        let buffer = Vec::new();
+        let tag = Arc::default();
         Self {
             state: State::Start,
             bounds,
@@ -316,7 +317,8 @@ impl Reader {
     ) -> Result<Option<Event>, StreamError> {
         let buffer = std::mem::take(&mut self.buffer);
         parser.reset();
-        let (tag, skip) = (StartTag::default(), Skipper::new(self.bounds.is_shared()));
+        let tag = StartTag::default();
+        let skip = Skipper::new(self.bounds.is_shared());
         self.skipped = Some(Box::new(SkippedStanza {
             tag,
             stanza: None,
@@ -388,7 +390,8 @@ impl Reader {
         parser: &mut ElementParser,
         tag: &[u8],
     ) -> Result<Option<head::Head>, StreamError> {
-        let (outer, is_shared) = (&self.tag.namespaces, self.bounds.is_shared());
+        let outer = &self.tag.namespaces;
+        let is_shared = self.bounds.is_shared();
         let mut read = |tag: &[u8]| {
             let head = parser
                 .read(tag, outer, &Bounds::LOCAL)

@@ -273,7 +273,8 @@ mod tests {
             stanza_bytes_max: 10_000,
         });
         reader.skip_oversized(Profile::Client);
-        let (mut events, whole) = (Vec::new(), format!("{OPEN}{text}"));
+        let mut events = Vec::new();
+        let whole = format!("{OPEN}{text}");
         for mut chunk in whole.as_bytes().chunks(size) {
             loop {
                 match reader.read(&mut chunk) {

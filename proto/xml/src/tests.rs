@@ -350,7 +350,8 @@ fn many_declarations_and_attributes_mean_the_same_as_few() {
             .map(|n| format!(" xmlns:p{n}='urn:{depth}:{}'", n.min(30)))
             .collect()
     };
-    let (outer, inner) = (declare(1), declare(2));
+    let outer = declare(1);
+    let inner = declare(2);
     let good = format!(
         "<message><a{outer}><b{inner} p1:z='' p2:z=''/><p3:c p39:z='' p1:z=''/></a><b{outer}><p7:d/></b></message>"
     );
@@ -493,7 +494,9 @@ fn other(text: &str) -> Result<(usize, bool), ()> {
         max_token_length: 1 << 20,
         ..Default::default()
     });
-    let (mut bytes, mut depth, mut children) = (text.as_bytes(), 0, 0);
+    let mut bytes = text.as_bytes();
+    let mut depth = 0;
+    let mut children = 0;
     loop {
         match parser.parse(&mut bytes, false) {
             Ok(Some(rxml::Event::StartElement(..))) => depth += 1,

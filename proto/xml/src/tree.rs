@@ -40,7 +40,8 @@ pub(super) fn build(
     outer: &StreamNamespaces,
     is_too_high: impl Fn(&Cost) -> bool,
 ) -> Option<Element> {
-    let (mut parser, mut open) = (ElementParser::default(), Vec::<Element>::new());
+    let mut parser = ElementParser::default();
+    let mut open = Vec::<Element>::new();
     // The number of open elements that the tree omits.
     let mut omitted = 0_usize;
     let mut is_complete = true;

@@ -88,7 +88,8 @@ async fn pair_socket(stream: TcpStream, waiting: &UnpairedSockets) -> anyhow::Re
         waiting.borrow_mut().insert(name, half);
         return Ok(());
     };
-    let (to_first, to_second) = (first.side.clone(), half.side.clone());
+    let to_first = first.side.clone();
+    let to_second = half.side.clone();
     for (half, to) in [(first, to_second), (half, to_first)] {
         tokio::task::spawn_local(drain(to.clone()));
         to.forward(b"<stream>");

@@ -67,14 +67,16 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 fn measure(options: &Options, key: KeyKind) -> anyhow::Result<()> {
-    let (count, directory) = (usize::from(options.clients), tempfile::tempdir()?);
+    let count = usize::from(options.clients);
+    let directory = tempfile::tempdir()?;
     let mut database = Postgres::temporary()?;
     database.start_empty("")?;
     let (chain, private) = certificate::make(DOMAIN, key)?;
     // Only its owner can read a temporary file, as the server demands for a key.
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(&file, chain + &private)?;
-    let (url, path) = (database.url(), file.path().to_string_lossy());
+    let url = database.url();
+    let path = file.path().to_string_lossy();
     let settings = [
         ("MUSTER_STORAGE__KIND", "postgres"),
         ("MUSTER_STORAGE__URL", &url),
@@ -123,7 +125,9 @@ fn measure(options: &Options, key: KeyKind) -> anyhow::Result<()> {
 }
 
 fn client_settings(security: Security) -> ClientSettings {
-    let (domain, password, resource) = (DOMAIN.into(), "bench-password".into(), "bench".into());
+    let domain = DOMAIN.into();
+    let password = "bench-password".into();
+    let resource = "bench".into();
     ClientSettings {
         accounts: Accounts {
             domain,

@@ -119,10 +119,8 @@ impl DuplicateProbe {
     /// request would fail.
     fn creation(&mut self) -> String {
         let (account, _) = self.address.split_once('/').unwrap_or_default();
-        let (name, turn) = (
-            format!("{}-{}", self.name, self.sent),
-            self.sent / KINDS % 4,
-        );
+        let name = format!("{}-{}", self.name, self.sent);
+        let turn = self.sent / KINDS % 4;
         let contact = |more| {
             format!(
                 "<query xmlns='jabber:iq:roster'><item jid='{name}@example.org'{more}/></query>"
@@ -258,10 +256,8 @@ impl DuplicateProbe {
                 form("")
             )));
         }
-        let (id, persistent) = (
-            format!("[{room}-{CHANGE}]"),
-            "<field var='muc#roomconfig_persistentroom'><value>1</value></field>",
-        );
+        let id = format!("[{room}-{CHANGE}]");
+        let persistent = "<field var='muc#roomconfig_persistentroom'><value>1</value></field>";
         self.inverses
             .insert(id.clone(), (room.to_owned(), owner("<destroy/>")));
         Ok(Some(self.request(id, room, &form(persistent))))

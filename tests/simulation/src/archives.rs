@@ -140,7 +140,8 @@ fn differences(
             .filter_map(|entry| places.get(entry).copied())
             .collect();
         if let Some(at) = order.windows(2).position(|two| two[0] > two[1]) {
-            let (first, second) = (&archive[order[at]], &archive[order[at + 1]]);
+            let first = &archive[order[at]];
+            let second = &archive[order[at + 1]];
             found.push(format!(
                 "{} was delivered before {} and comes after it",
                 first.0.id(first.1),

@@ -91,7 +91,8 @@ impl BlockingWorld {
     /// node `fallback`. The client must log in with PLAIN, bind a resource, and then
     /// write whole elements.
     pub fn dial_resuming(&self, site: SiteId, place: HostId, fallback: HostId) -> Box<dyn Pipe> {
-        let ((writes, written), (output, received)) = (unbounded_channel(), unbounded_channel());
+        let (writes, written) = unbounded_channel();
+        let (output, received) = unbounded_channel();
         let proxy = ResumingProxy::new(self.connect(site, place), output);
         self.run(async move |world| {
             drop(tokio::task::spawn_local(proxy.run(
@@ -188,10 +189,8 @@ struct ProxyPipe {
 
 impl Pipe for ProxyPipe {
     fn send(&mut self, bytes: &[u8]) {
-        let (ends, text) = (
-            self.ends.take(),
-            String::from_utf8_lossy(bytes).into_owned(),
-        );
+        let ends = self.ends.take();
+        let text = String::from_utf8_lossy(bytes).into_owned();
         self.ends = self
             .world
             .run(async move |_| ends.inspect(|(writes, _)| drop(writes.send(text))));

@@ -54,7 +54,8 @@ impl Commits {
         } else if epoch == last.epoch && !last.by.contains(&by) {
             last.by.push(by);
         } else if epoch < last.epoch || last.by.last() != Some(&by) {
-            let (before, others) = (last.epoch, &last.by);
+            let before = last.epoch;
+            let others = &last.by;
             let fault = format!(
                 "n{by} commits for the {kind} {address} in epoch {epoch}, in {before} {others:?} did"
             );

@@ -263,7 +263,8 @@ impl Environment for NodeEnvironment {
     }
 
     fn dial(&self, to: SocketAddr) -> BoxedFuture<io::Result<Box<dyn Pipe>>> {
-        let (network, from) = (self.network.clone(), self.place);
+        let network = self.network.clone();
+        let from = self.place;
         let uplink = self.uplink.clone();
         Box::pin(async move {
             let end = match (to.port(), uplink) {
@@ -276,7 +277,8 @@ impl Environment for NodeEnvironment {
     }
 
     fn accept(&self) -> BoxedFuture<Box<dyn Pipe>> {
-        let (network, at) = (self.network.clone(), self.place);
+        let network = self.network.clone();
+        let at = self.place;
         Box::pin(async move { Box::new(network.accept(at, Port::Links).await) as Box<dyn Pipe> })
     }
 

@@ -157,8 +157,10 @@ pub fn start(
         rng.fork(),
     ));
     for user in [COMPONENT, SERVER] {
-        let (scene, oracle, peers, rng) =
-            (scene.clone(), oracle.clone(), peers.clone(), rng.fork());
+        let scene = scene.clone();
+        let oracle = oracle.clone();
+        let peers = peers.clone();
+        let rng = rng.fork();
         let (numbers, unconfirmed) = Default::default();
         let sender = Sender {
             user,
@@ -264,10 +266,8 @@ impl Sender {
 
     /// Uses one connection until it is lost.
     async fn talk(&mut self, node: HostId) -> Result<std::convert::Infallible, DisconnectReason> {
-        let (network, is_managed) = (
-            &self.scene.network,
-            self.user == SERVER && self.peers.is_managed(&mut self.rng),
-        );
+        let network = &self.scene.network;
+        let is_managed = self.user == SERVER && self.peers.is_managed(&mut self.rng);
         let mut connection = match is_managed {
             true => connect(network, self.user, node).await?,
             false => log_in(network, self.user, node).await?,
@@ -294,7 +294,9 @@ impl Sender {
             self.write(connection, &message, session).await?;
         }
         let leaves = self.peers.leave_time(&mut self.rng);
-        let (mut speaks, mut asks, mut confirmed) = (Instant::now(), Instant::now(), 0);
+        let mut speaks = Instant::now();
+        let mut asks = Instant::now();
+        let mut confirmed = 0;
         // The number of unconfirmed messages when the open request for a confirmation was sent.
         let mut asked = None;
         loop {
@@ -407,7 +409,9 @@ impl Sender {
         if !self.repeats {
             self.confirm(1, session);
         }
-        let (id, user, to) = (message.id(session), self.user, message.to);
+        let id = message.id(session);
+        let user = self.user;
+        let to = message.to;
         let addresses = format!("from='u{user}@{}/ x' to='u{to}@{DOMAIN}'", domain_of(user));
         connection
             .send(&format!(

@@ -27,10 +27,8 @@ pub(crate) fn key_retention() -> Duration {
 
 /// Adds a receiver for the events of sessions. Without a sender, they stay in the store.
 pub(crate) fn configure(options: &mut Options) {
-    let (kinds, addresses) = (
-        vec![Connected, Disconnected, Available, Unavailable],
-        vec!["*".into()],
-    );
+    let kinds = vec![Connected, Disconnected, Available, Unavailable];
+    let addresses = vec!["*".into()];
     options.receivers.push(Receiver {
         name: RECEIVER.into(),
         kinds,
@@ -69,7 +67,8 @@ pub(crate) async fn check(scene: &FaultTargets, oracle: &Oracle) {
 pub(crate) async fn unpaired_events(scene: &FaultTargets) -> Vec<String> {
     let events = crate::platform::waiting(std::slice::from_ref(&scene.store), RECEIVER).await;
     assert!(!events.is_empty());
-    let (mut open, mut wrong) = (BTreeSet::new(), vec![]);
+    let mut open = BTreeSet::new();
+    let mut wrong = vec![];
     for event in &events {
         let kind = event["event"].as_str().unwrap_or_default();
         let beginning = kind.trim_start_matches("dis").trim_start_matches("un");

@@ -118,7 +118,8 @@ impl Nodes {
                 Node::new(roles, since, setting.clock_ahead, &mut rng)
             })
             .collect();
-        let (gossip_board, commits) = (GossipBoard::default(), Commits::default());
+        let gossip_board = GossipBoard::default();
+        let commits = Commits::default();
         Self(Rc::new(RefCell::new(NodesState {
             nodes,
             rng,
@@ -213,7 +214,8 @@ impl Nodes {
         let local = LocalSet::new();
         let guard = local.enter();
         let outside = enter(&environment);
-        let (limits, roles) = (all.setting.limits.clone(), all.nodes[place].roles);
+        let limits = all.setting.limits.clone();
+        let roles = all.nodes[place].roles;
         let config = Config {
             limits,
             roles,
@@ -316,7 +318,8 @@ impl Nodes {
                 .as_ref()
                 .expect("the process has just got the signal");
             note!(all.history, "n{place} is drained");
-            let (system, _outside) = (run.system.clone(), enter(&run.environment));
+            let system = run.system.clone();
+            let _outside = enter(&run.environment);
             let local = run.local.borrow();
             local.spawn_local(async move {
                 system
@@ -560,11 +563,9 @@ fn listen(environment: &NodeEnvironment, system: &System) {
         (Port::Servers, Profile::Server),
     ];
     for (port, profile) in ports {
-        let (network, place, cpu) = (
-            environment.network.clone(),
-            environment.place,
-            environment.cpu.clone(),
-        );
+        let network = environment.network.clone();
+        let place = environment.place;
+        let cpu = environment.cpu.clone();
         let listener =
             Arc::new(ClientListener::new(ListenerTls::None, true, None).with_profile(profile));
         let system = system.clone();

@@ -249,7 +249,8 @@ impl Oracle {
     pub fn received(&self, client: usize, session: u32, message: &Message, of: u32) {
         note!(self.history, "u{client} receives {}", message.id(of));
         let key = (client, session);
-        let (mut doubled, mut late) = (false, None);
+        let mut doubled = false;
+        let mut late = None;
         {
             let mut known = self.known.borrow_mut();
             known

@@ -65,7 +65,8 @@ pub struct End {
 
 impl Direction {
     fn new(recording: Option<Recording>) -> Self {
-        let (flying, last) = (VecDeque::new(), Instant::now());
+        let flying = VecDeque::new();
+        let last = Instant::now();
         Self {
             flying,
             bytes: 0,
@@ -221,7 +222,8 @@ impl AsyncRead for End {
             }
         });
         let is_held = |at: Instant| first_message.is_some_and(|first| first <= at);
-        let (now, mut read) = (Instant::now(), false);
+        let now = Instant::now();
+        let mut read = false;
         while buf.remaining() > 0
             && let Some((at, bytes)) = lane.flying.front_mut()
             && *at <= now

@@ -79,8 +79,8 @@ impl Platform {
             let host = system.accounts();
             let address = |text: String| BareJid::new(&text).expect("a plain address");
             for (index, name) in GROUPS.into_iter().enumerate() {
-                let (id, rooms) =
-                    (GroupId::new(DOMAIN, name), [address(format!("{name}@conference.{DOMAIN}"))].into());
+                let id = GroupId::new(DOMAIN, name);
+                let rooms = [address(format!("{name}@conference.{DOMAIN}"))].into();
                 let sees = GROUPS[..index].iter().map(ToString::to_string).collect();
                 groups::put(&host, &id, &Group { rooms, sees, ..Group::named(name) })
                     .await
@@ -102,11 +102,10 @@ impl Platform {
         let start = |user: usize| {
             let mut probe = PlatformProbe::new(user, &addresses, &format!("conference.{DOMAIN}"));
             probe.loses_markers = defect == Some(Defect::LostMarkers);
-            let (probe, cluster) = (
-                Rc::new(RefCell::new(probe)),
-                clusters[user % clusters.len()].clone(),
-            );
-            let (number, ends) = (FIRST + user, rng.one_in(4));
+            let probe = Rc::new(RefCell::new(probe));
+            let cluster = clusters[user % clusters.len()].clone();
+            let number = FIRST + user;
+            let ends = rng.one_in(4);
             let role = Role {
                 number,
                 peers: vec![],
@@ -217,7 +216,8 @@ async fn sent_records(tasks: &dyn NodeTasks, stores: &[Store]) -> Vec<Value> {
 
 /// Each accepted message has one record at its sender, and one at its receiver or room.
 fn check_messages(records: &[Value], oracle: &Oracle) {
-    let (mut stanzas, mut messages) = (BTreeSet::new(), BTreeSet::new());
+    let mut stanzas = BTreeSet::new();
+    let mut messages = BTreeSet::new();
     for record in records.iter().filter(|record| record["type"] != "error") {
         let [event, address, id] =
             ["event", "address", "id"].map(|name| record[name].as_str().unwrap_or_default());

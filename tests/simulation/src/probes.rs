@@ -35,7 +35,9 @@ pub(crate) async fn start(scene: &FaultTargets, oracle: &Rc<Oracle>, count: usiz
             number,
             rng.fork(),
         ));
-        let (scene, oracle, mut rng) = (scene.clone(), oracle.clone(), rng.fork());
+        let scene = scene.clone();
+        let oracle = oracle.clone();
+        let mut rng = rng.fork();
         tokio::task::spawn_local(async move {
             while oracle.phase() == Phase::Talk {
                 let Err(why) =
@@ -55,7 +57,8 @@ async fn connect(
     peer: usize,
     rng: &mut Rng,
 ) -> Result<Infallible, DisconnectReason> {
-    let (node, name) = (scene.nodes.choose(rng), format!("s{}", rng.draw()));
+    let node = scene.nodes.choose(rng);
+    let name = format!("s{}", rng.draw());
     let mut connection = Connection::open(&scene.network, node, &format!("p{number}")).await?;
     let bind = format!(
         "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>{name}</resource></bind>"
@@ -75,7 +78,8 @@ async fn connect(
         account(peer),
         format!("probes@conference.{DOMAIN}"),
     );
-    let (mut received, mut has_ended) = (0, false);
+    let mut received = 0;
+    let mut has_ended = false;
     loop {
         match oracle.phase() {
             Phase::Talk => connection.send(&probe.compose()).await?,
@@ -112,11 +116,9 @@ async fn run_script(scene: FaultTargets, oracle: Rc<Oracle>, number: usize, mut 
         ))]))
         .await;
     while oracle.phase() == Phase::Talk {
-        let (node, pause, body) = (
-            scene.nodes.choose(&mut rng),
-            rng.millis(200, 1_500),
-            rng.draw(),
-        );
+        let node = scene.nodes.choose(&mut rng);
+        let pause = rng.millis(200, 1_500);
+        let body = rng.draw();
         let script = async {
             let mut connection = Connection::open(&scene.network, node, &user).await?;
             connection

@@ -351,7 +351,9 @@ pub(crate) fn options_with_admins(names: &[&str]) -> Options {
 
 /// The clients: pairs of accounts, members of a few rooms, and some that log in at the end.
 fn choose_roles(rng: &mut Rng) -> Vec<Role> {
-    let (pairs, rooms, sleepers) = (1 + rng.below(3), 1 + rng.below(2), rng.below(2));
+    let pairs = 1 + rng.below(3);
+    let rooms = 1 + rng.below(2);
+    let sleepers = rng.below(2);
     let awake = 2 * pairs;
     let mut roles: Vec<Role> = (0..awake + sleepers)
         .map(|number| Role {
@@ -661,10 +663,8 @@ fn has_closed_link(nodes: &Nodes) -> bool {
 pub(crate) async fn look_under_way(scene: &FaultTargets, oracle: &Oracle) {
     let busy = |place: usize| {
         let status = scene.nodes.status(place)?;
-        let (slots, owed) = (
-            status.slots_arriving + status.slots_leaving,
-            status.deliveries_unconfirmed,
-        );
+        let slots = status.slots_arriving + status.slots_leaving;
+        let owed = status.deliveries_unconfirmed;
         (slots + owed > 0).then(|| {
             (
                 place,

@@ -119,10 +119,8 @@ fn the_work_for_each_operation_matches_the_baseline() {
                 }
             };
             let is_close = before.is_some_and(|it| it.abs_diff(count) <= allowed(it));
-            let (before, mark) = (
-                before.unwrap_or_default(),
-                if is_close { "" } else { "  differs" },
-            );
+            let before = before.unwrap_or_default();
+            let mark = if is_close { "" } else { "  differs" };
             println!("{case:24}{name:14}{before:12}{count:12}{mark}");
             deviations += usize::from(!is_close);
         }

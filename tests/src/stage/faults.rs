@@ -160,7 +160,8 @@ fn rehearse(scene: fn(&mut Stage)) -> Vec<Traffic> {
     let all = Rc::new(RefCell::new(Vec::<Traffic>::new()));
     let shared = all.clone();
     let dial = move |inner: &mut dyn StageBackend| -> Box<dyn Pipe> {
-        let (all, number) = (shared.clone(), shared.borrow().len());
+        let all = shared.clone();
+        let number = shared.borrow().len();
         all.borrow_mut().push(Traffic::default());
         Box::new(ObservedPipe(
             inner.dial(),
@@ -199,19 +200,17 @@ impl NodeEnd {
         }
         let nodes = SimulatedNodes::start(name, 3);
         let mut rng = Rng::new(nodes.seed);
-        let (step, delay) = (
-            1 + rng.draw() as usize % steps,
-            rng.millis(0, DELAY_MILLIS_MAX),
-        );
+        let step = 1 + rng.draw() as usize % steps;
+        let delay = rng.millis(0, DELAY_MILLIS_MAX);
         let title = format!("{self:?} of node {VICTIM} at {delay:?} after stanza {step}");
-        let (inner, mask) = (nodes.backend(0..VICTIM), nodes.mask());
-        let (sent, mut traffic) = (Rc::new(Cell::new(0)), traffic.into_iter());
+        let inner = nodes.backend(0..VICTIM);
+        let mask = nodes.mask();
+        let sent = Rc::new(Cell::new(0));
+        let mut traffic = traffic.into_iter();
         let dial = move |inner: &mut dyn StageBackend| -> Box<dyn Pipe> {
-            let (traffic, nodes, sent) = (
-                traffic.next().unwrap_or_default(),
-                nodes.clone(),
-                sent.clone(),
-            );
+            let traffic = traffic.next().unwrap_or_default();
+            let nodes = nodes.clone();
+            let sent = sent.clone();
             let places = if traffic.can_move() && sent.get() < step {
                 VICTIM + 1
             } else {

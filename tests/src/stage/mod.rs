@@ -149,7 +149,8 @@ pub(crate) struct SceneState {
 impl Stage {
     /// A stage in a house. Scenes that share a house wear different masks.
     pub fn new(backend: Box<dyn StageBackend>, mask: LocalpartSuffix) -> Self {
-        let (backend, number) = (RefCell::new(backend), Cell::new(0));
+        let backend = RefCell::new(backend);
+        let number = Cell::new(0);
         let play = SceneState {
             backend,
             script: RefCell::default(),

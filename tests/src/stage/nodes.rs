@@ -423,7 +423,8 @@ impl Stage {
     /// As [`Stage::sites`], with real nodes that other scenes use, too.
     pub fn real_sites(scene: &str) -> Self {
         static SITES: OnceLock<SiteNodes> = OnceLock::new();
-        let (sites, number) = (SITES.get_or_init(|| Nodes::sites(&NODES, "")), next_scene());
+        let sites = SITES.get_or_init(|| Nodes::sites(&NODES, ""));
+        let number = next_scene();
         let backends =
             [0, 1].map(|site| backend(sites.site(site), (0..NODES[site]).collect(), number));
         Self::new(

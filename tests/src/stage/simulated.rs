@@ -65,7 +65,8 @@ impl SimulatedNodes {
             nodes: [counts[0], counts[1], 0],
             ..layout(scene)
         };
-        let (seed, world) = (layout.seed, BlockingWorld::start(layout));
+        let seed = layout.seed;
+        let world = BlockingWorld::start(layout);
         let sites = [(VERONA, counts[0]), (MANTUA, counts[1])].map(|(site, count)| {
             Self {
                 world: world.clone(),

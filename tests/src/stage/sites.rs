@@ -63,7 +63,8 @@ impl SiteNodes {
     /// # Panics
     /// A cluster does not start.
     pub fn start(clusters: &[(usize, &str)]) -> Self {
-        let (mut sites, mut links) = (Vec::new(), BTreeMap::new());
+        let mut sites = Vec::new();
+        let mut links = BTreeMap::new();
         for (from, (count, settings)) in clusters.iter().enumerate() {
             let mut addresses = BTreeMap::new();
             for to in (0..clusters.len()).filter(|to| *to != from) {
@@ -213,7 +214,8 @@ fn start_proxy(link: &Arc<Mutex<ProxiedLink>>, node: usize) -> SocketAddr {
             let Some(far) = far.filter(|_| !link.is_cut) else {
                 continue;
             };
-            let (near, far) = (Arc::new(near), Arc::new(far));
+            let near = Arc::new(near);
+            let far = Arc::new(far);
             for (from, to) in [(near.clone(), far.clone()), (far, near)] {
                 link.sockets.push(Arc::downgrade(&from));
                 std::thread::spawn(move || forward(&from, &to));

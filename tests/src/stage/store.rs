@@ -71,7 +71,8 @@ impl Nodes {
         let path = |nodes: &Self, name: &str| nodes.folder().join(name).display().to_string();
         let copy = Self::prepare(1, "");
         for (command, nodes) in [("backup", self), ("restore", &copy)] {
-            let (file, config) = (path(&copy, "backup"), path(nodes, "backup.toml"));
+            let file = path(&copy, "backup");
+            let config = path(nodes, "backup.toml");
             std::fs::write(&config, CONFIG).expect("the folder is writable");
             let arguments =
                 cli::parser().try_get_matches_from(["muster", command, &file, "--config", &config]);

@@ -26,13 +26,13 @@ impl Balancer {
     /// # Errors
     /// A system call fails.
     pub fn open() -> anyhow::Result<Self> {
-        let (nodes, opened) = (
-            Arc::<Mutex<Vec<SocketAddr>>>::default(),
-            Arc::<Mutex<Vec<Instant>>>::default(),
-        );
-        let (link, thread) = (Direction::default(), ProxyThread::start("balancer")?);
-        let (directions, known, seen) =
-            ([link.clone(), link.clone()], nodes.clone(), opened.clone());
+        let nodes = Arc::<Mutex<Vec<SocketAddr>>>::default();
+        let opened = Arc::<Mutex<Vec<Instant>>>::default();
+        let link = Direction::default();
+        let thread = ProxyThread::start("balancer")?;
+        let directions = [link.clone(), link.clone()];
+        let known = nodes.clone();
+        let seen = opened.clone();
         let proxy = Proxy {
             directions,
             handshake: Duration::ZERO,

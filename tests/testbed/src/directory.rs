@@ -45,10 +45,8 @@ impl Directory {
             .filter(|number| accounts.domain_of(*number) == domain);
         let names = numbers.map(|number| accounts.account(number).name);
         let users: Vec<_> = ["probe".to_owned()].into_iter().chain(names).collect();
-        let (password, keys) = (
-            accounts.password.clone(),
-            scram_keys(&accounts.password, SCRAM_ROUNDS)?,
-        );
+        let password = accounts.password.clone();
+        let keys = scram_keys(&accounts.password, SCRAM_ROUNDS)?;
         let keys: String = keys
             .split(' ')
             .map(|set| format!("authPassword: {set}\n"))
@@ -114,13 +112,15 @@ impl Directory {
     pub fn authenticate(&self, node: SocketAddr, user: &str) -> anyhow::Result<String> {
         let mut stream = TcpStream::connect(node)?;
         stream.set_read_timeout(Some(ANSWER_TIME_MAX))?;
-        let (domain, message) = (self.domain, plain(user, &self.password));
+        let domain = self.domain;
+        let message = plain(user, &self.password);
         let request = format!(
             "<stream:stream to='{domain}' version='1.0' xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>\
              <auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>{message}</auth>"
         );
         stream.write_all(request.as_bytes())?;
-        let (mut text, mut buffer) = (String::new(), [0; 4096]);
+        let mut text = String::new();
+        let mut buffer = [0; 4096];
         while !text.contains("<success") {
             if let Some((failure, _)) = text.split_once("</failure>") {
                 let condition = failure

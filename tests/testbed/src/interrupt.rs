@@ -41,10 +41,8 @@ pub fn catch() -> anyhow::Result<()> {
         .enable_io()
         .build()?;
     let guard = runtime.enter();
-    let (mut term, mut int) = (
-        signal(SignalKind::terminate())?,
-        signal(SignalKind::interrupt())?,
-    );
+    let mut term = signal(SignalKind::terminate())?;
+    let mut int = signal(SignalKind::interrupt())?;
     drop(guard);
     thread::Builder::new()
         .name("signals".into())

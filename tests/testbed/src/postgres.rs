@@ -60,7 +60,8 @@ impl PostgresPair {
             server.log = testbed.join("postgres.log");
             anyhow::Ok(server)
         };
-        let (mut primary, mut standby) = (server("a")?, server("b")?);
+        let mut primary = server("a")?;
+        let mut standby = server("b")?;
         primary.start_empty(if is_measured { "fsync = off" } else { "" })?;
         standby.start_as_standby(&mut primary)?;
         Ok(Self {

@@ -18,7 +18,8 @@ impl ProxyThread {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        let (handle, (end, ended)) = (runtime.handle().clone(), oneshot::channel());
+        let handle = runtime.handle().clone();
+        let (end, ended) = oneshot::channel();
         let thread = std::thread::Builder::new()
             .name(name.into())
             .spawn(move || {
@@ -37,10 +38,8 @@ impl ProxyThread {
         proxy: Proxy,
         targets: impl Fn() -> Vec<SocketAddr> + Send + 'static,
     ) -> anyhow::Result<SocketAddr> {
-        let (listener, _inside) = (
-            TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?,
-            self.runtime.enter(),
-        );
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let _inside = self.runtime.enter();
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
         self.runtime

@@ -39,7 +39,8 @@ impl RedisCluster {
             servers.push(server);
         }
         for (pair, both) in servers.chunks(2).enumerate() {
-            let (first, end) = (HASH_SLOTS * pair / PAIRS, HASH_SLOTS * (pair + 1) / PAIRS);
+            let first = HASH_SLOTS * pair / PAIRS;
+            let end = HASH_SLOTS * (pair + 1) / PAIRS;
             both[0].command(&format!("CLUSTER ADDSLOTSRANGE {first} {}", end - 1))?;
             let follow = format!("CLUSTER REPLICATE {}", both[0].command("CLUSTER MYID")?);
             wait_until("a replica does not find its master", || {

@@ -20,7 +20,8 @@ pub(super) struct Sentinels {
 impl Sentinels {
     pub(super) fn start(directory: &Path) -> anyhow::Result<Self> {
         let master = Redis::start(directory, "redis-0", "")?;
-        let (host, port) = (master.address.ip(), master.address.port());
+        let host = master.address.ip();
+        let port = master.address.port();
         let replica = Redis::start(directory, "redis-1", &format!("replicaof {host} {port}\n"))?;
         let settings = format!(
             "sentinel monitor {NAME} {host} {port} 2\nsentinel down-after-milliseconds {NAME} 1000\n\

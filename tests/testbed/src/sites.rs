@@ -129,10 +129,8 @@ pub fn join_sites(testbeds: &[Testbed], wan: &Wan) -> anyhow::Result<()> {
 /// # Errors
 /// The time limit has passed.
 pub fn wait_until_linked(testbeds: &[Testbed], time_max: Duration) -> anyhow::Result<()> {
-    let (deadline, all) = (
-        Instant::now() + time_max,
-        testbeds.iter().collect::<Vec<_>>(),
-    );
+    let deadline = Instant::now() + time_max;
+    let all = testbeds.iter().collect::<Vec<_>>();
     while let Some(why) = why_not_linked(&all, IN_FLIGHT).or_else(|| why_registries_differ(&all)) {
         if Instant::now() > deadline {
             bail!(

@@ -71,11 +71,9 @@ impl Testbed {
             return server.swap_with_standby();
         }
         for file in SQLITE_FILES {
-            let (used, copy, spare) = (
-                self.directory().join(file),
-                self.store_copy().join(file),
-                self.store_copy().join("spare"),
-            );
+            let used = self.directory().join(file);
+            let copy = self.store_copy().join(file);
+            let spare = self.store_copy().join("spare");
             for (from, to) in [(&used, &spare), (&copy, &used), (&spare, &copy)] {
                 if from.exists() {
                     std::fs::rename(from, to)?;

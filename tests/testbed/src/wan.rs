@@ -31,15 +31,11 @@ impl Wan {
         let directions: Vec<Vec<_>> = (0..sites)
             .map(|_| (0..sites).map(|_| Direction::default()).collect())
             .collect();
-        let (nodes, thread) = (
-            Arc::new(Mutex::new(vec![Vec::new(); sites])),
-            ProxyThread::start("wan")?,
-        );
+        let nodes = Arc::new(Mutex::new(vec![Vec::new(); sites]));
+        let thread = ProxyThread::start("wan")?;
         let serve = |from: usize, to: usize| {
-            let (directions, nodes) = (
-                [directions[from][to].clone(), directions[to][from].clone()],
-                nodes.clone(),
-            );
+            let directions = [directions[from][to].clone(), directions[to][from].clone()];
+            let nodes = nodes.clone();
             let proxy = Proxy {
                 directions,
                 handshake: Duration::ZERO,
@@ -109,14 +105,13 @@ mod tests {
 
     #[test]
     fn bytes_are_delayed_counted_and_held_in_one_direction() {
-        let (wan, node) = (
-            Wan::open(2).unwrap(),
-            TcpListener::bind("127.0.0.1:0").unwrap(),
-        );
+        let wan = Wan::open(2).unwrap();
+        let node = TcpListener::bind("127.0.0.1:0").unwrap();
         wan.set_nodes(1, vec![node.local_addr().unwrap()]);
         wan.set_round_trip(0, 1, Duration::from_millis(60));
         let mut near = TcpStream::connect(wan.proxy(0, 1)).unwrap();
-        let (mut far, mut bytes) = (node.accept().unwrap().0, [0; 2]);
+        let mut far = node.accept().unwrap().0;
+        let mut bytes = [0; 2];
         wan.set_cuts(&[(1, 0)]);
         far.write_all(b"no").unwrap();
         let sent = std::time::Instant::now();

@@ -81,7 +81,8 @@ impl Homes {
     /// The epoch of this node's view, and the rooms in its memory. `None`: the node is no site yet,
     /// or rooms move to it.
     pub(super) fn running_rooms(&self) -> Option<(Epoch, Vec<BareJid>)> {
-        let (epoch, mut rooms) = (self.membership.epoch(), vec![]);
+        let epoch = self.membership.epoch();
+        let mut rooms = vec![];
         if !self.options.sites.is_enabled() || self.handovers.arriving_count() > 0 {
             return None;
         }

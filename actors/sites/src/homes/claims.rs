@@ -62,7 +62,8 @@ impl Request for Claim {
 
     async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<Self::Response, String> {
         homes.homes_loaded().await;
-        let (options, address) = (&homes.options.load(), &self.address);
+        let options = &homes.options.load();
+        let address = &self.address;
         if self.creates
             && !options.trusts(from)
             && options.has_role(address)
@@ -88,7 +89,8 @@ impl Homes {
     /// The name has another home, its registrar cannot decide now, or a site has not confirmed the
     /// removal of the previous account.
     pub(crate) async fn claim_account(self: &Arc<Self>, address: &BareJid) -> Outcome {
-        let (table, found) = (self.table_of_sites()?, self.read_home(address).await?);
+        let table = self.table_of_sites()?;
+        let found = self.read_home(address).await?;
         if Progress::generation(&table) > 0 && self.is_lost_in_recovery(address, &found).await? {
             // The check removes the rights of the lost account, which a new one must not get.
             self.write_unfenced(vec![stored::check(address, now())])
@@ -378,7 +380,8 @@ impl Homes {
                 "The sites do not agree yet which of them grants this name.",
             ));
         }
-        let (until, me) = (Instant::now() + COMPLETION_TIME_MAX, table.name(table.me));
+        let until = Instant::now() + COMPLETION_TIME_MAX;
+        let me = table.name(table.me);
         loop {
             let progress: Progress = *self.progress.lock();
             let sources = progress.sources(&table);

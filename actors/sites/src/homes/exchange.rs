@@ -84,8 +84,10 @@ impl Request for ReadRecords {
 /// from time to time.
 pub(super) fn start(homes: Arc<Homes>) {
     // The sites whose records were fetched, with the generation of this site at that time.
-    let (mut merged, mut next_round) = (vec![], Instant::now());
-    let (node, owner) = (homes.clone(), homes.clone());
+    let mut merged = vec![];
+    let mut next_round = Instant::now();
+    let node = homes.clone();
+    let owner = homes.clone();
     let owns = move |name: &str| {
         owner.is_loaded.load(Ordering::Acquire) && owner.holds_slot(slot_of_name(name))
     };
@@ -125,16 +127,15 @@ impl Homes {
         self: &Arc<Self>,
         merged: &mut Vec<(SiteId, u64)>,
     ) -> Result<Option<String>, HomeError> {
-        let (table, mut progress) = (self.table_of_sites()?, *self.progress.lock());
+        let table = self.table_of_sites()?;
+        let mut progress = *self.progress.lock();
         if progress.is_adopting(&table) {
             self.adopt_addresses().await?;
             progress.is_adopted = true;
             self.store_progress(progress).await?;
         }
-        let (generation, outdated) = (
-            Progress::generation(&table),
-            self.outdated.swap(0, Ordering::AcqRel),
-        );
+        let generation = Progress::generation(&table);
+        let outdated = self.outdated.swap(0, Ordering::AcqRel);
         let mut missing = progress.sources(&table);
         missing.retain(|site| !merged.contains(&(*site, generation)));
         let is_wanted = |site: &SiteId| outdated & bit(*site) != 0 || missing.contains(site);
@@ -168,7 +169,8 @@ impl Homes {
         before: Progress,
         missing: &[SiteId],
     ) -> Result<(), HomeError> {
-        let (mut progress, generation) = (before, Progress::generation(table));
+        let mut progress = before;
+        let generation = Progress::generation(table);
         if missing.iter().all(|site| self.options.sites.is_down(*site)) {
             progress.served = generation;
         }
@@ -206,7 +208,8 @@ impl Homes {
     }
 
     async fn fetch_bucket(self: &Arc<Self>, site: SiteId, bucket: u8) -> Result<(), HomeError> {
-        let (registry, mut next) = (self.options.sites.homes(), Some(String::new()));
+        let registry = self.options.sites.homes();
+        let mut next = Some(String::new());
         for _ in 0..PAGES_MAX {
             let Some(after) = next.take() else { break };
             let (mut entries, after) = self.sites.ask(site, ReadRecords { bucket, after }).await?;

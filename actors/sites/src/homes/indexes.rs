@@ -185,14 +185,12 @@ impl Homes {
             .homes()
             .get(account.as_str())
             .map_or(1, |record| record.version);
-        let (partition, notice) = (
-            partition_of(&account),
-            &ForgetAccount {
-                account,
-                removed_at,
-                version,
-            },
-        );
+        let partition = partition_of(&account);
+        let notice = &ForgetAccount {
+            account,
+            removed_at,
+            version,
+        };
         let tell = |(site, _)| {
             self.logs.until_appended(move |done| {
                 self.logs

@@ -131,7 +131,8 @@ impl Request for RegisterReserved {
             self.invitation.groups.clear();
         }
         let end = RESERVATIONS.remove(account.domain().as_str(), account.as_str());
-        let (host, invitation) = (homes.accounts.service(), (&token, &self.invitation));
+        let host = homes.accounts.service();
+        let invitation = (&token, &self.invitation);
         Ok(
             accounts::create_invited(&host, &account, &credentials, invitation, vec![end])
                 .await
@@ -149,7 +150,8 @@ impl Homes {
         credentials: Credentials,
         token: &Token,
     ) -> Result<bool, StanzaError> {
-        let (host, me) = (self.accounts.service(), self.options.sites.me());
+        let host = self.accounts.service();
+        let me = self.options.sites.me();
         if let Some(record) = self
             .record_in_use(account)
             .filter(|record| record.home != me)
@@ -192,9 +194,8 @@ impl Homes {
         self: &Arc<Self>,
         token: &Token,
     ) -> Result<(SiteId, Invitation), StanzaError> {
-        let (home, read) = (self.options.load().home(&token.owner), || {
-            ReadInvitation(token.path())
-        });
+        let home = self.options.load().home(&token.owner);
+        let read = || ReadInvitation(token.path());
         if let Some(invitation) = self.sites.ask(home, read()).await? {
             return Ok((home, invitation));
         }

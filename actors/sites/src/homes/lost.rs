@@ -192,7 +192,8 @@ impl Homes {
         account: &BareJid,
         record: HomeRecord,
     ) -> Result<(), HomeError> {
-        let (found, version) = (self.read_home(account).await?, record.version);
+        let found = self.read_home(account).await?;
+        let version = record.version;
         if found.decision.forgotten_version >= version
             || found.record().is_some_and(|it| it.version > version)
         {

@@ -181,7 +181,8 @@ impl Homes {
         address: &BareJid,
         mut decide: impl FnMut(&StoredHome) -> Option<Decision>,
     ) -> Result<StoredHome, HomeError> {
-        let (mut found, mut nonce) = (self.read_home(address).await?, None);
+        let mut found = self.read_home(address).await?;
+        let mut nonce = None;
         for _ in 0..ATTEMPTS_MAX {
             let wanted = if nonce == Some(found.decision.nonce) {
                 None
@@ -297,7 +298,8 @@ impl Homes {
         mut kept: Vec<HomeEntry>,
     ) -> Result<bool, HomeError> {
         self.homes_loaded().await;
-        let (me, count) = (self.options.sites.me(), kept.len());
+        let me = self.options.sites.me();
+        let count = kept.len();
         kept.retain(|entry| {
             self.options.load().accepts_record(from, entry)
                 || (self.is_recovering() && self.options.load().accepts_lost_record(entry))

@@ -49,7 +49,8 @@ impl Homes {
         to: Vec<Jid>,
         delivery: &DeliveryContext,
     ) -> Vec<Jid> {
-        let (mut here, mut elsewhere) = (Vec::new(), BTreeMap::<SiteId, Vec<Jid>>::new());
+        let mut here = Vec::new();
+        let mut elsewhere = BTreeMap::<SiteId, Vec<Jid>>::new();
         for receiver in to {
             match self.options.load().location(&receiver) {
                 Location::Here => here.push(receiver),

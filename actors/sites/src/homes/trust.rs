@@ -117,7 +117,8 @@ impl Homes {
         name: String,
         body: Value,
     ) -> Option<LocalBoxFuture<'static, Result<Value, String>>> {
-        let (homes, request) = (self.clone(), self.requests.decode_from_site(&name, body));
+        let homes = self.clone();
+        let request = self.requests.decode_from_site(&name, body);
         if matches!(request, Err(RequestError::Unknown(_))) {
             return None;
         }
@@ -161,7 +162,8 @@ mod tests {
     #[test]
     fn a_branch_takes_neither_the_name_nor_the_data_of_another_home() {
         actix_rt::System::new().block_on(async {
-            let (local, juliet) = (crate::testing::site().await, BareJid::new("juliet@capulet.lit").unwrap());
+            let local = crate::testing::site().await;
+            let juliet = BareJid::new("juliet@capulet.lit").unwrap();
             local.homes.load_homes().await;
             let record = HomeRecord { version: 2, home: SiteId::PRIMARY, state: HomeState::Active };
             local.options.sites.homes().merge(juliet.as_str(), record);

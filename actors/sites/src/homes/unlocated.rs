@@ -53,7 +53,8 @@ impl Homes {
         let location = self.options.load().location(&address);
         if location == Location::Here {
             if !has_record {
-                let (reference, completion) = (self.note_unlocated(address), delivery.completion);
+                let reference = self.note_unlocated(address);
+                let completion = delivery.completion;
                 delivery.completion = Completion::new(move || {
                     drop(reference);
                     completion.settle();
@@ -67,7 +68,8 @@ impl Homes {
             return self.router.route_to(location, stanza, delivery);
         };
         if unlocated.later.is_none() {
-            let (homes, earlier) = (self.clone(), unlocated.earlier.clone());
+            let homes = self.clone();
+            let earlier = unlocated.earlier.clone();
             self.spawn_home_task(move || homes.send_later(address, earlier));
         }
         let later = unlocated.later.get_or_insert_default();
@@ -187,7 +189,8 @@ mod tests {
 
     fn assert_order_while_the_record_arrives(address: &str) {
         actix_rt::System::new().block_on(async {
-            let (local, home) = (testing::site().await, SiteId(1));
+            let local = testing::site().await;
+            let home = SiteId(1);
             let romeo = Jid::new("romeo@capulet.lit/a").unwrap();
             let presence = |id| {
                 let xml = format!(

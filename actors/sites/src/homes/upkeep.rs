@@ -54,7 +54,8 @@ impl Request for ForgetRecord {
 
     async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<(), String> {
         homes.homes_loaded().await;
-        let (options, address) = (&homes.options.load(), &self.0.address);
+        let options = &homes.options.load();
+        let address = &self.0.address;
         // Without its record, an administrator of a branch would count as one of the primary site.
         if !options.trusts(from)
             && (options.home_record(address).is_some() || options.has_role(address))
@@ -94,7 +95,8 @@ pub(super) fn start(homes: Arc<Homes>) {
 impl Homes {
     /// Returns the error of the last check that has failed.
     async fn run_due_checks(self: &Arc<Self>) -> Result<Option<HomeError>, HomeError> {
-        let (start, mut pages) = (now(), HOME_CHECKS.pages(CLUSTER, CHECKS_PER_PAGE));
+        let start = now();
+        let mut pages = HOME_CHECKS.pages(CLUSTER, CHECKS_PER_PAGE);
         let mut failure = None;
         while let Some(checks) = pages.next_names(&*self.storage).await? {
             let own = checks
@@ -138,10 +140,8 @@ impl Homes {
         self: &Arc<Self>,
         address: &BareJid,
     ) -> Result<Option<Timestamp>, HomeError> {
-        let (found, me) = (
-            self.decide(address, |_| None).await?,
-            self.options.sites.me(),
-        );
+        let found = self.decide(address, |_| None).await?;
+        let me = self.options.sites.me();
         if self.has_move_work(address, &found).await? {
             self.wake_move(address);
             return Ok(Some(Timestamp(now().0 + RETRY)));
@@ -279,7 +279,8 @@ impl Homes {
         self: &Arc<Self>,
         address: &BareJid,
     ) -> Result<(), HomeError> {
-        let (found, me) = (self.read_home(address).await?, self.options.sites.me());
+        let found = self.read_home(address).await?;
+        let me = self.options.sites.me();
         let own = found
             .record()
             .filter(|record| (record.home, record.state) == (me, HomeState::Active));
@@ -304,10 +305,8 @@ impl Homes {
     }
 
     async fn forget_record(self: &Arc<Self>, removed: HomeEntry) -> Result<(), HomeError> {
-        let (address, found) = (
-            removed.address.clone(),
-            self.read_home(&removed.address).await?,
-        );
+        let address = removed.address.clone();
+        let found = self.read_home(&removed.address).await?;
         if found.record() > Some(removed.record) || removed.record.state != HomeState::Removed {
             return Ok(());
         }
@@ -335,10 +334,8 @@ impl Homes {
         if seen.decision == Decision::default() {
             return Ok(());
         }
-        let (removing_until, nonce) = (
-            Timestamp(now().0 + REMOVAL_TIME_MAX),
-            muster_cluster::simulation::random(),
-        );
+        let removing_until = Timestamp(now().0 + REMOVAL_TIME_MAX);
+        let nonce = muster_cluster::simulation::random();
         let mark = Decision {
             removing_until,
             nonce,

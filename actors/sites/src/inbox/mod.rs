@@ -176,13 +176,15 @@ pub(crate) fn run_inbox(local: &Arc<LocalSite>, partition: Partition, connection
     if partition.0 >= PARTITIONS || !can_run_inbox(local) || is_draining(local) {
         return;
     }
-    let (site, handle) = (connection.peer, Arc::new(InboxHandle::default()));
+    let site = connection.peer;
+    let handle = Arc::new(InboxHandle::default());
     local
         .inboxes
         .lock()
         .insert((site, partition), handle.clone())
         .inspect(|older| older.close());
-    let (began, incarnation) = (Instant::now(), local.membership.me());
+    let began = Instant::now();
+    let incarnation = local.membership.me();
     let task = InboxTask {
         local: local.clone(),
         site,
@@ -321,13 +323,11 @@ impl InboxTask {
                 let age = late.saturating_add(Duration::from_millis(
                     batch.now.0.saturating_sub(written_at.0),
                 ));
-                let (cursor, may_be_repeated) = (
-                    Cursor {
-                        producer: batch.producer,
-                        number,
-                    },
-                    number <= batch.repeated_until,
-                );
+                let cursor = Cursor {
+                    producer: batch.producer,
+                    number,
+                };
+                let may_be_repeated = number <= batch.repeated_until;
                 self.handle.inbox.lock().receive(Received {
                     cursor,
                     content,
@@ -356,7 +356,8 @@ impl InboxTask {
             entry,
         ))
         .await?;
-        let (site, partition) = (self.local.logs.site_label(self.site), self.partition.0);
+        let site = self.local.logs.site_label(self.site);
+        let partition = self.partition.0;
         tracing::error!(
             site,
             partition,
@@ -412,8 +413,8 @@ impl InboxTask {
                 if inbox.open_time(self.began.elapsed()) > OPEN_TIME_MAX
                     && !self.local.store_outage.is_recent()
                 {
-                    let (site, partition) =
-                        (self.local.logs.site_label(self.site), self.partition.0);
+                    let site = self.local.logs.site_label(self.site);
+                    let partition = self.partition.0;
                     tracing::warn!(
                         site,
                         partition,
@@ -450,7 +451,8 @@ impl InboxTask {
 
     /// Whether this node would have to refuse new stanzas, or let them wait in memory.
     fn must_pause(&self) -> bool {
-        let (local, storage) = (&self.local, &self.local.storage);
+        let local = &self.local;
+        let storage = &self.local.storage;
         let has_store = storage.is_reachable() && storage.queue_state() == QueueState::Normal;
         !has_store
             || local.store_outage.is_ongoing()
@@ -459,7 +461,8 @@ impl InboxTask {
     }
 
     async fn route_entries(&self, mut attempts: Attempts) -> io::Result<()> {
-        let (mut receipts, mut paced) = (Receipts::default(), (0, 0));
+        let mut receipts = Receipts::default();
+        let mut paced = (0, 0);
         while !is_draining(&self.local) {
             self.check_open()?;
             let has_waiting = self.handle.inbox.lock().has_waiting();
@@ -584,15 +587,13 @@ impl InboxTask {
         age: Duration,
         refusal: Option<StanzaError>,
     ) -> io::Result<()> {
-        let (
-            local,
-            Received {
-                cursor,
-                mut content,
-                is_replay,
-                ..
-            },
-        ) = (&self.local, entry);
+        let local = &self.local;
+        let Received {
+            cursor,
+            mut content,
+            is_replay,
+            ..
+        } = entry;
         if is_replay {
             content.restrict_to_replay(&local.options.load());
             HeldEntries::mark_replay(&mut content);

@@ -186,10 +186,8 @@ impl Links {
         theirs
             .table
             .authenticate(&self.greeting()?.table, None, None)?;
-        let (own_name, name) = (
-            ours.table.name(ours.table.me),
-            theirs.table.name(theirs.table.me),
-        );
+        let own_name = ours.table.name(ours.table.me);
+        let name = theirs.table.name(theirs.table.me);
         Ok(ours.profile.check(own_name, &theirs.profile, name)?)
     }
 
@@ -373,7 +371,8 @@ mod tests {
 
     #[test]
     fn strangers_cannot_use_up_the_handshakes_of_sites() {
-        let (limits, site) = (HandshakeLimits::default(), IpAddr::from([192, 0, 2, 1]));
+        let limits = HandshakeLimits::default();
+        let site = IpAddr::from([192, 0, 2, 1]);
         let acquire = |from: IpAddr| limits.of(from).try_acquire(from);
         let strangers = (0..=u8::MAX)
             .cycle()

@@ -192,10 +192,8 @@ impl SiteLink {
             muster_site_refusals_total(self.name.clone(), reason).increment(0);
         }
         muster_site_link_up(self.name.clone()).set(0.0);
-        let (watching, connecting) = (
-            Box::pin(self.watch(links)),
-            Box::pin(self.keep_connected(links)),
-        );
+        let watching = Box::pin(self.watch(links));
+        let connecting = Box::pin(self.keep_connected(links));
         if let Either::Left((true, _)) = select(watching, connecting).await {
             self.set_down(links, true);
             // The recorder cannot remove a series, and no alert must fire for a removed site.
@@ -271,7 +269,8 @@ impl Links {
                     is_down: watch::Sender::new(false),
                     health: Mutex::new(health),
                 });
-                let (links, running) = (self.clone(), link.clone());
+                let links = self.clone();
+                let running = link.clone();
                 let tasks = self.tasks.clone();
                 self.executors[0]
                     .run(move || tasks.serve("site-link", async move || running.run(&links).await));
@@ -307,10 +306,8 @@ impl Links {
 
     /// Counts and logs a refusal by either side. `None`: the peer is not authenticated.
     pub(crate) fn record_refusal(&self, site: Option<SiteId>, refusal: &SiteRefusal) {
-        let (name, reason) = (
-            site.map_or_else(|| "unknown".to_owned(), |site| self.site_name(site)),
-            refusal.reason.label(),
-        );
+        let name = site.map_or_else(|| "unknown".to_owned(), |site| self.site_name(site));
+        let reason = refusal.reason.label();
         muster_site_refusals_total(name.clone(), reason).increment(1);
         let mut logged = self.logged_refusals.lock();
         logged.retain(|_, at| at.elapsed() < LOG_INTERVAL);

@@ -288,7 +288,8 @@ impl AskingSide<'_> {
     async fn send_heartbeats(&self) -> io::Result<()> {
         let mut merge: Option<JoinHandle<()>> = None;
         for number in 0_u64.. {
-            let ((pong, answer), sent_at) = (oneshot::channel(), Instant::now());
+            let (pong, answer) = oneshot::channel();
+            let sent_at = Instant::now();
             self.pong.set(Some(pong));
             let digest = self
                 .links
@@ -315,7 +316,8 @@ impl AskingSide<'_> {
             if let Some(table) =
                 table.filter(|_| merge.as_ref().is_none_or(JoinHandle::is_finished))
             {
-                let (links, site) = (self.links.clone(), self.link.site);
+                let links = self.links.clone();
+                let site = self.link.site;
                 merge = Some(actix_rt::spawn(async move {
                     drop(links.merge_site_table(site, &table).await)
                 }));
@@ -340,7 +342,8 @@ impl Links {
     ) -> Result<Value, SiteError> {
         let unreachable = || SiteError::Unreachable(self.site_name(site));
         let link = self.site_link(site).ok_or_else(unreachable)?;
-        let (queue, mut is_down) = (&link.requests, link.is_down.subscribe());
+        let queue = &link.requests;
+        let mut is_down = link.is_down.subscribe();
         let id = queue.next_id.fetch_add(1, Ordering::Relaxed);
         let bytes = Message::Request {
             id,
@@ -507,14 +510,12 @@ mod tests {
     fn a_request_waits_for_the_connection_and_ends_with_its_size_its_time_or_the_link() {
         actix_rt::System::new().block_on(async {
             let local = crate::testing::node().await;
-            let (peer, table) = (
-                SiteId(1),
-                SiteTable {
-                    me: SiteId(0),
-                    version: 1,
-                    sites: vec![Site::default(); 2],
-                },
-            );
+            let peer = SiteId(1);
+            let table = SiteTable {
+                me: SiteId(0),
+                version: 1,
+                sites: vec![Site::default(); 2],
+            };
             local.options.sites.set_table(table.clone());
             local.links.add_site_links(&table);
             let ask = |bytes, time_max| {
@@ -530,10 +531,8 @@ mod tests {
                 ask(MESSAGE_BYTES_MAX, DOWN_AFTER).await,
                 Err(SiteError::Failed(_))
             ));
-            let ((near, far), link) = (
-                tokio::io::duplex(4096),
-                local.links.site_link(peer).unwrap(),
-            );
+            let (near, far) = tokio::io::duplex(4096);
+            let link = local.links.site_link(peer).unwrap();
             local.links.answer_site_requests(SiteConnection {
                 peer,
                 stream: Box::new(far),
@@ -572,13 +571,15 @@ mod tests {
                     stream: Box::new(stream),
                 })
             };
-            let ((_, writer), (mut reader, _)) = (end(near), end(far));
+            let (_, writer) = end(near);
+            let (mut reader, _) = end(far);
             let large = |id| Message::Request {
                 id,
                 name: "x".repeat(5 * PART_BYTES),
                 body: Value::Null,
             };
-            let (first, second) = (large(1), large(2));
+            let first = large(1);
+            let second = large(2);
             let small = async {
                 writer.write(b"{\"weather\":{}}").await?;
                 writer.send(&Message::Ping { digest: 7 }).await

@@ -103,7 +103,8 @@ impl Links {
         time_max: Duration,
         ask: impl Fn(SiteId) -> LocalBoxFuture<'a, Option<T>>,
     ) -> (Vec<T>, Vec<String>) {
-        let (mut answers, mut unanswered) = (vec![], vec![]);
+        let mut answers = vec![];
+        let mut unanswered = vec![];
         let Some(table) = self.options.sites.table() else {
             return (answers, unanswered);
         };

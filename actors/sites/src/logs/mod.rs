@@ -298,10 +298,8 @@ impl Logs {
             let is_missing =
                 |partition: &Partition| statuses.iter().all(|(other, _)| other != partition);
             for partition in Partition::all().filter(is_missing).filter(|_| can_load) {
-                let (address, slot) = (
-                    outbox::address(site, partition),
-                    outbox_slot((site, partition)),
-                );
+                let address = outbox::address(site, partition);
+                let slot = outbox_slot((site, partition));
                 // A running outbox lacks its task if it has arrived before the table
                 // that names this node.
                 if self.membership.owns(Outbox::ROLE, slot)

@@ -87,7 +87,8 @@ impl RetryQueues {
     }
 
     fn push(&self, append: Append, delivery: DeliveryContext) -> Queued {
-        let (mut queues, log) = (self.queues.lock(), (append.site, append.partition));
+        let mut queues = self.queues.lock();
+        let log = (append.site, append.partition);
         let queued = if queues.contains_key(&log) {
             Queued::Waiting
         } else {

@@ -38,10 +38,8 @@ impl Logs {
         let Some(sender) = content.sender() else {
             return delivery.completion.settle();
         };
-        let (class, is_down) = (
-            content.class(&self.options.load()),
-            self.options.sites.is_down(site),
-        );
+        let class = content.class(&self.options.load());
+        let is_down = self.options.sites.is_down(site);
         let is_removed = self
             .options
             .sites
@@ -63,15 +61,11 @@ impl Logs {
                 return delivery.completion.settle();
             }
             _ => {
-                let (slot, encoded) = (
-                    Slot::of(sender.to_bare().as_str().as_bytes()),
-                    content.encode(),
-                );
+                let slot = Slot::of(sender.to_bare().as_str().as_bytes());
+                let encoded = content.encode();
                 if encoded.len() <= CONTENT_BYTES_MAX {
-                    let (partition, sender) = (
-                        Partition::of_slot(slot),
-                        hash64(self.options.load().quota_key(sender).as_bytes()),
-                    );
+                    let partition = Partition::of_slot(slot);
+                    let sender = hash64(self.options.load().quota_key(sender).as_bytes());
                     return self.append(
                         Append {
                             site,

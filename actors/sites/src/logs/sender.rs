@@ -104,7 +104,8 @@ impl Logs {
     /// Passes the status and the written entries of an outbox to its connection. The first
     /// call starts the task.
     pub(crate) fn publish_outbox(self: &Arc<Self>, machine: &mut Outbox) {
-        let (id, events) = (machine.destination(), machine.take_events());
+        let id = machine.destination();
+        let events = machine.take_events();
         let Some(status) = machine.status() else {
             return;
         };
@@ -131,7 +132,8 @@ impl Logs {
                     self.count_refused_entry(id.0, refusal);
                 }
                 Event::Unreadable(number) => {
-                    let (site, partition) = (self.site_label(id.0), id.1.0);
+                    let site = self.site_label(id.0);
+                    let partition = id.1.0;
                     tracing::error!(
                         site,
                         partition,
@@ -199,7 +201,8 @@ impl OutboxTask {
     }
 
     fn can_connect(&self) -> bool {
-        let (sites, site) = (&self.logs.options.sites, self.id.0);
+        let sites = &self.logs.options.sites;
+        let site = self.id.0;
         let is_peer = sites
             .table()
             .is_some_and(|table| table.peers().any(|(id, _)| id == site));
@@ -231,7 +234,8 @@ impl OutboxTask {
                 () = self.until(|| !self.can_connect()) => Ok(()),
             };
             if let Err(error) = ended {
-                let (site, partition) = (self.logs.site_label(self.id.0), self.id.1.0);
+                let site = self.logs.site_label(self.id.0);
+                let partition = self.id.1.0;
                 tracing::debug!(site, partition, %error, "the connection of an outbox has ended");
             }
             failures = if began.elapsed() > REDIAL.max {
@@ -259,7 +263,8 @@ impl OutboxTask {
         let status = self.feed.status();
         let position = status.position_of(&first.cursors).unwrap_or(0);
         if position < status.confirmed {
-            let (site, is_complete) = (self.logs.site_label(site), position >= status.trimmed);
+            let site = self.logs.site_label(site);
+            let is_complete = position >= status.trimmed;
             tracing::warn!(
                 site,
                 partition = partition.0,
@@ -332,10 +337,12 @@ impl OutboxTask {
         at_start: &Status,
         unconfirmed: &Unconfirmed,
     ) -> io::Result<()> {
-        let (began, mut page_entries) = (Instant::now(), FIRST_PAGE_ENTRIES);
+        let began = Instant::now();
+        let mut page_entries = FIRST_PAGE_ENTRIES;
         let header = |producer| {
             let elapsed = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-            let (repeated_until, delivered_until) = (at_start.last, at_start.delivered);
+            let repeated_until = at_start.last;
+            let delivered_until = at_start.delivered;
             Batch {
                 producer,
                 now: now(),
@@ -355,7 +362,8 @@ impl OutboxTask {
         };
         // The first heartbeat gives the inbox the usual transit time.
         write_frame(&mut writer, &header(0).encode(&[])).await?;
-        let (mut entries, mut heartbeat_at) = (Entries::new(), began + HEARTBEAT_INTERVAL);
+        let mut entries = Entries::new();
+        let mut heartbeat_at = began + HEARTBEAT_INTERVAL;
         loop {
             if entries.is_empty() && has_window() {
                 entries = self.entries_after(position, &mut page_entries).await?;

@@ -119,7 +119,8 @@ impl Repairs {
             return;
         }
 
-        let (repairs, tasks) = (Arc::downgrade(self), self.tasks.clone());
+        let repairs = Arc::downgrade(self);
+        let tasks = self.tasks.clone();
         self.executors[0].run(move || {
             tasks.serve("site-recovery", async move || {
                 leave_until_confirmed(repairs.clone(), site, generation).await
@@ -163,7 +164,8 @@ impl Repairs {
         let Some(slots) = self.leaving.slots.lock().remove(&site) else {
             return Ok(());
         };
-        let (node, lost) = (self.clone(), slots.clone());
+        let node = self.clone();
+        let lost = slots.clone();
         let is_lost = move |room: &BareJid| {
             lost.contains(&Slot::of(room.as_str().as_bytes()))
                 && node.options.load().is_at(room, site)

@@ -123,7 +123,8 @@ async fn the_mirror_admits_a_token_only_during_an_outage_of_its_source() {
 
 #[tokio::test]
 async fn a_new_password_in_the_source_invalidates_only_earlier_logins() {
-    let ((host, source), juliet) = (host(Source::Ldap, Options::default()), jid("juliet"));
+    let (host, source) = host(Source::Ldap, Options::default());
+    let juliet = jid("juliet");
     let old = host.log_in(&juliet, "old", 2, DOMAIN.into()).await.unwrap();
     let changed = External {
         password_changed: 7,
@@ -161,7 +162,8 @@ async fn a_new_password_in_the_source_invalidates_only_earlier_logins() {
 
 #[tokio::test]
 async fn a_new_user_gets_an_account_only_after_a_proof_that_is_still_valid() {
-    let ((host, source), juliet) = (host(Source::Ldap, Options::default()), jid("juliet"));
+    let (host, source) = host(Source::Ldap, Options::default());
+    let juliet = jid("juliet");
     let owner = async || {
         mirror::read(&host, &juliet)
             .await
@@ -298,10 +300,8 @@ async fn the_check_of_a_password_ends_when_its_client_leaves() {
         login_seconds_max: 3_600,
         ..Limits::default()
     };
-    let (context, checks) = (
-        testing::context(Features::new(vec![]), limits).await,
-        watch::Sender::new(()),
-    );
+    let context = testing::context(Features::new(vec![]), limits).await;
+    let checks = watch::Sender::new(());
     let source = Arc::new(Silent(checks.clone()));
     context.providers.replace(
         DOMAIN,

@@ -32,16 +32,18 @@ async fn name_server(ports: Vec<u16>, fault: Fault) -> Rules {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let name_server = socket.local_addr().ok();
     actix_rt::spawn(async move {
-        let (mut datagram, mut seen) = ([0; 512], vec![]);
+        let mut datagram = [0; 512];
+        let mut seen = vec![];
         while let Ok((length, peer)) = socket.recv_from(&mut datagram).await {
             let request = Message::from_vec(&datagram[..length]).unwrap();
-            let (query, wants_validation) =
-                (request.queries[0].clone(), request.metadata.authentic_data);
+            let query = request.queries[0].clone();
+            let wants_validation = request.metadata.authentic_data;
             if fault == Fault::Loss && !seen.contains(&query) {
                 seen.push(query);
                 continue;
             }
-            let (mut answer, name) = (request.into_response(), query.name().to_ascii());
+            let mut answer = request.into_response();
+            let name = query.name().to_ascii();
             answer.metadata.authentic_data = wants_validation;
             let target = |(port, priority): (&u16, u16)| {
                 RData::SRV(SRV::new(
@@ -182,8 +184,9 @@ async fn a_target_that_drops_packets_does_not_prevent_the_next() {
 
 #[actix_rt::test]
 async fn targets_that_say_nothing_or_close_do_not_prevent_the_next() {
-    let ((_silent, first), (closing, second), (last, third)) =
-        (listener().await, listener().await, listener().await);
+    let (_silent, first) = listener().await;
+    let (closing, second) = listener().await;
+    let (last, third) = listener().await;
     let context = crate::testing::context(Features::new(vec![]), Limits::default()).await;
     context
         .options

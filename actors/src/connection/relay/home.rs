@@ -55,8 +55,9 @@ impl Request for ScramHashes {
 
 /// Starts the socket for a stream that another site relays. A refusal closes the connection.
 pub fn accept_relay(context: &Arc<NodeContext>, connection: SiteConnection) {
-    let (context, visited, mut link) =
-        (context.clone(), connection.peer, RelayLink::new(connection));
+    let context = context.clone();
+    let visited = connection.peer;
+    let mut link = RelayLink::new(connection);
     actix_rt::spawn(async move {
         let first = tokio::time::timeout(OPEN_TIME_MAX, poll_fn(|cx| link.poll_frame(cx))).await;
         let Ok(Some(RelayFrame::Open(client))) = first else {

@@ -170,7 +170,8 @@ mod tests {
 
     #[test]
     fn only_silence_ends_a_link_whose_frames_are_not_taken() {
-        let ([mut one, mut other], sites) = (pair(), Sites::default());
+        let [mut one, mut other] = pair();
+        let sites = Sites::default();
         for _ in 0..3 * SILENT_INTERVALS_MAX {
             assert!(one.beat(&sites) && other.beat(&sites));
             let cx = &mut Context::from_waker(Waker::noop());
@@ -182,7 +183,8 @@ mod tests {
 
     #[test]
     fn a_slow_reader_stops_the_writer_and_a_cut_ends_its_link() {
-        let ([mut writer, mut reader], sites) = (pair(), Sites::default());
+        let [mut writer, mut reader] = pair();
+        let sites = Sites::default();
         let cx = &mut Context::from_waker(Waker::noop());
         while writer.poll_write(cx, &[b'x'; 100_000]).is_ready() {}
         assert!((0..3 * SILENT_INTERVALS_MAX).all(|_| reader.beat(&sites)));
@@ -196,7 +198,8 @@ mod tests {
 
     #[test]
     fn a_slow_reader_notices_that_the_writer_has_closed_the_connection() {
-        let ([mut writer, mut reader], sites) = (pair(), Sites::default());
+        let [mut writer, mut reader] = pair();
+        let sites = Sites::default();
         let cx = &mut Context::from_waker(Waker::noop());
         while writer.poll_write(cx, &[b'x'; 100_000]).is_ready() {}
         assert!(reader.beat(&sites));

@@ -381,9 +381,8 @@ fn a_repeated_input_keeps_its_identity() {
         socket: SOCKET,
         event: SmEvent::Stanza(number, stanza(CHAT)),
     };
-    let (plain, event) = (Input::Stanza(stanza(CHAT)), |number| {
-        DeliveryContext::of_socket(SOCKET, number)
-    });
+    let plain = Input::Stanza(stanza(CHAT));
+    let event = |number| DeliveryContext::of_socket(SOCKET, number);
     for (one, other, is_same) in [
         (
             identity(&counted(1), &event(1)),

@@ -940,11 +940,12 @@ mod tests {
     #[test]
     fn sources_that_share_an_entry_stay_independent() {
         for round in 0..100_u8 {
-            let (mut shared, mut separate) =
-                (DeliveryTracker::default(), DeliveryTracker::default());
+            let mut shared = DeliveryTracker::default();
+            let mut separate = DeliveryTracker::default();
             for step in 0..100 {
                 let [source, number, action, ..] = hash64(&[round, step]).to_be_bytes();
-                let (source, number) = (60 + u64::from(source % 8), u32::from(number % 4) * 30);
+                let source = 60 + u64::from(source % 8);
+                let number = u32::from(number % 4) * 30;
                 let apply = |tracker: &mut DeliveryTracker, key| {
                     if action < 64 {
                         tracker.forget(key);
@@ -1010,10 +1011,8 @@ mod tests {
 
     #[test]
     fn a_very_large_room_recognises_a_repeated_input_of_each_occupant() {
-        let (mut tracker, time) = (
-            DeliveryTracker::default(),
-            TrackerTime::from(NOW).with_fanout(true),
-        );
+        let mut tracker = DeliveryTracker::default();
+        let time = TrackerTime::from(NOW).with_fanout(true);
         assert!((0..50_000).all(|source| !tracker.record(key(source, 1), time)));
         assert!((0..50_000).all(|source| tracker.contains(key(source, 1))));
         assert!((50_000..80_000).all(|source| !tracker.record(key(source, 1), time)));
@@ -1075,8 +1074,10 @@ mod tests {
 
     #[test]
     fn an_input_after_a_silent_month_is_new() {
-        let (mut tracker, month) = (DeliveryTracker::default(), 30 * 86_400_000_u32);
-        let (next, later) = (key(1, month), NOW.after_millis(u64::from(month)));
+        let mut tracker = DeliveryTracker::default();
+        let month = 30 * 86_400_000_u32;
+        let next = key(1, month);
+        let later = NOW.after_millis(u64::from(month));
         tracker.record(key(1, 0), NOW);
         assert!(tracker.contains_at(key(1, 0), NOW) && !tracker.contains_at(next, later));
         assert_eq!(
@@ -1103,7 +1104,8 @@ mod tests {
 
     #[test]
     fn a_replica_that_applies_the_deltas_has_the_same_tracker() {
-        let (mut owner, mut copy) = (DeliveryTracker::default(), DeliveryTracker::default());
+        let mut owner = DeliveryTracker::default();
+        let mut copy = DeliveryTracker::default();
         let route = |body: &str| {
             Effect::<Session>::Route(
                 Stanza::message(MessageType::Chat)

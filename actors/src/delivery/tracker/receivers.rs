@@ -54,7 +54,8 @@ impl Difference {
             .enumerate()
             .map(|(at, jid)| (jid.as_str(), at))
             .collect();
-        let (mut parts, mut rest) = (Vec::new(), list);
+        let mut parts = Vec::new();
+        let mut rest = list;
         while let Some(jid) = rest.first() {
             let from = index.get(jid.as_str()).copied().unwrap_or(previous.len());
             let len = previous[from..]
@@ -196,12 +197,11 @@ mod tests {
     #[test]
     fn a_replica_gets_each_receiver_once_and_repeats_the_exact_lists() {
         let jid = |number: usize| Jid::new(&format!("u{number}@capulet.lit/r")).unwrap();
-        let (stanza, now) = (
-            Stanza::message(MessageType::Groupchat),
-            ClusterTime::from_millis(1),
-        );
+        let stanza = Stanza::message(MessageType::Groupchat);
+        let now = ClusterTime::from_millis(1);
         let mut to: Vec<Jid> = (0..1_000).map(jid).collect();
-        let (mut owner, mut replica) = (DeliveryTracker::default(), DeliveryTracker::default());
+        let mut owner = DeliveryTracker::default();
+        let mut replica = DeliveryTracker::default();
         let mut expected = Vec::new();
         for step in 0..30_usize {
             if step % 4 > 0 {

@@ -36,7 +36,8 @@ impl Feature for Recorder {
 /// Stores the writes, of which the first is damaged. Checks that each stanza of
 /// Romeo gets an error.
 async fn refusing(writes: Vec<Write>, stanzas: &[&str]) -> Arc<NodeContext> {
-    let (mut features, (sender, mut heard)) = (muster_features::all(), mpsc::channel(8));
+    let mut features = muster_features::all();
+    let (sender, mut heard) = mpsc::channel(8);
     features.insert(0, Box::new(Recorder(sender)));
     let context = testing::context(Features::new(features), Limits::default()).await;
     let count = &catalogue::find(writes[0].key().collection)

@@ -141,7 +141,8 @@ struct Node {
 
 impl Node {
     async fn start() -> Self {
-        let (store, received) = (Arc::new(CountingStore::default()), Received::default());
+        let store = Arc::new(CountingStore::default());
+        let received = Received::default();
         let retrying =
             RetryingStorage::without_thread(store.clone(), 1 << 24, Duration::from_secs(10));
         let layers =
@@ -333,7 +334,8 @@ fn juliet_from_another_node() -> (Slot, EntitySnapshot) {
 #[test]
 fn presence_reaches_an_account_during_its_failover() {
     actix::System::new().block_on(async {
-        let (node, (slot, snapshot)) = (Node::start().await, juliet_from_another_node());
+        let node = Node::start().await;
+        let (slot, snapshot) = juliet_from_another_node();
         let sessions = node.context.kinds.of::<Session>();
         sessions.inherit(slot, &bare(JULIET), snapshot);
         says(&node.context, PRESENCE);
@@ -344,8 +346,10 @@ fn presence_reaches_an_account_during_its_failover() {
 
 #[actix::test]
 async fn a_passive_account_drops_duplicates_and_ends_with_its_keys() {
-    let (node, (slot, mut snapshot)) = (Node::start().await, juliet_from_another_node());
-    let (sessions, juliet) = (node.context.kinds.of::<Session>(), bare(JULIET));
+    let node = Node::start().await;
+    let (slot, mut snapshot) = juliet_from_another_node();
+    let sessions = node.context.kinds.of::<Session>();
+    let juliet = bare(JULIET);
     snapshot.tracker.record(
         IdempotencyKey::new(KeySource::Single(1), 1, 1),
         node.context.now(),
@@ -400,7 +404,8 @@ fn a_member_that_has_missed_too_many_views_applies_only_its_removal() {
 #[test]
 fn presence_waits_for_an_account_that_is_handed_over() {
     actix::System::new().block_on(async {
-        let (node, (slot, snapshot)) = (Node::start().await, juliet_from_another_node());
+        let node = Node::start().await;
+        let (slot, snapshot) = juliet_from_another_node();
         let table = |epoch, me, other| {
             Arc::new(testing::table(epoch, &[("me", 7, me), ("other", 8, other)]))
         };

@@ -36,7 +36,8 @@ impl AccountService {
                 .ok()
                 .and_then(|(found, _)| found),
         };
-        let (options, now) = (self.options(), self.now());
+        let options = self.options();
+        let now = self.now();
         let found = complete.as_ref().unwrap_or(seen);
         let salts = Salts::of(
             address.as_str(),

@@ -76,7 +76,8 @@ impl AccountService {
 
     /// Runs a step of planned work, and then pauses if users wait for the nodes or for the store.
     pub async fn paced<T>(&self, step: impl Future<Output = T>) -> T {
-        let (began, outcome) = (Instant::now(), step.await);
+        let began = Instant::now();
+        let outcome = step.await;
         report_progress();
 
         if let Process::Node(context) = &self.process {
@@ -156,11 +157,9 @@ impl NodeContext {
         let outcome = self.operate(account.clone(), operation).await;
         if let Some(change) = change {
             // An operation that has failed may still have taken effect.
-            let (requester, account, confirmed) = (
-                self.redacted(&requester),
-                self.redacted(&account),
-                outcome.is_ok(),
-            );
+            let requester = self.redacted(&requester);
+            let account = self.redacted(&account);
+            let confirmed = outcome.is_ok();
             audit!(self.options, None, credential, %requester, %account, change, confirmed, "change of an account");
         }
         outcome
@@ -291,7 +290,8 @@ impl AccountEnvironment for AccountService {
     }
 
     async fn has_token(&self, token: &IssuingToken) -> Result<bool, StoreError> {
-        let (node, request) = (self.node()?, || api_tokens::SiteHasToken(token.id.clone()));
+        let node = self.node()?;
+        let request = || api_tokens::SiteHasToken(token.id.clone());
         // This site comes first, because its id changes when it joins others.
         let me = self.options().sites.me();
         Ok(node.sites.ask(me, request()).await?

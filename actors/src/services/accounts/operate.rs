@@ -62,7 +62,8 @@ impl Request for Operate {
             .clone()
             .operate_here(self.account.clone(), self.operation)
             .await;
-        let (account, confirmed) = (context.redacted(&self.account), outcome.is_ok());
+        let account = context.redacted(&self.account);
+        let confirmed = outcome.is_ok();
         audit!(context.options, from, audit::SITE_CERTIFICATE, %account, change, confirmed, "change of an account");
         match outcome {
             Ok(()) => Ok(OperationResult::Done),

@@ -189,8 +189,9 @@ impl AccountService {
             // The write has its own task. A login that is cancelled during the write would leave
             // the account locked.
             Process::Node(context) => {
-                let (host, address, external) =
-                    (context.accounts(), address.clone(), external.clone());
+                let host = context.accounts();
+                let address = address.clone();
+                let external = external.clone();
                 let write =
                     actix_rt::spawn(
                         async move { mirror::mirror(&host, &address, &external).await },

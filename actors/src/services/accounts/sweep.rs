@@ -75,7 +75,8 @@ impl AccountService {
         } else {
             Vec::new()
         };
-        let (host, has_rooms) = (name.to_owned(), kind == HostKind::Rooms);
+        let host = name.to_owned();
+        let has_rooms = kind == HostKind::Rooms;
         let visit_after = async move |after| {
             self.sweep_pages(SweepPages {
                 host,

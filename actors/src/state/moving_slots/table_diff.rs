@@ -125,10 +125,8 @@ mod tests {
             ],
         );
         let joined = TableDiff::between(&old, &new, Incarnation(3));
-        let (at_a, at_b) = (
-            TableDiff::between(&old, &new, Incarnation(1)),
-            TableDiff::between(&old, &new, Incarnation(2)),
-        );
+        let at_a = TableDiff::between(&old, &new, Incarnation(1));
+        let at_b = TableDiff::between(&old, &new, Incarnation(2));
         assert!(
             joined.owner_died.is_empty() && joined.dead.is_empty() && joined.leaving.is_empty()
         );

@@ -630,7 +630,10 @@ fn batch(message: impl Fn(u64) -> NodeMessage) -> NodeMessage {
 
 /// The messages with a body for one kind of entity. The machine is the result of all the changes.
 pub(super) fn of_kind<M: EntityKind>(address: &str, changes: Vec<M::Change>) -> Vec<Record> {
-    let (epoch, lsn, kind, body) = (Epoch(12), 300, M::ID, DecodedBody::default);
+    let epoch = Epoch(12);
+    let lsn = 300;
+    let kind = M::ID;
+    let body = DecodedBody::default;
     let address = BareJid::new(address).unwrap();
     let mut machine = M::new(address.clone());
     let mut all = Vec::new();
@@ -703,7 +706,10 @@ pub(super) fn all() -> Vec<Record> {
 }
 
 fn without_body() -> Vec<NodeMessage> {
-    let (epoch, lsn, kind, role) = (Epoch(12), 300, Room::ID, muster_cluster::Role::Rooms);
+    let epoch = Epoch(12);
+    let lsn = 300;
+    let kind = Room::ID;
+    let role = muster_cluster::Role::Rooms;
     let mut all = Vec::new();
     let address = || bare(JULIET);
     all.extend(mails().into_iter().map(|input| NodeMessage::Input {

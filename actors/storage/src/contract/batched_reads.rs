@@ -15,10 +15,8 @@ pub(super) async fn play(store: &StoreUnderTest) {
 
 async fn replies_have_the_order_of_the_queries(store: &StoreUnderTest, map_owner: &str) {
     let owner = "batched@capulet.lit";
-    let (archive, message) = (
-        Key::new(collection::ARCHIVE, owner),
-        b"<message to='romeo@x'/>".to_vec(),
-    );
+    let archive = Key::new(collection::ARCHIVE, owner);
+    let message = b"<message to='romeo@x'/>".to_vec();
     let field = (map_owner.to_owned(), vec![2]);
     // A compressed message begins with the same byte.
     let entry = vec![1];
@@ -54,7 +52,8 @@ async fn replies_have_the_order_of_the_queries(store: &StoreUnderTest, map_owner
 
 async fn all_queries_see_only_earlier_writes(store: &StoreUnderTest) {
     let owner = "batched-order@capulet.lit";
-    let (mut written, mut asked) = (Vec::new(), Vec::new());
+    let mut written = Vec::new();
+    let mut asked = Vec::new();
     for n in 1..100_u8 {
         let writes = vec![
             Write::Put(document(owner), vec![n]),

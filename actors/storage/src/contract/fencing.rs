@@ -38,14 +38,12 @@ async fn a_newer_owner_shuts_out_the_older(store: &StoreUnderTest) {
     assert_eq!(attempt(6, "six").await, Err(StoreError::Stale));
     assert_eq!(store.document(owner).await.as_deref(), Some(&b"seven"[..]));
     // Both are sent at once, the newer first.
-    let (newer, older) = (
-        store
-            .0
-            .write(Batch::fenced(slot, Epoch(9), vec![put(owner, "nine")])),
-        store
-            .0
-            .write(Batch::fenced(slot, Epoch(8), vec![put(owner, "eight")])),
-    );
+    let newer = store
+        .0
+        .write(Batch::fenced(slot, Epoch(9), vec![put(owner, "nine")]));
+    let older = store
+        .0
+        .write(Batch::fenced(slot, Epoch(8), vec![put(owner, "eight")]));
     assert_eq!((newer.await, older.await), (Ok(()), Err(StoreError::Stale)));
     assert_eq!(store.document(owner).await.as_deref(), Some(&b"nine"[..]));
     let high = (1 << 53) - 1;
@@ -88,7 +86,8 @@ async fn a_stale_batch_leaves_nothing_behind(store: &StoreUnderTest) {
 }
 
 async fn the_fence_of_one_slot_is_not_that_of_another(store: &StoreUnderTest) {
-    let (first, second) = ("one@fences.lit", "two@fences.lit");
+    let first = "one@fences.lit";
+    let second = "two@fences.lit";
     assert_ne!(slot_of(first), slot_of(second));
     assert_eq!(
         store

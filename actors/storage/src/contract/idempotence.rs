@@ -122,7 +122,8 @@ async fn an_earlier_number_that_comes_late_changes_nothing(store: &Arc<dyn Backe
 }
 
 async fn writers_are_not_mistaken_for_each_other(store: &Arc<dyn Backend>) {
-    let (owner, elsewhere) = ("writers@marks.lit", "elsewhere@marks.lit");
+    let owner = "writers@marks.lit";
+    let elsewhere = "elsewhere@marks.lit";
     assert_ne!(slot_of(owner), slot_of(elsewhere));
     assert_eq!(
         once(store, 2, 9, Batch::unfenced(vec![put(owner, "two")])).await,
@@ -172,7 +173,8 @@ async fn a_written_batch_stays_written_after_an_owner_change(store: &Arc<dyn Bac
 }
 
 async fn a_batch_of_several_slots_is_known_in_each(store: &Arc<dyn Backend>) {
-    let (one, other) = ("one@marks.lit", "other@marks.lit");
+    let one = "one@marks.lit";
+    let other = "other@marks.lit";
     assert_ne!(slot_of(one), slot_of(other));
     let both = |value| Batch::unfenced(vec![put(one, value), put(other, value)]);
     assert_eq!(once(store, 6, 2, both("2")).await, Ok(()));
@@ -194,7 +196,9 @@ async fn a_batch_of_several_slots_is_known_in_each(store: &Arc<dyn Backend>) {
 /// The first attempt of a batch has only its first part. So a store on several servers writes the
 /// second part with the retry.
 async fn a_late_part_does_not_replace_the_write_of_the_next_owner(store: &Arc<dyn Backend>) {
-    let (room, other_room, index) = ("room@parts.lit", "other@parts.lit", "index@parts.lit");
+    let room = "room@parts.lit";
+    let other_room = "other@parts.lit";
+    let index = "index@parts.lit";
     let batch = |owner, epoch, value| {
         Batch::fenced(
             slot_of(owner),
@@ -242,7 +246,8 @@ async fn a_late_part_does_not_replace_the_write_of_the_next_owner(store: &Arc<dy
 
 /// As above, the first attempt of the old holder has only its first part, which checks the lock.
 async fn a_late_part_does_not_replace_the_write_of_the_next_lock_holder(store: &Arc<dyn Backend>) {
-    let (lock, record) = ("lock@parts.lit", "record@parts.lit");
+    let lock = "lock@parts.lit";
+    let record = "record@parts.lit";
     let holds = |holder: &str| Write::Require(document(lock), holder.into());
     let mut late = Batch::unfenced(vec![holds("old"), put(record, "old")]);
     let tokens = require_tokens(&locks_of(&late), &mut late);

@@ -77,11 +77,9 @@ pub(super) async fn play(store: &StoreUnderTest) {
         assert_eq!(register.load().await, Ok(Some(vec![winners[0].0 as u8])));
     }
 
-    let (one, other, time) = (
-        Incarnation(7),
-        Incarnation(u64::MAX),
-        Duration::from_secs(600),
-    );
+    let one = Incarnation(7);
+    let other = Incarnation(u64::MAX);
+    let time = Duration::from_secs(600);
     assert_eq!(
         register.claim(one, Epoch(11), time).await,
         Ok(false),

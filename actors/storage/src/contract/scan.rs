@@ -113,10 +113,8 @@ pub(crate) async fn holds(config: &Config) {
 
 /// A scan does not see a write that is acknowledged after its first record, and does not block it.
 pub(crate) async fn shows_a_snapshot(config: &Config) {
-    let (store, before) = (
-        crate::open(config).await.unwrap(),
-        records(config, || ()).await,
-    );
+    let store = crate::open(config).await.unwrap();
+    let before = records(config, || ()).await;
     let mut late = Some(vec![
         Write::Append(log("zz"), 1, vec![]),
         Write::Remove(map("large")),

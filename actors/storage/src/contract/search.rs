@@ -61,7 +61,9 @@ async fn fill(store: &StoreUnderTest, log: &Key) {
 /// Reads all pages of a search. Returns the ids that match, and the number of entries that the
 /// store has returned.
 async fn read(store: &StoreUnderTest, log: &Key, terms: &str, mut page: Page) -> (Vec<u64>, usize) {
-    let (search, mut found, mut returned) = (search(terms), Vec::new(), 0);
+    let search = search(terms);
+    let mut found = Vec::new();
+    let mut returned = 0;
     loop {
         let query = Query::Search(log.clone(), page.clone(), search.clone());
         let Reply::Page(entries) = store.0.query(query).await.unwrap() else {
@@ -220,7 +222,8 @@ async fn a_search_follows_all_changes_of_an_archive(store: &StoreUnderTest) {
 
 /// Checks a store with an index. `rows` counts the entries of all archives that have tokens in it.
 pub(crate) async fn uses_an_index(store: &StoreUnderTest, rows: impl AsyncFn() -> u64) {
-    let (log, other) = (archive("index@capulet.lit"), archive("other@capulet.lit"));
+    let log = archive("index@capulet.lit");
+    let other = archive("other@capulet.lit");
     fill(store, &log).await;
     fill(store, &other).await;
     assert_eq!(

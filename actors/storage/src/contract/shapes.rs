@@ -419,15 +419,13 @@ async fn an_archive_gives_all_messages_of_one_conversation(store: &StoreUnderTes
     let tag = archive().tag(&message(1)).unwrap();
     // A store may add entries of other conversations, but leaves out none of this one.
     let read = async |newest: bool, after: u64, before: u64| {
-        let (mut found, mut page) = (
-            Vec::new(),
-            Page {
-                after: Some(after),
-                before: Some(before),
-                limit: 7,
-                newest,
-            },
-        );
+        let mut found = Vec::new();
+        let mut page = Page {
+            after: Some(after),
+            before: Some(before),
+            limit: 7,
+            newest,
+        };
         loop {
             let query = Query::Tagged(archive(), page.clone(), tag);
             let Ok(Reply::Page(entries)) = store.0.query(query).await else {
@@ -598,7 +596,8 @@ async fn any_text_can_be_an_owner_or_a_field(store: &StoreUnderTest) {
 }
 
 async fn removal_deletes_exactly_one_record(store: &StoreUnderTest) {
-    let (gone, kept) = ("gone@capulet.lit", "kept@capulet.lit");
+    let gone = "gone@capulet.lit";
+    let kept = "kept@capulet.lit";
     for owner in [gone, kept] {
         store
             .write([

@@ -87,7 +87,8 @@ impl HuffmanCode {
     /// is always the same.
     pub(super) fn new(weights: impl Iterator<Item = u32>) -> Self {
         let mut roots: BinaryHeap<_> = weights.zip(0_usize..).map(Reverse).collect();
-        let (symbols, mut children) = (roots.len(), Vec::new());
+        let symbols = roots.len();
+        let mut children = Vec::new();
         while let (Some(Reverse(zero)), Some(Reverse(one))) = (roots.pop(), roots.pop()) {
             roots.push(Reverse((zero.0 + one.0, symbols + children.len())));
             children.push([zero.1, one.1]);
@@ -119,7 +120,8 @@ impl HuffmanCode {
     /// Reads a symbol. `None`: the stream ends too early.
     pub(super) fn read(&self, stream: &mut BitReader<'_>) -> Option<usize> {
         let word = stream.peek();
-        let (mut node, mut word) = (usize::from(self.shortcuts[word & 0xff]), word >> 8);
+        let mut node = usize::from(self.shortcuts[word & 0xff]);
+        let mut word = word >> 8;
         while let Some(inner) = node.checked_sub(self.words.len()) {
             (node, word) = (self.children[inner][word & 1], word >> 1);
         }

@@ -87,7 +87,8 @@ static BASE64: Alphabet =
 
 impl Alphabet {
     const fn new(digits: &'static [u8]) -> Self {
-        let (mut values, mut at) = ([None::<u8>; 256], 0_usize);
+        let mut values = [None::<u8>; 256];
+        let mut at = 0_usize;
         while at < digits.len() {
             values[digits[at] as usize] = Some(at as u8);
             at += 1;
@@ -231,14 +232,17 @@ pub(super) fn pack(owner: &str, id: u64, xml: &[u8]) -> Option<Vec<u8>> {
         (DOMAIN, domain(owner)),
         (STANZA_ID, &stanza_id[..]),
     ];
-    let (mut packed, mut context, mut at) = (BitWriter::default(), Context::START, 0);
+    let mut packed = BitWriter::default();
+    let mut context = Context::START;
+    let mut at = 0;
     // The latest position of a word, by a hash of its first bytes.
     let mut positions = [0; 251];
     while let rest @ [first, ..] = &xml[at..] {
         let mut phrases = own.iter().chain(&PHRASES_BY_START[usize::from(*first)]);
         let phrase =
             phrases.find(|(_, text)| text.first() == Some(first) && rest.starts_with(text));
-        let (mut found, mut earlier) = (phrase.map(|(symbol, text)| (*symbol, text.len())), 0);
+        let mut found = phrase.map(|(symbol, text)| (*symbol, text.len()));
+        let mut earlier = 0;
         let starts_word = matches!(
             context.class,
             Class::Punctuation | Class::Value | Class::Phrase | Class::Tag
@@ -276,7 +280,8 @@ pub(super) fn pack(owner: &str, id: u64, xml: &[u8]) -> Option<Vec<u8>> {
 /// Reverses [`pack`]. `None`: the input is damaged.
 pub(super) fn unpack(owner: &str, id: u64, packed: &[u8]) -> Option<Vec<u8>> {
     let mut xml = Vec::with_capacity(384 + 2 * packed.len());
-    let (mut packed, mut context) = (BitReader::new(packed)?, Context::START);
+    let mut packed = BitReader::new(packed)?;
+    let mut context = Context::START;
     while !packed.is_empty() {
         let start = xml.len();
         match context.decode(&mut packed)? {
@@ -295,7 +300,8 @@ pub(super) fn unpack(owner: &str, id: u64, packed: &[u8]) -> Option<Vec<u8>> {
                     .for_each(|at| xml.insert(start + at, b'-'));
             }
             REPEAT => {
-                let (length, earlier) = (packed.read(LENGTH_BITS)?, packed.read(POSITION_BITS)?);
+                let length = packed.read(LENGTH_BITS)?;
+                let earlier = packed.read(POSITION_BITS)?;
                 xml.extend_from_within(
                     (earlier + length <= start).then_some(earlier..earlier + length)?,
                 );
@@ -389,7 +395,8 @@ mod tests {
     #[test]
     fn damaged_input_is_refused() {
         let stream = |symbols: &[usize], argument_bits: usize| {
-            let (mut packed, mut context) = (BitWriter::default(), Context::START);
+            let mut packed = BitWriter::default();
+            let mut context = Context::START;
             symbols
                 .iter()
                 .map(|symbol| context.encode(*symbol))

@@ -217,11 +217,9 @@ fn binary_search(shards: &[Shard], code: &str) -> String {
         return renamed;
     }
     let (low, high) = shards.split_at(shards.len() / 2);
-    let (id, low, high) = (
-        high[0].id,
-        binary_search(low, code),
-        binary_search(high, code),
-    );
+    let id = high[0].id;
+    let low = binary_search(low, code);
+    let high = binary_search(high, code);
     format!("IF _shard[i] < {id} THEN {low}; ELSE {high}; END IF")
 }
 

@@ -44,7 +44,8 @@ impl Connection {
             .application_name(&name)
             .connect(tls.clone())
             .await?;
-        let ((sender, dropped), token) = (oneshot::channel(), client.cancel_token());
+        let (sender, dropped) = oneshot::channel();
+        let token = client.cancel_token();
         let serve = async move {
             while let Some(message) = poll_fn(|cx| connection.poll_message(cx)).await {
                 match message {

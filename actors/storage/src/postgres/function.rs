@@ -49,7 +49,8 @@ pub(super) struct Call<'a> {
 impl<'a> Call<'a> {
     /// A call about this key.
     pub(super) fn of(statement: usize, key: &'a Key) -> Self {
-        let (owner, collection) = (&*key.owner, key.collection);
+        let owner = &*key.owner;
+        let collection = key.collection;
         Self {
             statement,
             slot: slots::slot(key),
@@ -341,7 +342,8 @@ impl Function {
             .iter()
             .map(|(name, kind, ..)| format!("{name} {kind}[]"))
             .collect();
-        let (declared, returns) = (declared.join(", "), source.returns);
+        let declared = declared.join(", ");
+        let returns = source.returns;
         let routing = if placement.is_some() {
             "_route INT, _shards BIGINT[], "
         } else {
@@ -395,12 +397,11 @@ impl Function {
         }));
         calls.sort_by_key(|call| (worker(call), call.shard));
         let of_workers: Vec<_> = calls.chunk_by(|a, b| worker(a) == worker(b)).collect();
-        let (mut rows, mut direct) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut direct = Vec::new();
         for calls in of_workers {
-            let (slot, mut shards) = (
-                calls[0].slot,
-                Vec::from_iter(calls.iter().map(|call| call.shard)),
-            );
+            let slot = calls[0].slot;
+            let mut shards = Vec::from_iter(calls.iter().map(|call| call.shard));
             shards.dedup();
             let first = format!(
                 "{}, {slot}, ARRAY{shards:?}::BIGINT[]",

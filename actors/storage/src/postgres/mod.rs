@@ -54,11 +54,10 @@ const COMMIT_DELAY_UNDER_LOAD: Duration = Duration::from_millis(60);
 /// error names the fix.
 pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
     let mut server = Server::new(config)?;
-    let (connections, has_index) = (config.connections.max(1), config.indexes_archives);
-    let (recent, none) = (
-        RecentWrites::new(config, connections),
-        RecentWrites::new(config, 0),
-    );
+    let connections = config.connections.max(1);
+    let has_index = config.indexes_archives;
+    let recent = RecentWrites::new(config, connections);
+    let none = RecentWrites::new(config, 0);
     let connect = move || async move {
         server.is_distributed = schema::prepare(&server, has_index).await?;
         let server = Arc::new(server);

@@ -18,7 +18,8 @@ pub(super) struct Round {
 
 /// The rounds of a group, and the indices of the requests to the view register.
 pub(super) fn rounds(group: &[Request]) -> (Vec<Round>, Vec<usize>) {
-    let (mut rounds, mut register) = (Vec::new(), Vec::new());
+    let mut rounds = Vec::new();
+    let mut register = Vec::new();
     let mut waiting = Vec::new();
     for (at, request) in group.iter().enumerate() {
         match &request.body {
@@ -32,7 +33,8 @@ pub(super) fn rounds(group: &[Request]) -> (Vec<Round>, Vec<usize>) {
     }
     while !waiting.is_empty() {
         let mut round = Round::default();
-        let (mut written, mut postponed) = (HashSet::new(), HashSet::new());
+        let mut written = HashSet::new();
+        let mut postponed = HashSet::new();
         waiting.retain(|(at, writes)| {
             let is_blocked = |slot: Slot| postponed.contains(&slot) || written.contains(&slot);
             if group[*at].slots().any(is_blocked) {

@@ -126,7 +126,8 @@ pub(super) async fn read(
 
 /// The numbers of these marks. A missing mark has 0.
 pub(super) async fn marks(session: &PostgresSession, keys: &[MarkKey]) -> Result<Vec<u64>, Error> {
-    let (mut calls, mut numbers) = (Vec::new(), vec![0; keys.len()]);
+    let mut calls = Vec::new();
+    let mut numbers = vec![0; keys.len()];
     for (request, &(slot, writer)) in keys.iter().enumerate() {
         calls.push(Call {
             statement: Sql::Mark as usize,

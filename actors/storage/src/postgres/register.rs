@@ -68,10 +68,8 @@ pub(super) async fn claim(
     epoch: Epoch,
     time: Duration,
 ) -> Result<bool, Error> {
-    let (holder, time) = (
-        holder.0.to_be_bytes(),
-        time.min(LEASE_KEY_TIME_MAX).as_millis(),
-    );
+    let holder = holder.0.to_be_bytes();
+    let time = time.min(LEASE_KEY_TIME_MAX).as_millis();
     Ok(!run(
         client,
         CLAIM,

@@ -73,7 +73,8 @@ async fn version(client: &Client) -> Result<i64, Error> {
 /// Creates all tables in one transaction.
 async fn create(client: &Client, has_index: bool) -> Result<(), Error> {
     if !exists(client, "register").await? {
-        let (start, end) = (IDS.start, IDS.end);
+        let start = IDS.start;
+        let end = IDS.end;
         let distribute = citus::distribute(TABLES);
         let text = format!(
             "{TABLES}

@@ -143,10 +143,8 @@ struct Index<'a> {
 impl Index<'_> {
     /// Runs a statement. Its first parameters are the slot, the owner and the collection.
     async fn run(&self, sql: &str, more: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
-        let (slot, owner) = (
-            i32::from(slots::slot(self.archive).0),
-            self.archive.owner.as_bytes(),
-        );
+        let slot = i32::from(slots::slot(self.archive).0);
+        let owner = self.archive.owner.as_bytes();
         let key: [Parameter<'_>; 3] = [
             (&slot, Type::INT4),
             (&owner, Type::BYTEA),
@@ -160,10 +158,8 @@ impl Index<'_> {
     /// Runs a statement whose further parameters are the bounds of a page, its limit,
     /// and an expression.
     async fn read(&self, sql: &str, page: &Page, expression: &str) -> Result<Vec<Row>, Error> {
-        let (after, before) = (
-            page.after.map_or(-1, signed),
-            page.before.map_or(i64::MAX, signed),
-        );
+        let after = page.after.map_or(-1, signed);
+        let before = page.before.map_or(i64::MAX, signed);
         let limit = i64::try_from(page.limit).unwrap_or(i64::MAX);
         self.run(
             sql,
@@ -222,7 +218,8 @@ impl Index<'_> {
         limit: usize,
     ) -> Result<Option<RangeInclusive<u64>>, Error> {
         let indexed = self.indexed().await?;
-        let (entry, locked_entry) = (self.entry(""), self.entry("FOR SHARE"));
+        let entry = self.entry("");
+        let locked_entry = self.entry("FOR SHARE");
         let sql = format!(
             "SELECT id, value, sha256(value) FROM (
                 SELECT id, value FROM (SELECT id FROM {ROWS} AND tokens IS NULL ORDER BY id LIMIT $6) AS given, {entry}

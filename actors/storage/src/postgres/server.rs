@@ -96,8 +96,9 @@ impl Server {
             tokio::time::sleep(pause).await;
             (index, self.connect_with(hosts[index].clone()).await)
         };
-        let (mut untried, mut attempts, mut failures) =
-            (0..hosts.len(), FuturesUnordered::new(), BTreeMap::new());
+        let mut untried = 0..hosts.len();
+        let mut attempts = FuturesUnordered::new();
+        let mut failures = BTreeMap::new();
         let head_start = HEAD_START_MAX.min(self.timeout / 4);
         while failures.len() < hosts.len() {
             attempts.extend(untried.next().map(|index| attempt(index, Duration::ZERO)));
@@ -155,7 +156,9 @@ impl Server {
 /// The settings for each host of a URL. Settings with one host, or with lists of different
 /// lengths, stay as they are.
 fn each_host(all: &tokio_postgres::Config) -> Vec<tokio_postgres::Config> {
-    let (hosts, addresses, ports) = (all.get_hosts(), all.get_hostaddrs(), all.get_ports());
+    let hosts = all.get_hosts();
+    let addresses = all.get_hostaddrs();
+    let ports = all.get_ports();
     if hosts.len() < 2
         || ![0, hosts.len()].contains(&addresses.len())
         || ![0, 1, hosts.len()].contains(&ports.len())

@@ -201,16 +201,15 @@ fn calls_by_shard<'a>(
 
 /// The calls for these batches, in the order of their locks.
 fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
-    let (mut calls, mut records) = (Vec::new(), Vec::new());
+    let mut calls = Vec::new();
+    let mut records = Vec::new();
     for (batch, batch_id) in batches {
         let slots = slots::of_batch(batch);
         let Some(request) = slots.first().copied().map(Slot::index) else {
             continue;
         };
-        let (writer, id) = (
-            batch_id.map(|id| id.writer),
-            batch_id.map_or(0, |id| signed(id.number)),
-        );
+        let writer = batch_id.map(|id| id.writer);
+        let id = batch_id.map_or(0, |id| signed(id.number));
         let check = |sql: Sql, slot| Call {
             statement: sql as usize,
             request,

@@ -60,7 +60,8 @@ async fn connect(mut server: Server) -> Result<Workers<StoreWorker>, StartError>
             cluster_slot::slot_of_worker(number, count),
         )
     };
-    let (of_slots, allows_multi_slot) = ((0..count).map(worker).collect(), !server.is_cluster());
+    let of_slots = (0..count).map(worker).collect();
+    let allows_multi_slot = !server.is_cluster();
     Ok(Workers {
         of_slots,
         register: StoreWorker::new(server, REGISTER_SLOT),

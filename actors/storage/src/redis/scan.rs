@@ -57,13 +57,11 @@ pub(crate) async fn scan(
         .await
         .map_err(failed)?
         .map_err(failed)?;
-    let (reader, start) = (
-        Reader {
-            link,
-            timeout: config.timeout(),
-        },
-        format!("{}:{{", config.prefix),
-    );
+    let reader = Reader {
+        link,
+        timeout: config.timeout(),
+    };
+    let start = format!("{}:{{", config.prefix);
     let pattern: String = start
         .chars()
         .flat_map(|char| ['\\', char])
@@ -159,7 +157,8 @@ impl Reader {
                 state: String::new(),
             }]);
         }
-        let (mut masters, mut is_served) = (Vec::new(), vec![false; HASH_SLOTS]);
+        let mut masters = Vec::new();
+        let mut is_served = vec![false; HASH_SLOTS];
         while let Some(index) = is_served.iter().position(|is_served| !is_served) {
             let hash_slot = u16::try_from(index).ok();
             let nodes: String = self.run(cmd("CLUSTER").arg("NODES"), hash_slot).await?;

@@ -91,10 +91,8 @@ impl AccessLog {
 }
 
 fn is_access(write: &Write) -> bool {
-    let (table, is_removal) = (
-        write.key().collection,
-        matches!(write, Write::Remove(_) | Write::RemoveField(..)),
-    );
+    let table = write.key().collection;
+    let is_removal = matches!(write, Write::Remove(_) | Write::RemoveField(..));
     (has_flag(table, Flag::Access) && !write.is_condition())
         || (is_removal && has_flag(table, Flag::Revocable))
 }
@@ -224,7 +222,8 @@ impl AccessChanges {
     }
 
     fn insert(&self, AccessChange { id, age, writes }: AccessChange, now: Instant) {
-        let (kept, at) = (&mut *self.kept.lock(), now.checked_sub(age).unwrap_or(now));
+        let kept = &mut *self.kept.lock();
+        let at = now.checked_sub(age).unwrap_or(now);
         if kept
             .changes
             .get(&id)
@@ -342,7 +341,9 @@ impl AccessChanges {
         let mut behind = Vec::new();
         for some in own.chunks(GROUP_MAX).chain(others.rchunks(GROUP_MAX)) {
             let keys = Vec::from_iter(some.iter().map(|(.., slot, _)| (*slot, ACCESS_WRITER)));
-            let (marks, before, (is_own, ..)) = (server.marks(&keys).await?, behind.len(), some[0]);
+            let marks = server.marks(&keys).await?;
+            let before = behind.len();
+            let (is_own, ..) = some[0];
             behind.extend(
                 some.iter()
                     .zip(marks)
@@ -353,9 +354,11 @@ impl AccessChanges {
             }
         }
         behind.sort_unstable_by_key(|((_, at, ..), _)| *at);
-        let (kept, mut missing) = (&mut *self.kept.lock(), Missing::default());
+        let kept = &mut *self.kept.lock();
+        let mut missing = Missing::default();
         for (&(_, at, slot, last), mark) in behind {
-            let (mut count, mut reached) = (0, mark);
+            let mut count = 0;
+            let mut reached = mark;
             for (&(_, number), entry) in kept.changes.range((slot, mark + 1)..=(slot, last)) {
                 let acknowledgement = Acknowledgement {
                     mark: (slot, ACCESS_WRITER),
@@ -492,7 +495,8 @@ mod tests {
             [2, 0, 1],
             [2, 1, 0],
         ] {
-            let (nodes, mut server) = (cluster(&Config::default()), Server::default());
+            let nodes = cluster(&Config::default());
+            let mut server = Server::default();
             // The answers can reach the nodes in another order than the server has
             // written the changes.
             for (node, number) in [(1, 2), (0, 1), (0, 3), (1, 4)] {
@@ -524,7 +528,8 @@ mod tests {
 
     #[test]
     fn changes_outlast_any_outage() {
-        let (nodes, mut server) = (cluster(&Config::default()), Server::default());
+        let nodes = cluster(&Config::default());
+        let mut server = Server::default();
         write(&nodes, 0, 1, 1);
         replay(&nodes[2], &mut server, 100 * AGE_MAX);
         assert_eq!(server.values, [1]);
@@ -540,7 +545,8 @@ mod tests {
                 recent_writes_bytes_max: bytes_max,
                 ..Config::default()
             };
-            let (nodes, mut server) = (cluster(&config), Server::default());
+            let nodes = cluster(&config);
+            let mut server = Server::default();
             write(&nodes, 0, 1, 1);
             write(&nodes, 0, 2, 2);
             nodes[2].trim(Instant::now() + later);
@@ -553,7 +559,8 @@ mod tests {
 
     #[test]
     fn a_change_at_a_replaced_primary_is_repeated_although_its_number_is_taken() {
-        let (nodes, mut server) = (cluster(&Config::default()), Server::default());
+        let nodes = cluster(&Config::default());
+        let mut server = Server::default();
         write(&nodes, 0, 1, 1);
         write(&nodes, 1, 2, 1);
         server
@@ -587,7 +594,8 @@ mod tests {
             ..Config::default()
         });
         write(&nodes, 0, 1, 1);
-        let (room, mut server) = (ROOM.key("hall@x"), Server::default());
+        let room = ROOM.key("hall@x");
+        let mut server = Server::default();
         for number in 1..=100 {
             insert(
                 &nodes[2],
@@ -625,7 +633,8 @@ mod tests {
 
     #[test]
     fn only_the_withdrawal_of_a_token_is_numbered_and_no_earlier_write_undoes_it() {
-        let (key, second) = (TOKENS.key("a@x"), Duration::from_secs(1));
+        let key = TOKENS.key("a@x");
+        let second = Duration::from_secs(1);
         let issue = Arc::new(Batch::unfenced(vec![Write::SetField(
             key.clone(),
             "phone".into(),
@@ -644,7 +653,8 @@ mod tests {
                 numbered_slots(&Batch::unfenced(vec![withdrawal.clone()]), Some(id)).len(),
                 1
             );
-            let (node, mut server) = (RecentWrites::new(&Config::default(), 1), Server::default());
+            let node = RecentWrites::new(&Config::default(), 1);
+            let mut server = Server::default();
             insert(&node, (slot(), 1), withdrawal, at);
             // The answer to a retry arrives after the withdrawal.
             node.push(
@@ -661,10 +671,8 @@ mod tests {
 
     #[test]
     fn a_writer_finds_a_change_that_no_other_node_has_behind_many_newer_ones() {
-        let (nodes, mut server) = (
-            [RecentWrites::new(&Config::default(), 1)],
-            Server::default(),
-        );
+        let nodes = [RecentWrites::new(&Config::default(), 1)];
+        let mut server = Server::default();
         write(&nodes, 0, 1, 1);
         for slot in (0..1_000).map(Slot).filter(|it| *it != slot()) {
             insert(
@@ -681,7 +689,8 @@ mod tests {
 
     #[test]
     fn a_node_reads_only_the_marks_of_the_newest_changes() {
-        let (node, began) = (RecentWrites::new(&Config::default(), 1), Instant::now());
+        let node = RecentWrites::new(&Config::default(), 1);
+        let began = Instant::now();
         let mut server = Server::default();
         for slot in (0..4_000).map(Slot) {
             let at = began + Duration::from_millis(slot.0.into());

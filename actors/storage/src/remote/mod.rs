@@ -341,7 +341,8 @@ impl Request {
             RequestBody::Write(batch, ..) => budget::bytes_of(&batch.writes).max(1),
             _ => 1,
         };
-        let (other_slots, following) = (Vec::new(), Vec::new());
+        let other_slots = Vec::new();
+        let following = Vec::new();
         Self {
             body,
             slot,

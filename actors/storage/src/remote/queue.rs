@@ -54,7 +54,8 @@ impl Queue {
         server: &'static str,
         timeout: Duration,
     ) -> Self {
-        let (waiting, progress_at) = (VecDeque::new(), Instant::now());
+        let waiting = VecDeque::new();
+        let progress_at = Instant::now();
         Self {
             channel,
             state,
@@ -140,7 +141,8 @@ impl Queue {
     /// those without a caller.
     fn expire(&mut self, sent: &[Request]) {
         self.receive();
-        let (now, timeout) = (Instant::now(), self.timeout);
+        let now = Instant::now();
+        let timeout = self.timeout;
         if self.is_overdue(now) && !self.state.outage.is_failing() {
             self.report_outage();
         }
@@ -175,7 +177,8 @@ impl Queue {
     /// requests of other slots.
     pub(super) fn take_group(&mut self, bytes_max: usize) -> Vec<Request> {
         self.expire(&[]);
-        let (mut group, mut bytes) = (Vec::new(), 0);
+        let mut group = Vec::new();
+        let mut bytes = 0;
         // The following queries of a request have no bytes, so they stay with the first one.
         let fits = |next: &Request, count: usize, bytes: usize, parts: usize| {
             next.bytes == 0 || (parts * count < GROUP_MAX && parts * bytes < bytes_max)
@@ -237,7 +240,8 @@ impl Queue {
 
     /// Makes the store unreachable until the next success.
     pub(super) fn report_outage(&self) {
-        let (outage, error) = (&self.state.outage, self.error.as_deref().unwrap_or(LATE));
+        let outage = &self.state.outage;
+        let error = self.error.as_deref().unwrap_or(LATE);
         match error.contains(self.server) {
             true => outage::record_failure(outage, error),
             false => outage::record_failure(outage, format_args!("{}: {error}", self.server)),

@@ -195,7 +195,8 @@ impl RecentWrites {
             .chain(&removed)
             .map(|it| it.mark)
             .collect();
-        let (keys, mut marks) = (Vec::from_iter(keys), BTreeMap::new());
+        let keys = Vec::from_iter(keys);
+        let mut marks = BTreeMap::new();
         for some in keys.chunks(GROUP_MAX) {
             let numbers = server.marks(some).await?;
             marks.extend(some.iter().copied().zip(numbers));
@@ -304,16 +305,17 @@ impl RecentWrites {
 fn next_group(
     batches: &mut VecDeque<(Acknowledgement, Arc<Batch>)>,
 ) -> (Vec<Acknowledgement>, Vec<Request>) {
-    let (mut sent, mut group, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut sent = Vec::new();
+    let mut group = Vec::new();
+    let mut bytes = 0;
     while let Some((it, batch)) =
         batches.pop_front_if(|_| group.len() < GROUP_MAX && bytes < GROUP_BYTES)
     {
         bytes += budget::bytes_of(&batch.writes);
-        let ((slot, writer), (answer, _)) = (it.mark, Pending::channel());
-        let (id, other_slots) = (
-            BatchId::new(writer, it.number),
-            slots::of_batch(&batch).split_off(1),
-        );
+        let (slot, writer) = it.mark;
+        let (answer, _) = Pending::channel();
+        let id = BatchId::new(writer, it.number);
+        let other_slots = slots::of_batch(&batch).split_off(1);
         group.push(Request {
             other_slots,
             ..Request::new(RequestBody::Write(batch, Some(id), answer), slot, None)
@@ -390,7 +392,8 @@ mod tests {
         ];
         for config in [by_time, by_bytes] {
             for (mark, minutes, outcome, repeated, losses) in cases.clone() {
-                let (recent, began) = (RecentWrites::new(&config, 1), Instant::now());
+                let recent = RecentWrites::new(&config, 1);
+                let began = Instant::now();
                 let at = |second| began + Duration::from_secs(second);
                 for number in 1..=5 {
                     let batch = Batch::unfenced(vec![Write::Put(document("a@x"), vec![0; 900])]);

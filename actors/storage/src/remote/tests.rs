@@ -118,15 +118,16 @@ fn is_unavailable<T>(answer: Result<T, StoreError>) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_store_writes_a_long_backlog_once_and_answers_queries_meanwhile() {
-    let (request_time, began) = (Duration::from_millis(50), Instant::now());
+    let request_time = Duration::from_millis(50);
+    let began = Instant::now();
     let (store, server) = start(request_time);
     join_all((0..20).map(|owner| store.write(message(owner)))).await;
     let written: Vec<_> = (0..2_000)
         .map(|owner| store.write(message(owner)))
         .collect();
     for _ in 0..10 {
-        let (of_other_slot, behind_message) =
-            (store.query(query(5_000)), store.query(query(1_999)));
+        let of_other_slot = store.query(query(5_000));
+        let behind_message = store.query(query(1_999));
         assert_eq!(of_other_slot.await, Ok(Reply::Done));
         assert!(is_unavailable(behind_message.await) && store.is_reachable());
     }
@@ -177,7 +178,8 @@ async fn a_repeated_attempt_leaves_out_the_requests_that_have_expired() {
     let (store, server) = start(TIMEOUT * 3 / 10);
     let first = join_all([store.write(message(1)), store.write(message(2))]);
     sleep(TIMEOUT / 100).await;
-    let (asked, written) = (store.query(query(3)), store.write(message(4)));
+    let asked = store.query(query(3));
+    let written = store.write(message(4));
     first.await;
     server.lock().fails = true;
     assert!(is_unavailable(asked.await));
@@ -192,11 +194,9 @@ async fn a_repeated_attempt_leaves_out_the_requests_that_have_expired() {
 #[tokio::test(start_paused = true)]
 async fn a_late_attempt_is_an_outage_and_its_messages_are_not_repeated() {
     let (store, server) = start(HOUR);
-    let (mut sent, asked, began) = (
-        store.write(message(1)),
-        store.query(query(2)),
-        Instant::now(),
-    );
+    let mut sent = store.write(message(1));
+    let asked = store.query(query(2));
+    let began = Instant::now();
     assert!(is_unavailable(asked.await) && !store.is_reachable());
     assert!((TIMEOUT..TIMEOUT * 21 / 20).contains(&began.elapsed()));
     assert!(is_unavailable(
@@ -215,7 +215,8 @@ async fn a_late_attempt_is_an_outage_and_its_messages_are_not_repeated() {
 #[tokio::test(start_paused = true)]
 async fn closing_waits_for_a_hanging_server_no_longer_than_the_timeout() {
     let (store, _) = start(HOUR);
-    let (written, began) = (store.write(message(1)), Instant::now());
+    let written = store.write(message(1));
+    let began = Instant::now();
     store.close().await;
     assert!(is_unavailable(written.await) && began.elapsed() < TIMEOUT * 21 / 20);
 }

@@ -115,14 +115,12 @@ pub(crate) async fn open<
         }));
     }
     let register = all.remove(0);
-    let (workers, budget) = (
-        WorkerPool {
-            all,
-            of_slot,
-            allows_multi_slot,
-        },
-        Budget::new(config.queue_bytes_max),
-    );
+    let workers = WorkerPool {
+        all,
+        of_slot,
+        allows_multi_slot,
+    };
+    let budget = Budget::new(config.queue_bytes_max);
     Ok(RemoteStore {
         budget,
         closed: AtomicBool::new(false),
@@ -139,7 +137,8 @@ pub(super) fn prepare<W: Worker>(
     worker: W,
     config: &Config,
 ) -> (WorkerHandle, impl Future<Output = ()> + Send + use<W>) {
-    let ((requests, channel), timeout) = (mpsc::unbounded_channel(), config.timeout());
+    let (requests, channel) = mpsc::unbounded_channel();
+    let timeout = config.timeout();
     let state = Arc::new(WorkerState {
         outage: outage::observer(config),
         unanswered: AtomicUsize::new(0),
@@ -203,10 +202,8 @@ async fn run<W: Worker>(
         } else {
             Vec::new()
         };
-        let (bytes, began) = (
-            group.iter().map(|request| request.bytes).sum(),
-            Instant::now(),
-        );
+        let bytes = group.iter().map(|request| request.bytes).sum();
+        let began = Instant::now();
         let outcomes = match connected {
             Err(error) => Err(error),
             Ok(()) if group.is_empty() => queue

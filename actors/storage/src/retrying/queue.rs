@@ -195,10 +195,8 @@ impl Queue {
         answer: AnswerSender<Reply>,
         now: Instant,
     ) -> Result<(), StoreError> {
-        let (slots, bytes) = (
-            vec![slots::of_query(&query)],
-            budget::bytes_of_query(&query),
-        );
+        let slots = vec![slots::of_query(&query)];
+        let bytes = budget::bytes_of_query(&query);
         self.push(slots, bytes, now, RequestBody::Query(query, answer))
     }
 
@@ -209,7 +207,8 @@ impl Queue {
         answer: AnswerSender<()>,
         now: Instant,
     ) -> Result<(), StoreError> {
-        let (slots, bytes) = (slots::of_batch(&batch), batch.bytes());
+        let slots = slots::of_batch(&batch);
+        let bytes = batch.bytes();
         if slots.is_empty() {
             answer.send(Ok(()));
             return Ok(());
@@ -366,7 +365,8 @@ impl Queue {
             [slot],
         ) = (&entry.body, &entry.slots[..])
         {
-            let (fence, until) = (batch.fence, entry.queued_at + COMBINE_MAX.1);
+            let fence = batch.fence;
+            let until = entry.queued_at + COMBINE_MAX.1;
             let joins = |id: &&u64| {
                 self.entries.get(id).is_some_and(|next| {
                     next.slots.len() == 1
@@ -386,7 +386,8 @@ impl Queue {
         let Some(first) = self.entries.get(&id) else {
             return;
         };
-        let (slots, queued_at) = (first.slots.clone(), first.queued_at);
+        let slots = first.slots.clone();
+        let queued_at = first.queued_at;
         let mut parts = Vec::with_capacity(ids.len());
         for id in ids {
             if let Some(Entry {

@@ -165,7 +165,8 @@ impl Sqlite {
         let writer = Worker::start("store-write", move |requests| {
             writer::run(&writing, requests, &known, commit_interval)
         })?;
-        let (known, forward) = (Arc::clone(&shared), writer.clone());
+        let known = Arc::clone(&shared);
+        let forward = writer.clone();
         let reader = Worker::start("store-read", move |requests| {
             // The reader answers all waiting queries from one snapshot, so it need not run at once.
             priority::lower_priority();

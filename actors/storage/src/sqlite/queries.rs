@@ -57,8 +57,8 @@ mod tests {
     #[test]
     fn a_query_is_not_executed_after_its_caller_has_gone() {
         // This database has no tables, so each execution fails.
-        let (connection, (answer, pending)) =
-            (Connection::open_in_memory().unwrap(), Pending::channel());
+        let connection = Connection::open_in_memory().unwrap();
+        let (answer, pending) = Pending::channel();
         let queries = Queries::One(Query::Document(contract::document("a@x")), answer);
         assert!(queries.execute(&connection).is_err());
         drop(pending);

@@ -35,7 +35,8 @@ fn read(connection: &Connection, visit: Visitor<'_>) -> rusqlite::Result<Control
                 ValueRef::Integer(id) => Position::Entry(id.unsigned_abs()),
                 field => Position::Field(field.as_str()?),
             };
-            let (collection, owner) = (row.get_ref(0)?.as_str()?, row.get_ref(1)?.as_str()?);
+            let collection = row.get_ref(0)?.as_str()?;
+            let owner = row.get_ref(1)?.as_str()?;
             if visit(Record {
                 collection,
                 owner,

@@ -384,7 +384,8 @@ pub(super) fn claim(
             })
             .optional()
     };
-    let (now, holder) = (clock::now(), holder.0.to_be_bytes());
+    let now = clock::now();
+    let holder = holder.0.to_be_bytes();
     let time_of = |until: i64| Duration::from_millis(until.unsigned_abs());
     let is_taken = |(until, by): &(i64, Vec<u8>)| {
         by[..] != holder && now < time_of(*until) && time_of(*until) - now <= LEASE_KEY_TIME_MAX
@@ -414,10 +415,8 @@ mod tests {
                 path: directory.path().join("muster.db"),
                 ..Default::default()
             };
-            let (connection, key) = (
-                super::super::schema::open(&config).unwrap(),
-                Key::new("test-map", "x"),
-            );
+            let connection = super::super::schema::open(&config).unwrap();
+            let key = Key::new("test-map", "x");
             connection.execute_batch("BEGIN").unwrap();
             for name in (0..size)
                 .flat_map(|number| ["a", "m", "z"].map(|start| format!("{start}{number:04}")))

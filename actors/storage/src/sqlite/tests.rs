@@ -272,10 +272,8 @@ fn one_request_that_fails_does_not_take_the_others_with_it() {
 fn archived_messages_wait_for_the_next_commit_and_other_requests_start_it() {
     let directory = tempfile::tempdir().unwrap();
     let config = config(&directory.path().join("db"));
-    let (writing, reading) = (
-        schema::open(&config).unwrap(),
-        schema::open_to_read(&config).unwrap(),
-    );
+    let writing = schema::open(&config).unwrap();
+    let reading = schema::open_to_read(&config).unwrap();
     // The interval does not end during the test.
     let store =
         Sqlite::with_connections(writing, reading, &config, Duration::from_secs(3_600)).unwrap();

@@ -43,8 +43,11 @@ pub(super) fn run(
         requests: VecDeque::new(),
         register: Vec::new(),
     };
-    let (mut group, mut commit_time, mut commit_at) = (Vec::new(), Duration::ZERO, Instant::now());
-    let (mut limit, mut serves_register) = (GroupLimit::new(GROUP_TIME), false);
+    let mut group = Vec::new();
+    let mut commit_time = Duration::ZERO;
+    let mut commit_at = Instant::now();
+    let mut limit = GroupLimit::new(GROUP_TIME);
+    let mut serves_register = false;
     while backlog.wait(commit_time) {
         backlog.gather(commit_at);
         // The register and the other requests take turns.
@@ -68,7 +71,8 @@ pub(super) fn run(
             backlog.fill(&mut group, limit.bytes());
         }
         let close = take_close(&mut group);
-        let (began, bytes) = (Instant::now(), group.iter().map(Request::bytes).sum());
+        let began = Instant::now();
+        let bytes = group.iter().map(Request::bytes).sum();
         serve(connection, &mut group, begun, shared);
         if writes {
             (commit_time, commit_at) = (began.elapsed(), began + commit_interval);

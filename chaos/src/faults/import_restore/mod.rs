@@ -97,7 +97,8 @@ impl Scenario<'_, '_> {
     }
 
     fn restore(&mut self) -> anyhow::Result<()> {
-        let (backup, password_file) = (self.file("backup"), self.file("password"));
+        let backup = self.file("backup");
+        let password_file = self.file("password");
         let revoked = self.device(self.tenant.address(REVOKED))?;
         let set_password = |node: &Node, password: &str| {
             std::fs::write(&password_file, password)?;
@@ -169,7 +170,8 @@ impl Scenario<'_, '_> {
         accounts: &[usize],
         victim: usize,
     ) -> anyhow::Result<()> {
-        let (name, log) = (words[0], self.file(&format!("{}.log", words[0])));
+        let name = words[0];
+        let log = self.file(&format!("{}.log", words[0]));
         let clients = self.clients_of(victim)?;
         let mut command = self.injection.testbed.nodes[victim].spawn(words, log.as_ref())?;
         let deadline = self.injection.now() + WAIT_TIME_MAX;
@@ -447,7 +449,8 @@ impl Scenario<'_, '_> {
         number: usize,
         found: anyhow::Result<AccountData>,
     ) {
-        let (account, expected) = (self.tenant.address(number), self.tenant.expected(number));
+        let account = self.tenant.address(number);
+        let expected = self.tenant.expected(number);
         let found = found.map_err(|error| format!("{error:#}"));
         let reading = Reading {
             at: self.injection.now(),

@@ -61,7 +61,8 @@ impl Tenant {
     }
 
     fn user_xml(&self, number: usize) -> String {
-        let (own, contacts) = (self.address(number), self.contacts(number));
+        let own = self.address(number);
+        let contacts = self.contacts(number);
         let message = |body: &str| {
             let attributes = format!(
                 "xmlns='jabber:client' from='{}/a' to='{own}' type='chat'",

@@ -48,7 +48,8 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
             client.expect(|stanza| stanza.starts_with("<iq"))?;
         }
     }
-    let (local, remote) = (clients[1].address.clone(), clients[2].address.clone());
+    let local = clients[1].address.clone();
+    let remote = clients[2].address.clone();
     count(injection, "local messages", &[], || {
         exchange(&mut clients[..2], 0, (&local, "chat"), &[1])
     })?;
@@ -134,7 +135,8 @@ fn quiet_counters(injection: &mut Injection<'_>) -> anyhow::Result<Vec<Counters>
 }
 
 fn counters(injection: &Injection<'_>) -> anyhow::Result<Vec<Counters>> {
-    let (wan, mut all) = (injection.wan()?, Vec::new());
+    let wan = injection.wan()?;
+    let mut all = Vec::new();
     for (from, testbed) in injection.testbeds().into_iter().enumerate() {
         let metrics = testbed
             .running()

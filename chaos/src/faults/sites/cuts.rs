@@ -29,7 +29,8 @@ pub(super) const ONE_WAY: Fault = Fault {
     nodes_min: 1,
     stores: &[],
     injection: |injection| {
-        let (site, is_incoming) = (injection.testbed.site(), injection.rng.random_bool(0.5));
+        let site = injection.testbed.site();
+        let is_incoming = injection.rng.random_bool(0.5);
         let mut cuts = injection.links_of(site);
         cuts.retain(|(_, to)| (*to == site) == is_incoming);
         let direction = if is_incoming { "to" } else { "from" };
@@ -94,10 +95,8 @@ fn partial(
 
 fn flap(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     const CUTS: usize = 5;
-    let (site, longest) = (
-        injection.testbed.site(),
-        injection.rng.random_range(0..CUTS),
-    );
+    let site = injection.testbed.site();
+    let longest = injection.rng.random_range(0..CUTS);
     for cut in 0..CUTS {
         if cut > 0 {
             injection.step("all links are open");
@@ -116,7 +115,8 @@ fn flap(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 }
 
 fn cut_crash(injection: &mut Injection<'_>) -> anyhow::Result<()> {
-    let (from, node) = (injection.now(), injection.victim());
+    let from = injection.now();
+    let node = injection.victim();
     injection.cut_off(injection.testbed.site())?;
     let length = LONG.start.min(injection.outage_seconds);
     let seconds = length * injection.rng.random_range(0.05..0.6);

@@ -18,18 +18,15 @@ pub(super) const LONG_CUT: Fault = Fault {
 };
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
-    let (site, sender) = (injection.testbed.site(), injection.site_count() - 1);
+    let site = injection.testbed.site();
+    let sender = injection.site_count() - 1;
     let receiver = if site == sender { 0 } else { site };
-    let (mut clients, to) = (
-        injection.log_in(sender, usize::MAX)?,
-        injection.spare_accounts(receiver).remove(0),
-    );
+    let mut clients = injection.log_in(sender, usize::MAX)?;
+    let to = injection.spare_accounts(receiver).remove(0);
     injection.cut_off(site)?;
     injection.select_site(sender);
-    let (from, rounds) = (
-        injection.now(),
-        ROUNDS.min(injection.outage_seconds as usize),
-    );
+    let from = injection.now();
+    let rounds = ROUNDS.min(injection.outage_seconds as usize);
     let mut middle = None;
     for round in 0..rounds {
         // The first half fills the caches of the store.

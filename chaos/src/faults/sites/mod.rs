@@ -175,8 +175,8 @@ impl Injection<'_> {
         time_max: Duration,
         mut why_not: impl FnMut(&mut Self) -> Option<String>,
     ) -> anyhow::Result<Option<String>> {
-        let (deadline, mut report_at) =
-            (Instant::now() + time_max, Instant::now() + REPORT_INTERVAL);
+        let deadline = Instant::now() + time_max;
+        let mut report_at = Instant::now() + REPORT_INTERVAL;
         loop {
             match why_not(self) {
                 Some(why) if Instant::now() < deadline => {
@@ -213,7 +213,8 @@ impl Injection<'_> {
         if self.testbed.wan.is_none() {
             return Ok(());
         }
-        let (time_max, latency_max) = (CONVERGE_TIME_MAX + self.latency_max * 6, self.latency_max);
+        let time_max = CONVERGE_TIME_MAX + self.latency_max * 6;
+        let latency_max = self.latency_max;
         let mut unhealthy: Vec<_> = (0..self.site_count()).collect();
         // A site that has recovered is not asked again, so that the timeouts of a busy
         // machine do not add up.

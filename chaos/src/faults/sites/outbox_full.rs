@@ -26,10 +26,8 @@ pub(crate) const OUTBOX_FULL: Fault = Fault {
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let site = injection.testbed.site();
     let other = injection.another_site(site);
-    let (mut sender, mut receiver) = (
-        injection.log_in(site, 1)?.remove(0),
-        injection.log_in(other, 1)?.remove(0),
-    );
+    let mut sender = injection.log_in(site, 1)?.remove(0);
+    let mut receiver = injection.log_in(other, 1)?.remove(0);
     injection.record(|incident, _| incident.has_overflow = true);
     injection.cut_off(site)?;
     let end = Instant::now() + Duration::from_secs_f64(LONG.start);
@@ -59,7 +57,8 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
         refused.len()
     ));
     injection.end_cut()?;
-    let (deadline, mut arrived) = (Instant::now() + ARRIVE_TIME_MAX, Vec::new());
+    let deadline = Instant::now() + ARRIVE_TIME_MAX;
+    let mut arrived = Vec::new();
     while refused.len() + arrived.len() < MESSAGES && Instant::now() < deadline {
         collect(
             &mut receiver,
@@ -70,8 +69,8 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     }
     let accepted =
         (0..MESSAGES).filter(|number| refused.iter().all(|(refused, _)| refused != number));
-    let (accepted, arrived): (Vec<_>, Vec<_>) =
-        (accepted.collect(), arrived.iter().map(|it| it.0).collect());
+    let accepted: Vec<_> = accepted.collect();
+    let arrived: Vec<_> = arrived.iter().map(|it| it.0).collect();
     if accepted != arrived {
         let what =
             format!("an outbox accepted the large messages {accepted:?}, and {arrived:?} arrived");

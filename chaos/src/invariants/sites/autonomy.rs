@@ -55,7 +55,8 @@ fn delays(
     hold: &Hold,
     conditions: &RunConditions,
 ) -> Vec<String> {
-    let (name, messages) = (SITE_NAMES[site], messages_in(history, hold));
+    let name = SITE_NAMES[site];
+    let messages = messages_in(history, hold);
     let local = |kind: Kind| {
         let local = messages
             .iter()
@@ -111,7 +112,8 @@ mod tests {
     #[test]
     fn local_messages_and_acknowledgements_must_not_wait_for_the_end_of_a_cut() {
         let found = |homes: [usize; 2], acked, arrived| {
-            let (acked_at, arrived_at) = (Some(at(acked)), Some(at(arrived)));
+            let acked_at = Some(at(acked));
+            let arrived_at = Some(at(arrived));
             let holds = vec![Hold {
                 time: at(10)..at(18),
                 dead: None,

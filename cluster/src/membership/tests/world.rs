@@ -234,7 +234,8 @@ impl World {
         }
         let through = self.runs(y) && !self.is_cut(x, y);
         if through && self.up.contains(&(x, y)) && self.up.contains(&(y, x)) {
-            let (asker, asked) = (&self.nodes[&x], &self.nodes[&y]);
+            let asker = &self.nodes[&x];
+            let asked = &self.nodes[&y];
             let counts =
                 asked.promises(Incarnation(x), self.now) && asked.view.epoch <= asker.view.epoch;
             let (heard, answered) = self.signs.entry((x, y)).or_default();
@@ -267,7 +268,8 @@ impl World {
 
     /// Whether gossip comes from the second to the first, over others.
     fn hears_of(&self, x: u64, y: u64) -> bool {
-        let (mut seen, mut next) = (BTreeSet::from([x]), vec![x]);
+        let mut seen = BTreeSet::from([x]);
+        let mut next = vec![x];
         while let Some(at) = next.pop() {
             for other in self.nodes.keys().copied() {
                 if self.runs(other) && !self.is_cut(at, other) && seen.insert(other) {

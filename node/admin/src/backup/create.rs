@@ -39,7 +39,8 @@ pub async fn create(
     has_files: bool,
     output: impl Write,
 ) -> Result<Summary, BackupError> {
-    let (secret, files) = (secret::current(config)?, FileStore::of(config)?);
+    let secret = secret::current(config)?;
+    let files = FileStore::of(config)?;
     let header = Header {
         created: datetime::stamp(muster_actors::now()),
         program: env!("CARGO_PKG_VERSION").to_owned(),
@@ -220,7 +221,8 @@ impl<W: Write> Backup<W> {
         bucket: &FileStore,
     ) -> Result<(), BackupError> {
         let index = self.records_with_index(config).await?;
-        let (mut denied, mut missing) = (0_u64, 0_u64);
+        let mut denied = 0_u64;
+        let mut missing = 0_u64;
         for path in BufReader::new(index).lines() {
             let Some(location) = unexpired(config, &path?) else {
                 continue;

@@ -137,7 +137,8 @@ impl<W: Write> Writer<W> {
                 position,
                 value,
             }) => {
-                let (collection, owner) = (collection.as_bytes(), owner.as_bytes());
+                let collection = collection.as_bytes();
+                let owner = owner.as_bytes();
                 match position {
                     Position::Document => self.parts(DOCUMENT, [collection, owner, b"", value]),
                     Position::Field(name) => {
@@ -221,13 +222,11 @@ fn is_collection(name: &str) -> bool {
 impl<R: Read> Reader<R> {
     pub(super) fn open(input: R) -> Result<(Self, Header), BackupError> {
         let stream = BufReader::with_capacity(BUFFER_BYTES, input);
-        let (mut input, mut line) = (
-            Hashed {
-                stream,
-                hash: Sha256::new(),
-            },
-            Vec::new(),
-        );
+        let mut input = Hashed {
+            stream,
+            hash: Sha256::new(),
+        };
+        let mut line = Vec::new();
         input
             .by_ref()
             .take((MAGIC.len() + VERSION.len()) as u64)
@@ -269,7 +268,9 @@ impl<R: Read> Reader<R> {
     /// Reads the parts of the next item, and returns its kind.
     fn read_parts(&mut self) -> io::Result<u8> {
         io::copy(&mut self.frame, &mut io::sink())?;
-        let (frame, mut kind, mut total) = (self.frame.get_mut(), [0], 0);
+        let frame = self.frame.get_mut();
+        let mut kind = [0];
+        let mut total = 0;
         frame.read_exact(&mut kind)?;
         for part in &mut self.parts {
             let mut length = [0; 4];
@@ -309,7 +310,8 @@ impl<R: Read> Reader<R> {
         if !frame.fill_buf().map_err(unreadable)?.is_empty() {
             return Err(damaged("it has items after its end"));
         }
-        let (Hashed { stream, hash }, mut stored) = (frame.into_inner().finish(), Vec::new());
+        let Hashed { stream, hash } = frame.into_inner().finish();
+        let mut stored = Vec::new();
         stream
             .take(33)
             .read_to_end(&mut stored)

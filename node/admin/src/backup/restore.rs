@@ -243,7 +243,8 @@ fn with_digest(name: Collection, field: &str, value: &[u8]) -> Option<(String, V
 /// such a field as an order.
 fn as_order(name: Collection, field: &str, value: &[u8]) -> Option<Write> {
     let mut parts = field.splitn(2, ['/', '\n']);
-    let (account, detail) = (parts.next()?, parts.next());
+    let account = parts.next()?;
+    let detail = parts.next();
 
     let (receiver, order) = match name {
         "revocations" => {

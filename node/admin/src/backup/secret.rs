@@ -47,7 +47,8 @@ pub(super) struct Replacement {
 impl Replacement {
     /// Checks that the file can be changed, and writes nothing.
     pub(super) fn prepare(config: &Config, secret: &Secret) -> Result<Self, BackupError> {
-        let (path, current) = (config.secret_file(), current(config)?);
+        let path = config.secret_file();
+        let current = current(config)?;
         // The keys of gossip stay, so the old cluster and the new one remain apart.
         let content = secrets::file_content(config, &secret.0).map_err(refused)?;
         let file = current.map(|_| OpenOptions::new().write(true).open(&path)).transpose().map_err(|error| {

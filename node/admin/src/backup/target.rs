@@ -29,7 +29,9 @@ use muster_runtime::{data_dir, setup};
 /// The store has any other data, or cannot be read.
 pub(super) async fn replaceable_keys(config: &Config) -> Result<HashSet<Key>, BackupError> {
     let admin = config.admin.admins.first().map_or("", String::as_str);
-    let (mut keys, mut other, mut has_link) = (HashSet::new(), None, false);
+    let mut keys = HashSet::new();
+    let mut other = None;
+    let mut has_link = false;
     let of_any_start = [
         CERTIFICATES.name,
         CLUSTER_SETTINGS.name,

@@ -137,12 +137,14 @@ fn location() -> FileLocation {
 
 #[tokio::test]
 async fn every_collection_is_restored_except_those_of_processes() {
-    let (old, new) = (Server::filled().await, Server::new(IN_DIRECTORY).await);
+    let old = Server::filled().await;
+    let new = Server::new(IN_DIRECTORY).await;
     assert_eq!(
         new.restore(&old.backup().await).await.unwrap(),
         SecretOutcome::Written(new.config.secret_file())
     );
-    let (before, after) = (old.records().await, new.records().await);
+    let before = old.records().await;
+    let after = new.records().await;
     let missing: BTreeSet<_> = before
         .difference(&after)
         .map(|(name, _)| name.as_str())
@@ -260,7 +262,8 @@ async fn the_oldest_supported_backup_is_restored() {
     let (new, count) = restore_and_decode(include_bytes!("golden/oldest.backup")).await;
     assert_eq!(count, 158);
 
-    let (store, hall) = (&*new.storage, "hall@conference.localhost");
+    let store = &*new.storage;
+    let hall = "hall@conference.localhost";
     let keys = CREDENTIALS
         .get("juliet@localhost")
         .read(store)
@@ -317,7 +320,8 @@ async fn the_oldest_supported_backup_is_restored() {
 async fn the_tokens_of_an_older_backup_are_restored_as_digests() {
     use muster_proto::invitations::Token;
     let token = Token::new("capulet.lit".parse().unwrap(), [7; 12]);
-    let (mut backup, new) = (Vec::new(), Server::new(IN_DIRECTORY).await);
+    let mut backup = Vec::new();
+    let new = Server::new(IN_DIRECTORY).await;
     let mut writer = Writer::begin(&mut backup, &Header::default()).unwrap();
     for (collection, field, value) in [
         (INVITATIONS.name, token.to_string(), "{}".to_owned()),
@@ -332,7 +336,8 @@ async fn the_tokens_of_an_older_backup_are_restored_as_digests() {
             format!(r#"{{"id":"{token}","expires":1}}"#),
         ),
     ] {
-        let (position, value) = (Position::Field(&field), value.as_bytes());
+        let position = Position::Field(&field);
+        let value = value.as_bytes();
         writer
             .item(&Item::Record(Record {
                 collection,
@@ -478,7 +483,8 @@ async fn a_store_with_any_data_is_refused_and_stays_unchanged() {
 
 #[tokio::test]
 async fn an_interrupted_restore_keeps_nodes_out_until_it_is_repeated() {
-    let (old, new) = (Server::filled().await, Server::new(IN_DIRECTORY).await);
+    let old = Server::filled().await;
+    let new = Server::new(IN_DIRECTORY).await;
     let backup = old.backup().await;
     let summary = verify(&backup[..]).unwrap();
     let cut = restore(
@@ -516,11 +522,10 @@ async fn an_interrupted_restore_keeps_nodes_out_until_it_is_repeated() {
 
 #[tokio::test]
 async fn the_secret_goes_into_a_key_file_and_a_node_with_the_replaced_one_is_refused() {
-    let (backup, mut new) = (
-        Server::filled().await.backup().await,
-        Server::new(IN_DIRECTORY).await,
-    );
-    let (path, key) = (new.directory.path().join("cluster.key"), [b'k'; 200]);
+    let backup = Server::filled().await.backup().await;
+    let mut new = Server::new(IN_DIRECTORY).await;
+    let path = new.directory.path().join("cluster.key");
+    let key = [b'k'; 200];
     new.config.cluster.key_file = Some(path.clone());
     write_private(&path, &key).unwrap();
     new.restore(&backup).await.unwrap();

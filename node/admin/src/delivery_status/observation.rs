@@ -114,7 +114,8 @@ impl Conversation<'_> {
     /// Whether a stanza in a queue of the owner belongs to the conversation. It does
     /// not parse the stanza.
     pub(super) fn is_queued(self, stanza: &Stanza, queue: WaitingQueue) -> bool {
-        let (from, to) = (stanza.from.as_ref(), stanza.to.as_ref());
+        let from = stanza.from.as_ref();
+        let to = stanza.to.as_ref();
         matches!(stanza.kind, Kind::Message(_))
             && match queue.is_outgoing() {
                 true => is_of(from, self.owner) && is_of(to, self.contact),

@@ -21,7 +21,8 @@ pub(super) fn check(run: &Run<'_>) {
         }
         match chain_error(run, &certificate).unwrap_or(Some("OpenSSL cannot verify it")) {
             None => {
-                let (names, until) = (certificate.names.join(", "), certificate.leaf.not_after());
+                let names = certificate.names.join(", ");
+                let until = certificate.leaf.not_after();
                 let what = format!(
                     "The certificate of {name} has a trusted chain, expires on {until}, and names {names}."
                 );

@@ -83,13 +83,15 @@ fn report(run: &Run<'_>, other: &str, offset: io::Result<ClockOffset>) {
             );
         }
     };
-    let (level, own) = (severity(offset), &run.config.node.id);
+    let level = severity(offset);
+    let own = &run.config.node.id;
     let direction = if offset.seconds < 0.0 {
         "behind"
     } else {
         "ahead of"
     };
-    let (seconds, error) = (offset.seconds.abs(), offset.round_trip.as_secs_f64() / 2.0);
+    let seconds = offset.seconds.abs();
+    let error = offset.round_trip.as_secs_f64() / 2.0;
     let what = format!(
         "The clock of {other} is {seconds:.3} s (± {error:.3} s) {direction} that of {own}."
     );

@@ -200,10 +200,8 @@ pub(super) async fn http(
     url: &Url,
     body: &str,
 ) -> io::Result<HttpResponse> {
-    let (host, target) = (
-        &url[Position::BeforeHost..Position::AfterPort],
-        &url[Position::BeforePath..],
-    );
+    let host = &url[Position::BeforeHost..Position::AfterPort];
+    let target = &url[Position::BeforePath..];
     let head = format!(
         "host: {host}\r\nuser-agent: muster-doctor\r\nconnection: close\r\ncontent-length: {}",
         body.len()

@@ -156,7 +156,8 @@ fn check_binding(run: &Run<'_>) {
         .iter()
         .filter(|it| ![Kind::Gossip, Kind::Upload].contains(&it.kind))
     {
-        let (address, port) = (listener.address, listener.address.port());
+        let address = listener.address;
+        let port = listener.address.port();
         let Err(error) = std::net::TcpListener::bind(address) else {
             continue;
         };
@@ -182,7 +183,8 @@ fn check_binding(run: &Run<'_>) {
 }
 
 fn report_unreachable(run: &Run<'_>, endpoint: &Endpoint, address: SocketAddr, error: &io::Error) {
-    let (port, purpose) = (endpoint.port, endpoint.purpose());
+    let port = endpoint.port;
+    let purpose = endpoint.purpose();
     let (level, fix) = match error.kind() {
         ErrorKind::NetworkUnreachable | ErrorKind::AddrNotAvailable if address.is_ipv6() => (
             Severity::Warning,
@@ -214,7 +216,8 @@ fn report_answer(
     address: SocketAddr,
     answer: io::Result<Option<Presented>>,
 ) {
-    let (name, purpose) = (&endpoint.name, endpoint.purpose());
+    let name = &endpoint.name;
+    let purpose = endpoint.purpose();
     let presented = match answer {
         Ok(presented) => presented,
         Err(error) => {

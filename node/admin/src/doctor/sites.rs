@@ -16,7 +16,8 @@ pub(super) async fn check(run: &Run<'_>) {
         let Some(site) = table.get(id).filter(|site| !site.is_removed) else {
             continue;
         };
-        let (name, reason) = (&site.name, link.reason.unwrap_or_default());
+        let name = &site.name;
+        let reason = link.reason.unwrap_or_default();
         let (what, fix) = match link.state {
             _ if id == table.me => (
                 format!("Other sites cannot connect: {reason}."),

@@ -101,7 +101,8 @@ pub(super) async fn check_standbys(run: &Run<'_>) {
 
 async fn round_trip(storage: &dyn Storage) -> Result<(), StoreError> {
     let owner = format!("doctor-{:016x}", rand::random::<u64>());
-    let (key, value) = (LOCK.key(owner.as_str()), b"{}".to_vec());
+    let key = LOCK.key(owner.as_str());
+    let value = b"{}".to_vec();
     // Requests take effect in the order of the calls. So the record is removed even if nobody
     // waits for the answers.
     let written = storage.write(Batch::unfenced(vec![Write::Put(

@@ -156,9 +156,8 @@ async fn check_nodes(run: &Run<'_>, system: &System, upload: &Upload, file: &Tes
         .filter(|member| member.state != State::Down);
     let downloads = members.map(|member| async move {
         let answer = system.requests().ask(member.incarnation, request).await;
-        let (node, add) = (member.node, |level, what, fix| {
-            run.add(Check::Uploads, level, what, fix)
-        });
+        let node = member.node;
+        let add = |level, what, fix| run.add(Check::Uploads, level, what, fix);
         match answer.ok() {
             Some(Download::NotServed) => {}
             Some(Download::Succeeded) => add(
@@ -211,7 +210,8 @@ fn accepts(upload: &Upload, put: &str) -> bool {
     let verify = || {
         let (path, query) = put.split_once('?')?;
         let mut parts = path.rsplit('/').skip(1);
-        let (id, day) = (parts.next()?, parts.next()?);
+        let id = parts.next()?;
+        let day = parts.next()?;
         upload.verify_slot(&FileLocation::new(day, id, FILE_NAME)?, query, now())
     };
     verify().is_some()

@@ -146,15 +146,13 @@ impl Erasure<'_> {
     }
 
     async fn run(&self) -> Result<(), DomainError> {
-        let (
-            Domain {
-                name,
-                conference,
-                pubsub,
-                ..
-            },
-            host,
-        ) = (self.domain, self.admin.system.accounts());
+        let Domain {
+            name,
+            conference,
+            pubsub,
+            ..
+        } = self.domain;
+        let host = self.admin.system.accounts();
         let is_primary = host.options().sites.is_primary();
         if ERASED_DOMAINS.get(CLUSTER, name).read(&host).await? == Some(self.created) {
             return if is_primary {
@@ -221,7 +219,8 @@ impl Erasure<'_> {
 
     /// Frees the name, unless another site still has data of the domain.
     async fn remove_record(&self) -> Result<(), DomainError> {
-        let (name, host) = (&self.domain.name, self.admin.system.accounts());
+        let name = &self.domain.name;
+        let host = self.admin.system.accounts();
         for (site, _) in host
             .options()
             .sites
@@ -379,7 +378,8 @@ impl Erasure<'_> {
 
     /// Removes the rooms of the domain from the groups of other domains.
     async fn revoke_rooms(&self) -> Result<(), DomainError> {
-        let (system, host) = (&self.admin.system, self.admin.system.accounts());
+        let system = &self.admin.system;
+        let host = self.admin.system.accounts();
         let domains = GROUP_DOMAINS.all(CLUSTER).read(&host).await?;
         let is_erased = |room: &BareJid| room.domain().as_str() == self.domain.conference;
         for (domain, _) in domains
@@ -409,7 +409,8 @@ impl Erasure<'_> {
     /// Queues the imported files that have no account for deletion, as [`accounts::files`]
     /// does for an account.
     async fn discard_imported_files(&self) -> Result<(), DomainError> {
-        let (name, storage) = (&self.domain.name, self.admin.system.storage());
+        let name = &self.domain.name;
+        let storage = self.admin.system.storage();
         let oldest = || {
             UPLOADS.page(
                 name,

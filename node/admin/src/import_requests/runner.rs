@@ -67,7 +67,8 @@ pub fn start(system: System, config: Config) {
 }
 
 async fn step(system: &System, config: &Config) -> Outcome {
-    let (store, run) = (system.accounts(), rand::random());
+    let store = system.accounts();
+    let run = rand::random();
     let claimed = REQUEST
         .update(&store, CLUSTER, |old| {
             Ok::<_, StoreError>(claim(old, run, config))
@@ -282,7 +283,8 @@ impl RunningCommand {
                 .read_exact_at(&mut text, start)
                 .map(|()| String::from_utf8_lossy(&text).into_owned())
         };
-        let (bytes, half) = (self.output.metadata()?.len(), REPORT_BYTES_MAX / 2);
+        let bytes = self.output.metadata()?.len();
+        let half = REPORT_BYTES_MAX / 2;
         if bytes <= REPORT_BYTES_MAX {
             return read(0, bytes);
         }

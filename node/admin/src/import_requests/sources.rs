@@ -63,7 +63,8 @@ pub async fn list(config: &Config) -> Result<Vec<ImportSource>> {
 /// The name is no readable file or directory directly in the import directory. Or a restore names
 /// no backup, or no address.
 pub async fn path_of(config: &Config, work: &ImportWork) -> Result<PathBuf> {
-    let (name, is_restore) = (work.source.clone(), work.kind == ImportKind::Restore);
+    let name = work.source.clone();
+    let is_restore = work.kind == ImportKind::Restore;
     // Without `--only`, the command would restore the whole store.
     if is_restore && work.only.is_empty() {
         return Err(ImportRequestError::Invalid(
@@ -159,7 +160,8 @@ fn describe(entry: &DirEntry) -> Option<ImportSource> {
 }
 
 fn is_backup(path: &Path) -> io::Result<bool> {
-    let (file, mut start) = (File::open(path)?, Vec::new());
+    let file = File::open(path)?;
+    let mut start = Vec::new();
     if file.metadata()?.is_file() {
         file.take(MAGIC.len() as u64).read_to_end(&mut start)?;
     }

@@ -112,10 +112,8 @@ impl TokenRecord {
     }
 
     fn with_key(storage: Arc<dyn Storage>, key: &[u8], proof: &Proof, site: Option<&str>) -> Self {
-        let (expires, purpose) = (
-            proof.expires,
-            site.map(|name| format!("site {name}")).unwrap_or_default(),
-        );
+        let expires = proof.expires;
+        let purpose = site.map(|name| format!("site {name}")).unwrap_or_default();
         let message = [
             b"muster join token ",
             &expires.to_be_bytes()[..],
@@ -152,7 +150,8 @@ impl TokenRecord {
                     "{TOKENS_MAX} tokens have not expired yet. Wait until some expire"
                 ));
             }
-            let (site, api_token) = (site.cloned(), api_token.clone());
+            let site = site.cloned();
+            let api_token = api_token.clone();
             entries.insert(
                 self.id.clone(),
                 Entry {
@@ -282,9 +281,8 @@ mod tests {
         for token in [&first, &second, &expired] {
             token.issue(None, None).await.unwrap();
         }
-        let (names, link) = (["a", "b", "c"], |port| {
-            Some(SocketAddr::from(([192, 0, 2, 1], port)))
-        });
+        let names = ["a", "b", "c"];
+        let link = |port| Some(SocketAddr::from(([192, 0, 2, 1], port)));
         let results =
             futures_util::future::join_all(names.map(|name| first.spend(name, link(1)))).await;
         assert_eq!(
@@ -313,20 +311,16 @@ mod tests {
 
     #[tokio::test]
     async fn a_token_is_bound_to_its_purpose_and_its_key_and_a_site_has_one_token() {
-        let (storage, site) = (
-            Arc::new(Memory::default()),
-            Site {
-                name: "tokyo".into(),
-                ..Site::default()
-            },
-        );
+        let storage = Arc::new(Memory::default());
+        let site = Site {
+            name: "tokyo".into(),
+            ..Site::default()
+        };
         let record = |key: &str, proof, site| {
             TokenRecord::with_key(storage.clone(), key.as_bytes(), proof, site)
         };
-        let ([node, old, new], tokyo) = (
-            [60; 3].map(|minutes| Proof::new(minutes).unwrap()),
-            Some("tokyo"),
-        );
+        let [node, old, new] = [60; 3].map(|minutes| Proof::new(minutes).unwrap());
+        let tokyo = Some("tokyo");
         record("key", &node, None).issue(None, None).await.unwrap();
         for proof in [&old, &new] {
             record("key", proof, tokyo)

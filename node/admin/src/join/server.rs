@@ -130,11 +130,10 @@ pub fn serve(system: System, state: Arc<AdminState>, mut requests: Requests) {
     let Some(credentials) = state.credentials.get().cloned() else {
         return;
     };
-    let (since, permits) = (Instant::now(), Arc::new(Semaphore::new(CONCURRENT_MAX)));
-    let (mut buckets, mut total) = (
-        HashMap::<IpAddr, TokenBucket>::new(),
-        TokenBucket::default(),
-    );
+    let since = Instant::now();
+    let permits = Arc::new(Semaphore::new(CONCURRENT_MAX));
+    let mut buckets = HashMap::<IpAddr, TokenBucket>::new();
+    let mut total = TokenBucket::default();
     system.tasks().clone().serve("node-joins", async move || {
         while let Some(mut tcp) = requests.recv().await {
             let (Ok(peer), now) = (tcp.peer_addr(), since.elapsed()) else { continue };
@@ -194,10 +193,8 @@ impl Attempt {
     /// TLS 1.3 with the certificate of this node. The chain has the certificate authority, whose
     /// fingerprint is in the token.
     fn tls_session(&self) -> Fallible<Ssl> {
-        let (authority, cluster) = (
-            self.credentials.authority()?,
-            &self.credentials.config.cluster,
-        );
+        let authority = self.credentials.authority()?;
+        let cluster = &self.credentials.config.cluster;
         let read = |path| files::read(files::required(path)?);
         let mut acceptor = SslAcceptor::mozilla_modern_v5(SslMethod::tls_server())?;
         acceptor.set_certificate(&*X509::from_pem(&read(&cluster.certificate)?)?)?;
@@ -210,7 +207,8 @@ impl Attempt {
     async fn exchange(&self, stream: &mut SslStream<TcpStream>, proof: &Proof) -> Fallible<()> {
         // Each use reads the key again, because a rotation can revoke the token meanwhile.
         let record = || TokenRecord::of(&self.system, Some(&self.credentials), proof, None);
-        let (token, peer) = (record().short_id().to_owned(), self.peer);
+        let token = record().short_id().to_owned();
+        let peer = self.peer;
         let mut marker = UploadMarker(None);
         let offer = async {
             record().check().await?;
@@ -249,7 +247,8 @@ impl Attempt {
     /// Stores the keys of the cluster that only this node's file has, because the new node's
     /// file will have none.
     async fn share_settings(&self, node: &str) -> Fallible<()> {
-        let (config, storage) = (self.current_config()?, self.system.storage());
+        let config = self.current_config()?;
+        let storage = self.system.storage();
         muster_runtime::secrets::load_server_secret(&config)?;
         Editor::new(&config, &*storage)
             .change(&format!("join of {node}"), &Edit::Join)
@@ -316,7 +315,8 @@ impl Attempt {
 
     fn grant(&self, claim: &Claim) -> Fallible<Grant> {
         self.check_name(claim)?;
-        let (config, authority) = (self.current_config()?, self.credentials.authority()?);
+        let config = self.current_config()?;
+        let authority = self.credentials.authority()?;
         let paths = config
             .written
             .of_node()

@@ -187,11 +187,9 @@ pub async fn join(
     };
     let addresses = config.addresses.get(primary).unwrap_or(&token.addresses);
     let apply = async |public_key| {
-        let (name, proof, profile) = (
-            name.clone(),
-            token.proof,
-            system.site().links.site_profile(),
-        );
+        let name = name.clone();
+        let proof = token.proof;
+        let profile = system.site().links.site_profile();
         let application = Application {
             name,
             proof,

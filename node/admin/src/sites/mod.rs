@@ -130,7 +130,8 @@ async fn stored_table(system: &System) -> Result<Option<SiteTable>, String> {
 fn of_primary(table: Option<SiteTable>) -> Result<SiteTable, String> {
     let table = table.ok_or(NO_SITE)?;
     if table.me != SiteId::PRIMARY {
-        let (own, primary) = (table.name(table.me), table.name(SiteId::PRIMARY));
+        let own = table.name(table.me);
+        let primary = table.name(SiteId::PRIMARY);
         return Err(format!(
             "this is the site {own}. Run the command at the primary site, {primary}"
         ));
@@ -310,14 +311,12 @@ async fn registered_names(
 
 /// At most `limit` accounts and rooms of this site that begin with the prefix.
 async fn local_names(system: &System, prefix: &str, limit: usize) -> Result<Vec<String>, String> {
-    let (range, mut found) = (
-        FieldRange {
-            prefix: prefix.to_owned(),
-            after: String::new(),
-            limit,
-        },
-        Vec::new(),
-    );
+    let range = FieldRange {
+        prefix: prefix.to_owned(),
+        after: String::new(),
+        limit,
+    };
+    let mut found = Vec::new();
     for domain in system.options().domains.iter() {
         let accounts = AccountQuery::list(&domain.name, Selection::All, range.clone());
         found.extend(

@@ -111,7 +111,8 @@ pub async fn execute(
     authority_key: Option<String>,
 ) -> Result<String, String> {
     let SiteRotation { serial, step, pem } = request;
-    let (mut stored, mut public_key) = (SiteCredentials::load(system).await?, String::new());
+    let mut stored = SiteCredentials::load(system).await?;
+    let mut public_key = String::new();
     match (step, stored.next.take()) {
         (Step::Check | Step::Install, _)
             if stored.authority.matches("-BEGIN").count() >= AUTHORITIES_MAX =>

@@ -101,7 +101,8 @@ pub async fn status(system: &System, runtime: &SiteRuntime) -> SitesStatus {
     let (links, backlogs) = join(links(system), backlogs).await;
     let backlogs = BTreeMap::from_iter(backlogs);
     let site = |(id, site): (SiteId, &Site)| {
-        let (link, counts) = (links.get(&id), system.options().sites.homes().counts(id));
+        let link = links.get(&id);
+        let counts = system.options().sites.homes().counts(id);
         let backlog = backlogs.get(&id).copied().unwrap_or_default();
         SiteStatus {
             name: site.name.clone(),

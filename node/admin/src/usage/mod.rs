@@ -106,7 +106,8 @@ impl Record {
     /// Adds the record to the lists. This precedes its first figure, so that reports and the
     /// expiry find each figure.
     async fn list(&self, store: &impl Store) -> Result<(), StoreError> {
-        let (owner, id) = (owner_of_month(self.month), self.tenant.id());
+        let owner = owner_of_month(self.month);
+        let id = self.tenant.id();
         if USAGE_TENANTS.contains(&owner, &id).read(store).await? {
             return Ok(());
         }

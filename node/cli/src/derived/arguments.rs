@@ -36,7 +36,8 @@ fn lookup(pairs: &'static str, name: &str) -> Option<&'static str> {
 }
 
 pub(super) fn fields(command: &Definition) -> Vec<Field> {
-    let ((_, operation), text) = (operation(command.call), Schema(&Value::Null));
+    let (_, operation) = operation(command.call);
+    let text = Schema(&Value::Null);
     let mut all = Vec::new();
     let mut add = |name, location, schema, help, is_required| {
         all.push(Field {
@@ -104,10 +105,8 @@ impl Field {
 
     /// The argument for this field. `None`: the value has another source.
     pub(super) fn argument(&self, command: &Definition) -> Option<Arg> {
-        let (schema, name) = (
-            self.schema,
-            lookup(command.rename, self.name).unwrap_or(self.name),
-        );
+        let schema = self.schema;
+        let name = lookup(command.rename, self.name).unwrap_or(self.name);
         let default = lookup(command.defaults, self.name);
         let argument = Arg::new(self.has_argument(command).then_some(self.name)?)
             .help(self.help.trim_end_matches('.').replace('\n', " "))

@@ -161,10 +161,8 @@ pub(super) fn confirm(definition: &Definition, matches: &ArgMatches) -> Result<(
 
 /// Runs a derived command.
 pub(super) fn run(definition: &Definition, matches: &ArgMatches) -> Result<(), Failure> {
-    let (fields, file) = (
-        fields(definition),
-        ConfigFile::from_arg_matches(matches).map_err(to_failure)?,
-    );
+    let fields = fields(definition);
+    let file = ConfigFile::from_arg_matches(matches).map_err(to_failure)?;
     let config = file.load()?;
     let mut input: Value = fields
         .iter()
@@ -202,7 +200,9 @@ fn send(
     input: &Value,
 ) -> Result<Value, Failure> {
     let (method, path) = definition.call.split_once(' ').unwrap_or_default();
-    let (mut path, mut query, mut body) = (path.to_owned(), Vec::new(), Map::new());
+    let mut path = path.to_owned();
+    let mut query = Vec::new();
+    let mut body = Map::new();
     let is_paged = elements(&operation(definition.call).1["parameters"])
         .iter()
         .any(|it| it["name"] == "after");
@@ -252,10 +252,8 @@ fn show(definition: &Definition, mut values: Value, response: &Value) {
         .flatten()
         .filter(|(name, _)| *name != definition.list);
     members.for_each(|(name, value)| values[name] = value.clone());
-    let (entries, entry) = (
-        elements(&response[definition.list]),
-        schema.member(definition.list).item(),
-    );
+    let entries = elements(&response[definition.list]);
+    let entry = schema.member(definition.list).item();
     if !definition.hint.is_empty() {
         eprintln!("{}\n", render::fill(definition.hint, &values, schema));
     }

@@ -78,9 +78,11 @@ pub(super) fn table(entries: &[Value], schema: Schema, columns: &str) -> String 
 
 /// An object with one member on each line. Its lists of objects follow as tables.
 pub(super) fn details(object: &Value, schema: Schema) -> String {
-    let (mut lines, mut tables) = (Vec::new(), String::new());
+    let mut lines = Vec::new();
+    let mut tables = String::new();
     for (name, schema, _) in schema.members() {
-        let (label, value) = (name.replace('_', " "), &object[name]);
+        let label = name.replace('_', " ");
+        let value = &object[name];
         match value[0].is_object() {
             true => {
                 tables += &format!(

@@ -33,7 +33,8 @@ const DENIED_PEERS: [&str; 17] = [
 
 /// The whole file.
 pub(super) fn text(plan: &Plan<'_>, secret: &str) -> String {
-    let (realm, (first, last)) = (&plan.host, RELAY_PORTS);
+    let realm = &plan.host;
+    let (first, last) = RELAY_PORTS;
     let given = plan
         .options
         .network

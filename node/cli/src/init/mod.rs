@@ -125,10 +125,8 @@ struct NetworkOptions {
 pub(super) fn run(init: &Init) -> Result<(), Failure> {
     let plan = Plan::new(init)?;
     let owner = FileOwner::of_service();
-    let (mut files, data) = (
-        new_files(&plan),
-        plan.directory.join(data_directory(&plan.directory)),
-    );
+    let mut files = new_files(&plan);
+    let data = plan.directory.join(data_directory(&plan.directory));
     files.extend(init.cluster.files(&plan.directory, &data)?);
     let mut transaction = Transaction::begin(&data, &files, owner.as_ref())?;
     let config = Config::load(&plan.config_file())?;

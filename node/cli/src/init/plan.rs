@@ -85,10 +85,8 @@ impl<'a> Plan<'a> {
     }
 
     pub(super) fn dashboard_port(&self) -> u16 {
-        let (chosen, https) = (
-            self.options.network.dashboard_port,
-            self.options.network.https_port,
-        );
+        let chosen = self.options.network.dashboard_port;
+        let https = self.options.network.https_port;
         chosen
             .or(https.checked_add(DASHBOARD_PORT_OFFSET))
             .unwrap_or_else(|| https - DASHBOARD_PORT_OFFSET)

@@ -20,7 +20,8 @@ pub(super) fn text(
     owner: Option<&FileOwner>,
     link: &PasswordLink,
 ) -> String {
-    let (admin, web_url) = (&plan.admin, plan.url(&plan.host));
+    let admin = &plan.admin;
+    let web_url = plan.url(&plan.host);
     let dashboard_url = format!("https://{}:{}", plan.host, plan.dashboard_port());
     let (sudo, option) = match plan.is_system() {
         true => ("sudo ", String::new()),
@@ -63,7 +64,8 @@ fn indent(lines: impl IntoIterator<Item = String>) -> String {
 /// The records in the format of a zone file. Direct TLS (XEP-0368) has the better priority, because
 /// it saves round trips.
 fn dns_records(plan: &Plan<'_>) -> Vec<String> {
-    let (host, ports) = (&plan.host, &plan.options.network);
+    let host = &plan.host;
+    let ports = &plan.options.network;
     let names = ["", "conference.", "pubsub.", "upload."].map(|service| format!("{service}{host}"));
     let known = plan.public_addresses.iter();
     let mut addresses: Vec<_> = known
@@ -162,7 +164,8 @@ fn ports(plan: &Plan<'_>) -> Vec<String> {
         );
     }
     if plan.turn_host.is_some() {
-        let (port, (first, last)) = (coturn::PORT, coturn::RELAY_PORTS);
+        let port = coturn::PORT;
+        let (first, last) = coturn::RELAY_PORTS;
         all.push((format!("{port}/udp {port}/tcp"), "calls (coturn)"));
         all.push((format!("{first}-{last}/udp"), "relayed calls (coturn)"));
     }

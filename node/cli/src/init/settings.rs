@@ -15,10 +15,8 @@ pub(super) const TURN_SECRET: &str = "turn.secret";
 
 /// The whole file.
 pub(super) fn text(plan: &Plan<'_>) -> String {
-    let (domain, admin) = (
-        Value::from(plan.admin.domain().as_str()),
-        Value::from(plan.admin.as_str()),
-    );
+    let domain = Value::from(plan.admin.domain().as_str());
+    let admin = Value::from(plan.admin.as_str());
     let web_url = plan.url(&plan.host);
     let head = format!(
         "# Written by `muster init`. {web_url}/manual/settings describes all keys, and `muster check` finds errors.\n\
@@ -64,12 +62,11 @@ fn certificates(plan: &Plan<'_>) -> String {
 
 /// The places of the data, the database and the uploaded files.
 fn data(plan: &Plan<'_>) -> String {
-    let (data, options) = (data_directory(&plan.directory), &plan.options.cluster);
-    let (node, storage, upload) = (
-        options.node_settings(),
-        options.storage_settings(data),
-        options.upload_settings(data),
-    );
+    let data = data_directory(&plan.directory);
+    let options = &plan.options.cluster;
+    let node = options.node_settings();
+    let storage = options.storage_settings(data);
+    let upload = options.upload_settings(data);
     let url = plan.url(&format!("upload.{}", plan.host));
     format!(
         "[node]\n{node}data = \"{data}\"\n\n\

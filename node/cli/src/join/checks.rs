@@ -89,7 +89,8 @@ fn store(
         Some(keys) => Storage::deserialize(keys).ok()?,
         None => (section == "storage").then(Storage::default)?,
     };
-    let (other, servers) = (&offer.node, store_servers(&storage));
+    let other = &offer.node;
+    let servers = store_servers(&storage);
     let addresses: Vec<_> = servers
         .iter()
         .filter_map(|server| server.to_socket_addrs().ok())
@@ -223,10 +224,8 @@ mod tests {
     fn a_store_of_another_machine_is_refused_with_its_fix() {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("postgres://muster@{}/muster", server.local_addr().unwrap());
-        let (postgres, option) = (
-            json!({ "kind": "postgres", "url": url }),
-            format!("--set storage.url={url}"),
-        );
+        let postgres = json!({ "kind": "postgres", "url": url });
+        let option = format!("--set storage.url={url}");
         assert!(join(json!({}), "").1.contains("is SQLite"));
         assert!(
             join(json!({ "kind": "redis" }), "")

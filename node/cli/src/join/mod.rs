@@ -100,10 +100,8 @@ impl Join {
 }
 
 pub(super) fn run(options: &Join) -> Result<(), Failure> {
-    let (token, directory) = (
-        options.token()?,
-        std::path::absolute(&options.dir).map_err(to_failure)?,
-    );
+    let token = options.token()?;
+    let directory = std::path::absolute(&options.dir).map_err(to_failure)?;
     let file = directory.join(FILE);
     if options.rejoin {
         return rejoin(&token, &Config::load(&file)?);
@@ -228,7 +226,8 @@ fn write<'a>(
     content: impl Fn(&str) -> Vec<u8>,
     owner: Option<&'a FileOwner>,
 ) -> Result<Transaction<'a>, Failure> {
-    let (data, directory) = (node.data(machine), &machine.directory);
+    let data = node.data(machine);
+    let directory = &machine.directory;
     // URLs in the settings can contain passwords.
     let mut files = vec![NewFile::secret(directory.join(FILE), text)];
     files.extend(

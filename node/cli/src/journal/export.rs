@@ -62,11 +62,10 @@ impl Export {
     }
 
     pub(super) fn run(&self) -> Result<(), Failure> {
-        let (name, user) = (&self.input.name, self.user.as_str());
-        let (start, end) = (
-            self.start.unwrap_or(0),
-            self.end.unwrap_or(muster_actors::now().0),
-        );
+        let name = &self.input.name;
+        let user = self.user.as_str();
+        let start = self.start.unwrap_or(0);
+        let end = self.end.unwrap_or(muster_actors::now().0);
         let journal = Journal::open(name, &self.input.file, Some(user))?;
         let is_covered = journal.coverage.covers(user, &journal.config.options);
         let mut rooms = BTreeSet::new();
@@ -101,10 +100,8 @@ impl Export {
             .problems
             .extend((!is_covered).then(|| format!("{user}: the journal does not cover this user")));
         // For each room: the user's clients in it, and an empty name for a membership.
-        let (mut rooms, mut records) = (
-            BTreeMap::<_, BTreeSet<_>>::new(),
-            Vec::from_iter(found.values()),
-        );
+        let mut rooms = BTreeMap::<_, BTreeSet<_>>::new();
+        let mut records = Vec::from_iter(found.values());
         records.retain(|&record| {
             let clients = rooms.entry(text(record, "address")).or_default();
             match (text(record, "event"), text(record, "affiliation")) {
@@ -116,7 +113,9 @@ impl Export {
             is_in_period(record) && (self.is_named(record) || !clients.is_empty())
         });
         records.sort_by_key(|record| record["at"].as_u64());
-        let (start, end, problems) = (stamp(start), stamp(end), &report.problems);
+        let start = stamp(start);
+        let end = stamp(end);
+        let problems = &report.problems;
         // The texts stay outside the records, whose hashes cover all their members.
         let texts = BTreeMap::from_iter(
             records
@@ -182,10 +181,8 @@ fn page(export: &Value) -> String {
         } else {
             format!("<details><summary>XML</summary>{xml}</details>")
         };
-        let (at, number) = (
-            stamp(it["at"].as_u64().unwrap_or(0)),
-            it["number"].as_u64().unwrap_or(0),
-        );
+        let at = stamp(it["at"].as_u64().unwrap_or(0));
+        let number = it["number"].as_u64().unwrap_or(0);
         format!(
             "<tr><td>{}<td>{event}<td>{from}<td>{to}<td>{body}{xml}<td>{} #{number}</tr>",
             at.replace('T', " "),

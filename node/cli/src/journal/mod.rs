@@ -155,7 +155,9 @@ impl Journal {
 
     /// The stored heads. Only a scan also finds the heads of removed addresses.
     fn snapshot(&self, name: &str) -> Result<Snapshot, Failure> {
-        let (at, mut heads, mut forged) = (muster_actors::now().0, BTreeMap::new(), vec![]);
+        let at = muster_actors::now().0;
+        let mut heads = BTreeMap::new();
+        let mut forged = vec![];
         let mut visit = |record: Record<'_>| {
             if record.collection == JOURNAL_HEADS.name && record.position == Position::Field(name) {
                 match serde_json::from_slice(record.value) {
@@ -191,7 +193,8 @@ impl Journal {
 
     /// Checks all chains, and visits their records.
     fn verify(mut self, input: &Input, mut visit: impl FnMut(&Value)) -> Result<Report, Failure> {
-        let (starts, mut ends) = (snapshots(&input.since)?, snapshots(&input.heads)?);
+        let starts = snapshots(&input.since)?;
+        let mut ends = snapshots(&input.heads)?;
         let covered_until = ends
             .iter()
             .map(|it| it.at.saturating_sub(DELAY_MAX))
@@ -212,10 +215,8 @@ impl Journal {
             visit(&record);
             self.verifier.add(record);
         })?;
-        let (mut report, since) = (
-            self.verifier.finish(covered_until),
-            starts.iter().map(|it| it.at).min(),
-        );
+        let mut report = self.verifier.finish(covered_until);
+        let since = starts.iter().map(|it| it.at).min();
         let problems = &mut report.problems;
         if self.waiting > 0 && !problems.is_empty() {
             problems.push(format!(

@@ -71,7 +71,8 @@ pub(super) fn run(arguments: MoveArguments) -> Result<(), Failure> {
         None => remote.get(&path),
     }?
     .into_result()?;
-    let (mut shown, mut answered_at) = (String::new(), Instant::now());
+    let mut shown = String::new();
+    let mut answered_at = Instant::now();
     loop {
         let line = describe(&address, &status);
         if line != shown {

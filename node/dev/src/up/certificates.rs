@@ -26,10 +26,8 @@ pub(super) fn create(server: &dyn Server, plan: &Plan) -> Result<()> {
         names.push("localhost".to_owned());
     }
     sign(&clients, &plan.domain, names, &plan.dir, "server")?;
-    let (certificate, key) = (
-        plan.dir.join("cluster-ca.pem"),
-        plan.dir.join("cluster-ca.key"),
-    );
+    let certificate = plan.dir.join("cluster-ca.pem");
+    let key = plan.dir.join("cluster-ca.key");
     if !certificate.is_file() || !key.is_file() {
         write_pair(&plan.dir, "cluster-ca", &server.new_link_authority()?)?;
     }
@@ -57,10 +55,8 @@ fn write_pair(directory: &Path, file: &str, pair: &Pem) -> Result<()> {
 
 /// Loads a certificate authority, or creates it.
 fn authority(dir: &Path, file: &str, name: &str) -> Result<Issuer<'static, KeyPair>> {
-    let (certificate, key) = (
-        dir.join(format!("{file}.pem")),
-        dir.join(format!("{file}.key")),
-    );
+    let certificate = dir.join(format!("{file}.pem"));
+    let key = dir.join(format!("{file}.key"));
     let mut params = CertificateParams::new(Vec::new())?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.distinguished_name.push(DnType::CommonName, name);

@@ -46,7 +46,9 @@ pub(super) fn create(plans: &[Plan], accounts: &[(String, String)]) -> Result<()
             .unwrap_or(plan)
     };
     let [romeo, juliet] = DEMO_USERS.map(|name| Client::log_in(home(name), name, accounts));
-    let (mut romeo, mut juliet, room) = (romeo?, juliet?, room(plan));
+    let mut romeo = romeo?;
+    let mut juliet = juliet?;
+    let room = room(plan);
     // A directory supplies the names, and its group makes them contacts.
     if plan.ldap.is_none() {
         romeo.set_name("Romeo")?;

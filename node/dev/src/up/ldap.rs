@@ -44,7 +44,8 @@ pub(super) fn create(plan: &Plan, passwords: &Passwords) -> Result<Option<Slapd>
     let slapd = Slapd::create(&plan.root.join("ldap"), vec![ports], &ldif)?;
     if !slapd.file(EXAMPLE).exists() {
         let mercutio = slapd::user("mercutio", "Mercutio Escalus", &super::accounts::password());
-        let (base, dn) = (slapd::BASE, slapd::user_dn("mercutio"));
+        let base = slapd::BASE;
+        let dn = slapd::user_dn("mercutio");
         let change = format!(
             "\ndn: cn={GROUP},ou=groups,{base}\nchangetype: modify\nadd: member\nmember: {dn}\n"
         );
@@ -82,7 +83,8 @@ pub(super) async fn start(
         .into_iter()
         .filter(|name| passwords.is_new(&format!("{name}@{}", plan.domain)))
     {
-        let (dn, password) = (slapd::user_dn(name), passwords.of(plan, name));
+        let dn = slapd::user_dn(name);
+        let password = passwords.of(plan, name);
         let change = format!(
             "dn: {dn}\nchangetype: modify\nreplace: userPassword\nuserPassword: {password}\n"
         );

@@ -113,14 +113,17 @@ impl Plan {
                 .map_err(|error| anyhow!("--settings {}: {error}", file.display()))
         });
         let settings = settings.transpose()?.unwrap_or_default();
-        let (port, sites, plaintext, upload) =
-            (up.port, up.sites, up.plaintext, upload_at(up.port));
+        let port = up.port;
+        let sites = up.sites;
+        let plaintext = up.plaintext;
+        let upload = upload_at(up.port);
         // No port of a node has the last digit of these ports.
         let ldap = up.directory.map(|_| Ports {
             ldap: port + 15,
             ldaps: port + 5,
         });
-        let (dir, nodes) = (root.clone(), Vec::new());
+        let dir = root.clone();
+        let nodes = Vec::new();
         let common = Self {
             ldap,
             root,

@@ -45,7 +45,8 @@ pub(super) fn print(api: &str, plans: &[Plan], accounts: &[(String, String)]) {
         } else {
             String::new()
         };
-        let (starttls, direct) = (node.starttls.to_string(), node.direct.to_string());
+        let starttls = node.starttls.to_string();
+        let direct = node.direct.to_string();
         say!(
             "  {site}{:<8} {starttls:<16} {direct:<16} {plain}http://{}/",
             node.id,
@@ -103,7 +104,8 @@ fn print_sites(api: &str, plans: &[Plan]) {
     let far = others
         .first()
         .map(|far| format!(", and {} ms between other sites", round_trip_ms(first, far)));
-    let (near, port) = (round_trip_ms(first, second), first.first().http.port());
+    let near = round_trip_ms(first, second);
+    let port = first.first().http.port();
     say!(
         "A round trip takes {near} ms between {} and {}{}.",
         first.name(),

@@ -127,10 +127,8 @@ fn run(plan: &Plan, arguments: &[String]) -> Result<String> {
         .env("MUSTER_CONFIG", plan.first().directory.join("muster.toml"));
     let output = command.output()?;
     if !output.status.success() {
-        let (verb, why) = (
-            arguments.first().map_or("", String::as_str),
-            String::from_utf8_lossy(&output.stderr),
-        );
+        let verb = arguments.first().map_or("", String::as_str);
+        let why = String::from_utf8_lossy(&output.stderr);
         bail!(
             "`muster site {verb}` has failed at {}: {}",
             plan.name(),

@@ -40,7 +40,8 @@ pub(super) async fn start_postgres(plan: &Plan, nodes: &mut Nodes) -> Result<Str
 }
 
 pub(super) async fn start_redis(plan: &Plan, nodes: &mut Nodes) -> Result<String> {
-    let (directory, password) = (plan.dir.join("redis"), random_secret());
+    let directory = plan.dir.join("redis");
+    let password = random_secret();
     let server = Redis::at(&directory, &format!("requirepass {password}"))?;
     write_secret(&directory.join("password"), password.as_bytes())?;
     nodes

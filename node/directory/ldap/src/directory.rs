@@ -78,10 +78,8 @@ impl Directory {
                 problem.key, problem.message
             )));
         }
-        let (tls, settings) = (
-            connection::connector(settings)?,
-            Arc::new(settings.completed()),
-        );
+        let tls = connection::connector(settings)?;
+        let settings = Arc::new(settings.completed());
         let urls = settings.urls.iter().filter_map(|url| server_url(url));
         let servers = urls
             .map(|url| Arc::new(Server::new(domain, url, settings.clone(), tls.clone())))
@@ -178,10 +176,8 @@ impl Directory {
     }
 
     pub(crate) fn search_for(&self, address: &BareJid) -> Search<'_> {
-        let (settings, name) = (
-            &*self.settings,
-            address.node().map_or("", |node| node.as_str()),
-        );
+        let settings = &*self.settings;
+        let name = address.node().map_or("", |node| node.as_str());
         let value = ldap_escape(format!("{name}{}", settings.name_suffix));
         let mut attributes = User::attributes(settings, false);
         attributes.extend((!settings.scram.is_empty()).then_some(settings.keys_attribute.as_str()));
@@ -249,8 +245,10 @@ impl Directory {
         let (mut order, failed): (Vec<usize>, Vec<usize>) =
             (0..self.servers.len()).partition(|index| self.servers[*index].is_up());
         order.extend(failed);
-        let (mut order, mut attempts) = (order.into_iter(), FuturesUnordered::new());
-        let (mut unanswered, mut first_error) = (Vec::new(), None);
+        let mut order = order.into_iter();
+        let mut attempts = FuturesUnordered::new();
+        let mut unanswered = Vec::new();
+        let mut first_error = None;
         loop {
             if let Some(index) = order.next() {
                 let attempt = self.servers[index].attempt(ask(index));

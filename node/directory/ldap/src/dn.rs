@@ -13,8 +13,10 @@ pub struct Dn(Box<str>);
 impl Dn {
     /// Normalises a name. Any text is accepted.
     pub fn new(text: &str) -> Self {
-        let (mut normal, mut part) = (String::with_capacity(text.len()), Vec::new());
-        let (mut rest, mut is_value) = (text.as_bytes(), false);
+        let mut normal = String::with_capacity(text.len());
+        let mut part = Vec::new();
+        let mut rest = text.as_bytes();
+        let mut is_value = false;
         while let [byte, after @ ..] = rest {
             rest = after;
             match byte {

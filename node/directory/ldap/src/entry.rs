@@ -45,18 +45,14 @@ impl Entry {
                 .map(str::to_owned)
         };
         let mut read = || {
-            let (dn, mut list, mut attributes) = (
-                text(fields.take(STRING)?)?,
-                fields.take(SEQUENCE)?,
-                Vec::new(),
-            );
+            let dn = text(fields.take(STRING)?)?;
+            let mut list = fields.take(SEQUENCE)?;
+            let mut attributes = Vec::new();
             while !list.0.is_empty() {
                 let mut attribute = list.take(SEQUENCE)?;
-                let (name, mut set, mut values) = (
-                    text(attribute.take(STRING)?)?,
-                    attribute.take(SET)?,
-                    Vec::new(),
-                );
+                let name = text(attribute.take(STRING)?)?;
+                let mut set = attribute.take(SET)?;
+                let mut values = Vec::new();
                 budget.spend(2 * VALUE_OVERHEAD_BYTES).ok()?;
                 while !set.0.is_empty() {
                     budget.spend(VALUE_OVERHEAD_BYTES).ok()?;

@@ -48,7 +48,8 @@ impl Group {
 
     /// Reads a group without the members that come in ranges or through their primary group.
     pub(crate) fn read(entry: &Entry, settings: &Settings) -> Result<Self, Malformed> {
-        let (id, attribute) = (entry.id(settings)?, &settings.group_name_attribute);
+        let id = entry.id(settings)?;
+        let attribute = &settings.group_name_attribute;
         let name = entry
             .name(entry.texts(attribute))
             .ok_or_else(|| entry.lacks(&id, attribute))?;

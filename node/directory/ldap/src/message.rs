@@ -142,7 +142,8 @@ impl Request {
         id: u16,
         stream: &mut (impl AsyncRead + Unpin),
     ) -> Result<(LdapResult, Page), Error> {
-        let (mut page, mut budget) = (Page::default(), Budget::new(self.bytes_max));
+        let mut page = Page::default();
+        let mut budget = Budget::new(self.bytes_max);
         loop {
             let length = ber::read_header(stream).await?.ok_or_else(not_ldap)?;
             Budget::new(MESSAGE_BYTES_MAX).spend(length)?;
@@ -209,11 +210,9 @@ fn cookie(mut rest: Content<'_>) -> Option<Vec<u8>> {
 
 /// Reads an `LDAPResult` (RFC 4511 §4.1.9).
 fn result(mut fields: Content<'_>) -> Option<LdapResult> {
-    let (rc, matched, message) = (
-        fields.take(ENUMERATED)?.number()?,
-        fields.take(STRING)?,
-        fields.take(STRING)?,
-    );
+    let rc = fields.take(ENUMERATED)?.number()?;
+    let matched = fields.take(STRING)?;
+    let message = fields.take(STRING)?;
     let mut urls = fields.take(REFERRAL).unwrap_or_default();
     let refs = std::iter::from_fn(|| urls.take(STRING))
         .take(REFERRALS_MAX)

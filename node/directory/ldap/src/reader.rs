@@ -229,7 +229,8 @@ impl Reader {
     /// Begins a listing of groups.
     pub fn groups(&mut self) -> Groups<'_> {
         let settings = &*self.settings;
-        let (filter, attributes) = (settings.group_filter.clone(), Group::attributes(settings));
+        let filter = settings.group_filter.clone();
+        let attributes = Group::attributes(settings);
         let cursor = Cursor::new(&settings.group_base, filter, attributes, GROUPS_PER_PAGE);
         self.link.usage = Usage::new();
         Groups {
@@ -433,7 +434,8 @@ impl<'a> Cursor<'a> {
 /// A time as RFC 4517 §3.3.13 writes it. Active Directory requires the fraction.
 fn generalized_time(time: SystemTime) -> String {
     let at = OffsetDateTime::UNIX_EPOCH + time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let (month, (hour, minute, second)) = (u8::from(at.month()), at.to_hms());
+    let month = u8::from(at.month());
+    let (hour, minute, second) = at.to_hms();
     format!(
         "{:04}{month:02}{:02}{hour:02}{minute:02}{second:02}.0Z",
         at.year(),

@@ -203,7 +203,8 @@ impl Settings {
 
     /// All errors that can be found without files and the network.
     pub fn problems(&self) -> Vec<Problem> {
-        let (all, mut problems) = (self.completed(), Vec::new());
+        let all = self.completed();
+        let mut problems = Vec::new();
         let mut check = |is_valid: bool, key, message: &str, fix| {
             if !is_valid {
                 problems.push(Problem {

@@ -204,13 +204,11 @@ async fn a_listing_is_complete_or_fails() {
     );
     let count = async |settings: &Settings, changed_since| {
         let mut reader = client(settings).reader().await?;
-        let (mut users, mut count) = (
-            reader.users(UserQuery {
-                changed_since,
-                profiles: true,
-            }),
-            0,
-        );
+        let mut users = reader.users(UserQuery {
+            changed_since,
+            profiles: true,
+        });
+        let mut count = 0;
         while let Some(page) = users.next_page().await? {
             count += page
                 .iter()

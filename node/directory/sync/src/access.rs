@@ -25,7 +25,8 @@ impl<N: Node> Pass<'_, N> {
     /// Updates the records of accounts that logins have created or changed, and that administrators
     /// have erased or linked.
     pub(crate) async fn read_changed_accounts(&mut self) -> Result<(), Error> {
-        let (mut pages, domain) = (SYNC_CHANGES.pages(self.domain, PAGE_SIZE), self.domain);
+        let mut pages = SYNC_CHANGES.pages(self.domain, PAGE_SIZE);
+        let domain = self.domain;
         while let Some(mut addresses) = pages.next_names(self.host).await? {
             // The notice of an arriving account can precede its record in the registry.
             let settled = addresses
@@ -103,10 +104,8 @@ impl<N: Node> Pass<'_, N> {
             self.mark_held(waiting.map(|(address, _)| address).collect())
                 .await?;
         }
-        let (new, held) = (
-            new.into_iter().filter(|_| release.new),
-            held.into_iter().filter(|_| release.held),
-        );
+        let new = new.into_iter().filter(|_| release.new);
+        let held = held.into_iter().filter(|_| release.held);
         self.apply(&new.chain(plan.updates).chain(held).collect::<Vec<_>>())
             .await
     }
@@ -139,7 +138,8 @@ impl<N: Node> Pass<'_, N> {
     /// Changes accounts, then their groups, and last their records. So the next pass repeats an
     /// interrupted change.
     pub(crate) async fn apply(&mut self, updates: &[Update]) -> Result<(), Error> {
-        let (host, deadline) = (self.host, self.deadline());
+        let host = self.host;
+        let deadline = self.deadline();
         for batch in updates.chunks(CONCURRENCY) {
             if !self.has_time(deadline)? {
                 break;
@@ -183,7 +183,8 @@ impl<N: Node> Pass<'_, N> {
             if host.options().sites.is_primary() {
                 self.leave_groups(&mut changed).await?;
             }
-            let (mut writes, mut notices) = (vec![], vec![]);
+            let mut writes = vec![];
+            let mut notices = vec![];
             for (address, mut record) in changed {
                 tracing::debug!(domain = self.domain, id = &*record.id, state = ?record.state, "the directory has changed an account");
                 if record.is_active() {
@@ -212,7 +213,8 @@ impl<N: Node> Pass<'_, N> {
     /// Removes the users without access from all groups. Their records first note the groups that
     /// the directory does not restore.
     async fn leave_groups(&mut self, changed: &mut [(&BareJid, UserRecord)]) -> Result<(), Error> {
-        let (mut leaving, mut writes) = (BTreeMap::<String, Vec<BareJid>>::new(), vec![]);
+        let mut leaving = BTreeMap::<String, Vec<BareJid>>::new();
+        let mut writes = vec![];
         for (address, record) in changed.iter_mut().filter(|(_, record)| !record.is_active()) {
             for id in groups::of_account(self.host, address).await? {
                 if groups::get(self.host, &id)

@@ -52,7 +52,8 @@ impl<N: Node> Pass<'_, N> {
         for group in &mut changed {
             group.leaving = self.leaving(group, &graph, listing).await?;
         }
-        let (mut new, mut held) = (HashSet::new(), HashSet::new());
+        let mut new = HashSet::new();
+        let mut held = HashSet::new();
         for group in &changed {
             for member in group.leaving.iter().map(short_hash) {
                 if group.record.held.contains(&member) {
@@ -118,7 +119,8 @@ impl<N: Node> Pass<'_, N> {
     /// The roles that the configuration gives, by the position of the group. An
     /// ambiguous name gives none.
     fn roles(&mut self, graph: &Graph) -> HashMap<usize, Role> {
-        let (settings, mut roles) = (self.settings, HashMap::new());
+        let settings = self.settings;
+        let mut roles = HashMap::new();
         let is_stored = self
             .host
             .options()
@@ -167,7 +169,8 @@ impl<N: Node> Pass<'_, N> {
     /// The groups that must be compared with the store: first those that are gone, and the most
     /// recently changed ones next.
     fn changed_groups(&mut self, graph: &Graph, listing: &Listing) -> Vec<Changed> {
-        let (roles, reading) = (self.roles(graph), self.reading);
+        let roles = self.roles(graph);
+        let reading = self.reading;
         let member_hash = |position| {
             let (address, record) = self.member_at(listing, position)?;
             // A new account at another site is in no group.
@@ -181,14 +184,16 @@ impl<N: Node> Pass<'_, N> {
         let hashes: Vec<_> = (0..listing.users.len())
             .map(|position| member_hash(position).unwrap_or(0))
             .collect();
-        let (mut changed, mut present) = (vec![], HashSet::new());
+        let mut changed = vec![];
+        let mut present = HashSet::new();
         for (position, group) in graph
             .groups
             .iter()
             .enumerate()
             .filter(|(_, group)| present.insert(&group.id))
         {
-            let (all, role) = (graph.expand(position), roles.get(&position).copied());
+            let all = graph.expand(position);
+            let role = roles.get(&position).copied();
             // The repair of a nested group changes the hash, so that the postponed removals follow.
             let members = all
                 .users
@@ -336,10 +341,8 @@ impl<N: Node> Pass<'_, N> {
         graph: &Graph,
         listing: &Listing,
     ) -> Result<(), GroupError> {
-        let (host, vertex) = (
-            self.host,
-            group.position.map(|position| &graph.groups[position]),
-        );
+        let host = self.host;
+        let vertex = group.position.map(|position| &graph.groups[position]);
         if let Some(vertex) = vertex.filter(|_| group.record.id.is_empty()) {
             group.record.id = self.free_id(vertex).await?;
             let claim = GroupRecord {
@@ -390,7 +393,8 @@ impl<N: Node> Pass<'_, N> {
                 .record
                 .role
                 .or(old.role.filter(|role| Some(*role) != configured));
-            let (name, description) = (name.clone(), description.clone());
+            let name = name.clone();
+            let description = description.clone();
             groups::put(
                 host,
                 &id,

@@ -103,7 +103,8 @@ impl<N: Node> Pass<'_, N> {
     /// An account can get another source at its home. So each pass asks again about users with
     /// roles, and a full pass about all.
     async fn verify_foreign(&mut self, listing: &Listing) -> Result<(), Error> {
-        let (host, deadline) = (self.host, self.deadline());
+        let host = self.host;
+        let deadline = self.deadline();
         let mut by_home = BTreeMap::<SiteId, Vec<(&Listed, u64)>>::new();
         for listed in &listing.users {
             let Some(home) = self
@@ -143,7 +144,8 @@ impl<N: Node> Pass<'_, N> {
                 else {
                     break;
                 };
-                let (found, mut writes) = (BTreeMap::from_iter(found), vec![]);
+                let found = BTreeMap::from_iter(found);
+                let mut writes = vec![];
                 for (listed, version) in batch {
                     let was_confirmed = self
                         .records
@@ -200,11 +202,14 @@ impl<N: Node> Pass<'_, N> {
 
     /// Moves the accounts for which the directory names another site.
     pub(crate) async fn move_accounts(&mut self, listing: &Listing) {
-        let (options, node, deadline) = (self.host.options(), self.node, self.deadline());
+        let options = self.host.options();
+        let node = self.node;
+        let deadline = self.deadline();
         let Some(table) = options.sites.table() else {
             return;
         };
-        let (mut due, mut free) = (vec![], MOVES_MAX);
+        let mut due = vec![];
+        let mut free = MOVES_MAX;
         for listed in &listing.users {
             let Some(name) = listed.site.as_deref() else {
                 continue;

@@ -89,7 +89,9 @@ impl Graph {
             .collect();
         let by_name =
             |name: &str| u32::try_from(listing.position(&User::address_of(name, domain)?)?).ok();
-        let (mut graph, mut others, mut unread) = (Self::default(), vec![], HashSet::new());
+        let mut graph = Self::default();
+        let mut others = vec![];
+        let mut unread = HashSet::new();
         let mut bytes_left = Some(quota.group_bytes_max.unwrap_or(u64::MAX));
         let mut fits = |bytes: usize| {
             bytes_left = bytes_left.and_then(|left| left.checked_sub(bytes as u64));
@@ -105,7 +107,8 @@ impl Graph {
                 members,
                 modified,
             }) => {
-                let (mut direct, mut unknown) = (vec![], vec![]);
+                let mut direct = vec![];
+                let mut unknown = vec![];
                 for member in members {
                     match member {
                         Member::Name(name) => direct.extend(by_name(&name)),
@@ -117,7 +120,8 @@ impl Graph {
                 }
                 let mut description = description.unwrap_or_default();
                 description.truncate(description.floor_char_boundary(DESCRIPTION_BYTES_MAX));
-                let (dn, name) = (Dn::new(&dn), clean_name(&name));
+                let dn = Dn::new(&dn);
+                let name = clean_name(&name);
                 graph.groups.push(Vertex {
                     dn,
                     id,
@@ -170,7 +174,8 @@ impl Graph {
 
     /// The group at this position, and each group that it contains at any depth.
     fn reachable(&self, position: usize) -> impl Iterator<Item = &Vertex> {
-        let (mut seen, mut open) = (HashSet::from([position]), vec![position]);
+        let mut seen = HashSet::from([position]);
+        let mut open = vec![position];
         std::iter::from_fn(move || {
             let group = &self.groups[open.pop()?];
             open.extend(group.groups.iter().filter(|nested| seen.insert(**nested)));
@@ -198,10 +203,8 @@ impl Graph {
     /// The positions of the groups that a setting names, by their distinguished
     /// name or by their name.
     pub(crate) fn named(&self, name: &str) -> Vec<usize> {
-        let (dn, lower) = (
-            name.contains('=').then(|| Dn::new(name)),
-            name.to_lowercase(),
-        );
+        let dn = name.contains('=').then(|| Dn::new(name));
+        let lower = name.to_lowercase();
         let is_named = |group: &Vertex| {
             dn.as_ref()
                 .map_or_else(|| group.name.to_lowercase() == lower, |dn| group.dn == *dn)

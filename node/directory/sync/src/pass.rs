@@ -67,7 +67,8 @@ pub(crate) struct Pass<'a, N: Node> {
 impl Synchroniser {
     /// Prepares the synchronisation. The first pass reads the records.
     pub fn new(domain: &str, settings: &Settings) -> Self {
-        let (domain, settings) = (domain.to_owned(), settings.clone());
+        let domain = domain.to_owned();
+        let settings = settings.clone();
         Self {
             domain,
             settings,
@@ -93,7 +94,8 @@ impl Synchroniser {
             Ok(reader) => self.run(node, reader).await,
             Err(error) => Err(error.into()),
         };
-        let (report, now) = (&mut self.report, node.host().now().0 / 1_000);
+        let report = &mut self.report;
+        let now = node.host().now().0 / 1_000;
         if let Some(records) = &self.records {
             let states = [
                 ExternalState::Active,
@@ -117,7 +119,9 @@ impl Synchroniser {
     }
 
     async fn run<N: Node>(&mut self, node: &N, mut reader: impl Reader) -> Result<(), Error> {
-        let (host, domain, settings) = (node.host(), self.domain.as_str(), &self.settings);
+        let host = node.host();
+        let domain = self.domain.as_str();
+        let settings = &self.settings;
         let records = match self.records.take() {
             Some(records) => self.records.insert(records),
             None => self.records.insert(Records::load(host, domain).await?),

@@ -102,7 +102,9 @@ impl<N: Node> Pass<'_, N> {
                 && self.is_home_of(listed)
         };
         let new: Vec<_> = listing.users.iter().filter(is_new).collect();
-        let (mut unused, mut used, host) = (HashSet::new(), vec![], self.host);
+        let mut unused = HashSet::new();
+        let mut used = vec![];
+        let host = self.host;
         let mut free = self.free_accounts().await?;
         for batch in new.chunks(PAGE_SIZE) {
             let names = batch.iter().map(|listed| &listed.address);
@@ -183,7 +185,8 @@ impl<N: Node> Pass<'_, N> {
             family_name: text(entry.family_name),
             mail: text(entry.mail.into_iter().next()),
         };
-        let (has_photo, max) = (entry.photo.is_some(), self.settings.photo_bytes_max);
+        let has_photo = entry.photo.is_some();
+        let max = self.settings.photo_bytes_max;
         let photo = entry
             .photo
             .filter(|photo| photo.len() <= max && media_type(photo).is_some());
@@ -240,7 +243,8 @@ impl<N: Node> Pass<'_, N> {
                 .map(|loaded| mirror::read(host, &loaded.listed.address)),
         )
         .await?;
-        let (mut data, mut writes) = (vec![], vec![]);
+        let mut data = vec![];
+        let mut writes = vec![];
         for (loaded, _) in new
             .iter()
             .zip(found)
@@ -267,7 +271,8 @@ impl<N: Node> Pass<'_, N> {
     /// Sends changed profiles to the sessions of their accounts. A new version of an entry alone is
     /// noted only in memory.
     async fn publish(&mut self, known: Vec<Loaded<'_>>) -> Result<(), Error> {
-        let (mut requests, mut changed) = (vec![], vec![]);
+        let mut requests = vec![];
+        let mut changed = vec![];
         for loaded in &known {
             let address = &loaded.listed.address;
             let Some(old) = self.records.user(address) else {
@@ -290,10 +295,8 @@ impl<N: Node> Pass<'_, N> {
             };
             let is_same =
                 (new.text, new.photo) == (old.text, old.photo) || self.is_foreign(address);
-            let (node, request) = (
-                self.node,
-                (!is_same).then(|| loaded.profile.request(address, photo)),
-            );
+            let node = self.node;
+            let request = (!is_same).then(|| loaded.profile.request(address, photo));
             requests.push(async move {
                 if let Some(request) = request {
                     node.request(request).await

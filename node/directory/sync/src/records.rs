@@ -179,10 +179,8 @@ impl Records {
         domain: &str,
     ) -> Result<Self, StoreError> {
         let mut records = Self::default();
-        let (mut users, mut groups) = (
-            SYNC_USERS.raw().pages(domain, PAGE_SIZE),
-            SYNC_GROUPS.pages(domain, PAGE_SIZE),
-        );
+        let mut users = SYNC_USERS.raw().pages(domain, PAGE_SIZE);
+        let mut groups = SYNC_GROUPS.pages(domain, PAGE_SIZE);
         while let Some(page) = users.next(host).await? {
             for (address, json) in page {
                 match SYNC_USERS.decode_value(domain, &address, json)? {

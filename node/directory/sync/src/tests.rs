@@ -140,17 +140,13 @@ impl Company {
         options
             .domains
             .update(DOMAIN, |domain| domain.search = true);
-        let (world, settings) = (
-            World::with_features(options, muster_features::all()),
-            Settings::default(),
-        );
-        let (server, synchroniser) = (
-            Server {
-                url: "a",
-                ..Server::default()
-            },
-            Synchroniser::new(DOMAIN, &settings),
-        );
+        let world = World::with_features(options, muster_features::all());
+        let settings = Settings::default();
+        let server = Server {
+            url: "a",
+            ..Server::default()
+        };
+        let synchroniser = Synchroniser::new(DOMAIN, &settings);
         let mut company = Self {
             world,
             server,
@@ -211,12 +207,11 @@ impl Company {
             true => Member::Dn(Dn::new(&format!("CN={name}"))),
             false => Member::Name((*name).into()),
         };
-        let (members, modified) = (
-            members.iter().map(member).collect(),
-            self.world.now.0 / 1_000,
-        );
+        let members = members.iter().map(member).collect();
+        let modified = self.world.now.0 / 1_000;
         self.server.groups.retain(|group| group.id != name);
-        let (dn, id) = (format!("cn={name}"), name.to_owned());
+        let dn = format!("cn={name}");
+        let id = name.to_owned();
         self.server.groups.push(Group {
             dn,
             id,

@@ -25,7 +25,8 @@ impl Body {
     }
 
     fn read(bytes: &[u8], limits: &Limits, only_tag: bool) -> Option<Self> {
-        let (mut reader, mut rest) = (Reader::new(&limits.xml()), bytes);
+        let mut reader = Reader::new(&limits.xml());
+        let mut rest = bytes;
         // The stream reads each element again, and answers a stanza that exceeds a limit.
         reader.skip_oversized(Profile::Client);
         let Some(Event::Header(header)) = reader.read(&mut rest).ok()? else {
@@ -40,7 +41,8 @@ impl Body {
             tag.extend_from_slice(b"/>");
         }
         let tag = xml::parse(&tag).filter(|tag| tag.is("body", ns::HTTP_BIND))?;
-        let (mut payloads, mut is_over) = (Vec::new(), header.is_empty || only_tag);
+        let mut payloads = Vec::new();
+        let mut is_over = header.is_empty || only_tag;
         while !is_over {
             let before = rest;
             match reader.read(&mut rest).ok()?? {

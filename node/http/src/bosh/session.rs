@@ -351,7 +351,8 @@ impl BoshSession {
             (true, true) => " type='terminate' condition='remote-stream-error'",
         };
         let payloads = std::mem::take(&mut self.outbox);
-        let (bind, stream) = (ns::HTTP_BIND, ns::STREAM);
+        let bind = ns::HTTP_BIND;
+        let stream = ns::STREAM;
         format!("<body xmlns='{bind}' xmlns:stream='{stream}'{introduction}{end}>{payloads}</body>")
     }
 }
@@ -460,7 +461,8 @@ mod tests {
         );
         let first = Body::parse(text.as_bytes(), &Limits::default()).unwrap();
         let mut session = BoshSession::new("s".into(), &first).unwrap();
-        let (mut older, _newer) = (request(&mut session, 1), request(&mut session, 2));
+        let mut older = request(&mut session, 1);
+        let _newer = request(&mut session, 2);
         assert!(older.try_recv().unwrap().contains("hold='1' requests='2'"));
     }
 
@@ -479,7 +481,8 @@ mod tests {
     #[test]
     fn a_repeated_request_replaces_one_that_came_early() {
         let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
-        let (mut first, mut second) = (request(&mut session, 2), request(&mut session, 2));
+        let mut first = request(&mut session, 2);
+        let mut second = request(&mut session, 2);
         assert_eq!(first.try_recv().unwrap(), empty(RECOVERABLE));
         let _missing = request(&mut session, 1);
         receive(&mut session);
@@ -489,7 +492,8 @@ mod tests {
     #[test]
     fn a_repeated_request_replaces_one_that_is_held() {
         let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
-        let (mut first, mut second) = (request(&mut session, 1), request(&mut session, 1));
+        let mut first = request(&mut session, 1);
+        let mut second = request(&mut session, 1);
         assert_eq!(first.try_recv().unwrap(), empty(RECOVERABLE));
         receive(&mut session);
         assert!(second.try_recv().unwrap().contains(DATA));
@@ -502,10 +506,8 @@ mod tests {
             ns::HTTP_BIND
         );
         let body = Body::parse(text.as_bytes(), &Limits::default()).unwrap();
-        let (mut session, (reply, mut answered)) = (
-            BoshSession::new("s".into(), &body).unwrap(),
-            oneshot::channel(),
-        );
+        let mut session = BoshSession::new("s".into(), &body).unwrap();
+        let (reply, mut answered) = oneshot::channel();
         session.handle_request(Request {
             body,
             memory: vec![],
@@ -526,10 +528,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_eviction_of_its_memory_ends_a_session() {
         let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
-        let (limit, connection) = (
-            muster_actors::NetworkLimit::of_memory(|| ()),
-            PermitHolder::default(),
-        );
+        let limit = muster_actors::NetworkLimit::of_memory(|| ());
+        let connection = PermitHolder::default();
         let acquire = |network| {
             limit
                 .try_acquire(([10, 0, network, 1].into(), &connection), 8, 8)
@@ -539,8 +539,10 @@ mod tests {
         memory
             .iter()
             .for_each(|permit| permit.transfer(&session.holder));
-        let (answered, _other) = (request(&mut session, 1), acquire(2));
-        let ((_calls, receiver), (stream, _peer)) = (mpsc::channel(1), tokio::io::duplex(1024));
+        let answered = request(&mut session, 1);
+        let _other = acquire(2);
+        let (_calls, receiver) = mpsc::channel(1);
+        let (stream, _peer) = tokio::io::duplex(1024);
         session.run(receiver, stream).await;
         assert!(answered.await.unwrap().contains("policy-violation") && !connection.is_evicted());
     }

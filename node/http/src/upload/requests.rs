@@ -181,11 +181,10 @@ async fn find(files: &Files, request: &HttpRequest) -> Result<HttpResponse, Refu
         ["", day, id, name] => FileLocation::new(day, id, name),
         _ => None,
     };
-    let (location, now) = (
-        own.or_else(|| FileLocation::imported(&path))
-            .ok_or(NO_FILE)?,
-        muster_actors::now(),
-    );
+    let location = own
+        .or_else(|| FileLocation::imported(&path))
+        .ok_or(NO_FILE)?;
+    let now = muster_actors::now();
     if files.upload.is_expired(location.day(), now) {
         return Err(NO_FILE);
     }

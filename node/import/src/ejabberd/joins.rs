@@ -60,7 +60,8 @@ impl Joins {
     /// Gives each row the owner and the name of its node or list.
     pub fn finish(self, place: &str, out: &mut Collector<'_>) -> io::Result<()> {
         self.failure.map_or(Ok(()), Err)?;
-        let (mut sorted, mut orphans) = (self.sorter.finish()?, 0);
+        let mut sorted = self.sorter.finish()?;
+        let mut orphans = 0;
         while let Some((key, value)) = sorted.pop()? {
             let mut next = || match sorted.pop_within(sorter::prefix(&key))? {
                 Some((_, value)) => {
@@ -71,7 +72,8 @@ impl Joins {
             match serde_json::from_slice(&value)? {
                 Joined::Node(node) => {
                     while let Some(row) = next()? {
-                        let (owner, name) = (node.owner.clone(), node.name.clone());
+                        let owner = node.owner.clone();
+                        let name = node.name.clone();
                         match row {
                             Joined::NodePart(part) => out.record(
                                 Record::Node(Box::new(Node {

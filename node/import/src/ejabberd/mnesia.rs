@@ -86,7 +86,8 @@ pub fn read(path: &Path, out: &mut Collector<'_>) -> Result<(), Error> {
     while !window.view().is_empty() {
         let before = window.offset;
         // Only the first line of a record begins with a brace.
-        let (mut what, mut length) = (String::new(), None);
+        let mut what = String::new();
+        let mut length = None;
         let result = window.until(b"\n{").and_then(|text| {
             let mut input = Cursor(text);
             term::space(&mut input);
@@ -198,7 +199,8 @@ fn of_user(table: &str, fields: &Fields<'_>, out: &mut Collector<'_>) -> Parsed<
         "roster" => {
             let [name, subscription, ask, message] =
                 ["name", "subscription", "ask", "askmessage"].map(|it| fields.get(it).text());
-            let (jid, message) = (&fields.get("jid").jid()?, message.unwrap_or_default());
+            let jid = &fields.get("jid").jid()?;
+            let message = message.unwrap_or_default();
             let groups = fields
                 .get("groups")
                 .items()
@@ -215,22 +217,16 @@ fn of_user(table: &str, fields: &Fields<'_>, out: &mut Collector<'_>) -> Parsed<
             .read(&owner, groups, out);
         }
         "offline_msg" => {
-            let (time, message) = (
-                fields.get("timestamp").time()?,
-                Element::parse(&fields.get("packet").to_xml()?)?,
-            );
+            let time = fields.get("timestamp").time()?;
+            let message = Element::parse(&fields.get("packet").to_xml()?)?;
             out.record(stanzas::offline(owner, Some(time), message)?, time);
             return Ok(());
         }
         _ => {
-            let (time, xml) = (
-                fields.get("timestamp").time()?,
-                fields.get("packet").to_xml()?,
-            );
-            let (id, peer) = (
-                fields.get("id").filled().ok_or("It has no id.")?,
-                fields.get("peer").jid().ok(),
-            );
+            let time = fields.get("timestamp").time()?;
+            let xml = fields.get("packet").to_xml()?;
+            let id = fields.get("id").filled().ok_or("It has no id.")?;
+            let peer = fields.get("peer").jid().ok();
             let message = Archived {
                 owner,
                 is_room: false,
@@ -268,11 +264,9 @@ fn rule(item: &Term<'_>) -> Parsed<Rule> {
     } else {
         item.at(2).text()?.to_owned()
     };
-    let (denies, order, covers_all) = (
-        item.at(3).is("deny"),
-        item.at(4).integer()?,
-        item.at(5).is("true"),
-    );
+    let denies = item.at(3).is("deny");
+    let order = item.at(4).integer()?;
+    let covers_all = item.at(5).is("true");
     Ok(Rule {
         kind: kind.to_owned(),
         value,
@@ -324,7 +318,8 @@ fn pubsub(
             joins.push(fields.get("id").integer()?, &Joined::Node(node));
         }
         "pubsub_state" => {
-            let (jid, number) = (key.at(0).jid()?, key.at(1).integer()?);
+            let jid = key.at(0).jid()?;
+            let number = key.at(1).integer()?;
             node.affiliations.extend(super::node_affiliation(
                 jid.clone(),
                 fields.get("affiliation").text()?,
@@ -343,7 +338,8 @@ fn pubsub(
             joins.push(number, &Joined::NodePart(node));
         }
         _ => {
-            let (id, change) = (key.at(0).text()?.to_owned(), fields.get("modification"));
+            let id = key.at(0).text()?.to_owned();
+            let change = fields.get("modification");
             let payload = fields
                 .get("payload")
                 .items()

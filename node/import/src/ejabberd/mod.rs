@@ -159,10 +159,8 @@ fn room(address: Address, options: &Term<'_>, out: &mut Collector<'_>) -> Parsed
     };
     for entry in options.get("affiliations").items() {
         // Old versions have the word without a reason.
-        let (word, reason) = (
-            entry.at(1).items().first().unwrap_or(entry.at(1)),
-            entry.at(1).at(1).filled(),
-        );
+        let word = entry.at(1).items().first().unwrap_or(entry.at(1));
+        let reason = entry.at(1).at(1).filled();
         match entry.at(0).jid().and_then(|jid| Ok((jid, word.text()?))) {
             Ok((_, "none")) => {}
             Ok((jid, word)) => room.affiliations.push(Affiliation {
@@ -175,7 +173,8 @@ fn room(address: Address, options: &Term<'_>, out: &mut Collector<'_>) -> Parsed
     }
     // The subject is a binary or a list of `{text, Language, Text}`. Since 23.10, the
     // author is `{Nick, Jid}`.
-    let (subject, author) = (options.get("subject"), options.get("subject_author"));
+    let subject = options.get("subject");
+    let author = options.get("subject_author");
     let nick = author.filled().or(author.at(0).filled());
     room.subject = subject
         .filled()

@@ -143,8 +143,9 @@ impl<'a> Reader<'a> {
                 let subscription = word(row, "subscription", "N none T to F from B both")
                     .ok_or("The subscription state is unknown.")?;
                 let ask = word(row, "ask", "I in O out B both S subscribe").unwrap_or("none");
-                let (jid, name, message) =
-                    (row.text("jid")?, row.text("nick")?, row.text("askmessage")?);
+                let jid = row.text("jid")?;
+                let name = row.text("nick")?;
+                let message = row.text("askmessage")?;
                 return RosterRow {
                     jid,
                     name,
@@ -229,7 +230,8 @@ fn word(row: &Row<'_>, column: &str, words: &'static str) -> Option<&'static str
 /// With a salt, the column `password` has the stored key. Since 25.03, a user can have a
 /// row for each hash.
 fn credentials(row: &Row<'_>) -> Parsed<Part> {
-    let (password, salt) = (row.text("password")?, row.text("salt").unwrap_or_default());
+    let password = row.text("password")?;
+    let salt = row.text("salt").unwrap_or_default();
     if salt.is_empty() && row.lossy("serverkey").is_empty() {
         return Part::password(password);
     }
@@ -248,7 +250,8 @@ fn archived(row: &Row<'_>, owner: Address, out: &mut Collector<'_>) -> Parsed<()
             "ejabberd has compressed it (`compress_xml`), and Muster cannot read that encoding.",
         );
     }
-    let (time, peer) = (row.integer("timestamp")?, filled(Some(row.text("peer")?)));
+    let time = row.integer("timestamp")?;
+    let peer = filled(Some(row.text("peer")?));
     let message = Archived {
         owner,
         is_room: false,
@@ -286,10 +289,8 @@ fn pubsub(row: &Row<'_>, out: &mut Collector<'_>) -> Parsed<Joined> {
                 .split(':')
                 .map(|part| part.parse().ok());
             let mut time = || super::time([parts.next()??, parts.next()??, parts.next()??]).ok();
-            let (id, publisher) = (
-                row.text("itemid")?.to_owned(),
-                filled(Some(row.text("publisher")?)),
-            );
+            let id = row.text("itemid")?.to_owned();
+            let publisher = filled(Some(row.text("publisher")?));
             return Ok(Joined::Item(Item {
                 id,
                 publisher,

@@ -79,7 +79,8 @@ fn value<'a>(input: &mut Cursor<'a>, budget: &mut Budget, depth: usize) -> Parse
 }
 
 fn table<'a>(input: &mut Cursor<'a>, budget: &mut Budget, depth: usize) -> Parsed<Value<'a>> {
-    let (mut list, mut pairs) = (Vec::new(), Vec::new());
+    let mut list = Vec::new();
+    let mut pairs = Vec::new();
     input.take(1);
     loop {
         space(input);
@@ -163,7 +164,8 @@ impl<'a> Value<'a> {
                 Self::Table(values.into_iter().map(Self::of_json).collect(), Vec::new())
             }
             Json::Object(fields) => {
-                let (mut list, mut pairs) = (Vec::new(), Vec::new());
+                let mut list = Vec::new();
+                let mut pairs = Vec::new();
                 for (key, value) in fields {
                     match (key.as_str(), Self::of_json(value)) {
                         ("__array", Self::Table(values, _)) => list = values,

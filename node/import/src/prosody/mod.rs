@@ -116,7 +116,8 @@ impl<'a> List<'a> {
             xml,
             order,
         } = entry;
-        let (owner, id) = (owner.clone(), key.ok_or("It has no id."));
+        let owner = owner.clone();
+        let id = key.ok_or("It has no id.");
         let required_time = time.ok_or("It has no valid time.");
         let fact = match self {
             Self::Archive | Self::RoomArchive => {
@@ -151,7 +152,8 @@ impl<'a> List<'a> {
                 },
             ),
             Self::Uploads => {
-                let (id, request) = (id?, Element::parse(&xml)?);
+                let id = id?;
+                let request = Element::parse(&xml)?;
                 let name = filled(request.attribute("filename")).ok_or("It has no name.")?;
                 let file = uploaded_file(&owner.domain, &id, roots)?;
                 Fact::Record(Record::Upload(Upload {

@@ -154,10 +154,8 @@ fn node(owner: &Address, name: &str, data: &Value<'_>, defaults: [(&str, &str); 
                 .map(|it| (format!("{NODE}{field}"), it)),
         );
     }
-    let (affiliations, subscribers) = (
-        affiliations(data.get("affiliations")),
-        data.get("subscribers").keys().collect(),
-    );
+    let affiliations = affiliations(data.get("affiliations"));
+    let subscribers = data.get("subscribers").keys().collect();
     Record::Node(Box::new(Node {
         owner: owner.clone(),
         name: name.to_owned(),
@@ -218,11 +216,9 @@ pub fn service_node(key: &Address, data: &Value<'_>, out: &mut Collector<'_>) ->
 
 /// A group of `mod_groups_internal`. Its members see each other.
 pub fn group(key: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> Parsed<()> {
-    let (domain, id, name) = (
-        key.domain.clone(),
-        key.name.clone(),
-        filled(data.get("name").text()),
-    );
+    let domain = key.domain.clone();
+    let id = key.name.clone();
+    let name = filled(data.get("name").text());
     out.record(
         Record::Group(Group {
             domain,

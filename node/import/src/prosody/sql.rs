@@ -114,8 +114,8 @@ impl<'a> Reader<'a> {
     pub fn finish(self, out: &mut Collector<'_>) -> io::Result<()> {
         let mut sorted = self.fields.finish()?;
         while let Some((key, first)) = sorted.pop()? {
-            let (mut fields, mut bytes) =
-                (vec![serde_json::from_slice::<Field>(&first)?], first.len());
+            let mut fields = vec![serde_json::from_slice::<Field>(&first)?];
+            let mut bytes = first.len();
             while let Some((_, value)) = sorted.pop_within(sorter::prefix(&key))? {
                 bytes += value.len();
                 if bytes <= RECORD_BYTES_MAX {
@@ -127,7 +127,8 @@ impl<'a> Reader<'a> {
                 continue;
             };
             let owner = Address::new(user, host);
-            let (mut list, mut pairs) = (Vec::new(), Vec::new());
+            let mut list = Vec::new();
+            let mut pairs = Vec::new();
             for [.., key, kind, text] in &fields {
                 match Value::of_row(kind, text) {
                     // The row without a key has the entries whose keys are not text.

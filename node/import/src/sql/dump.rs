@@ -85,7 +85,8 @@ pub(super) fn scan(path: &Path, visit: Visitor<'_>) -> Result<(), Error> {
         )
     };
     while !window.view().is_empty() {
-        let (offset, line) = (window.offset, window.line);
+        let offset = window.offset;
+        let line = window.line;
         let mut lexer = Lexer {
             input: Cursor(window.view()),
             has_escapes: parser.has_escapes,
@@ -94,7 +95,8 @@ pub(super) fn scan(path: &Path, visit: Visitor<'_>) -> Result<(), Error> {
         match parser.step(&mut lexer) {
             Ok(None) => {}
             Ok(Some(cells)) => {
-                let (table, columns) = (&parser.table, &parser.columns);
+                let table = &parser.table;
+                let columns = &parser.columns;
                 let _ = visit(Event::Row(&Row {
                     table,
                     columns,
@@ -143,7 +145,8 @@ pub(super) fn scan(path: &Path, visit: Visitor<'_>) -> Result<(), Error> {
 /// Whether a dump begins as its program writes it, but lacks that program's last line.
 fn lacks_ending(path: &Path, view: &[u8]) -> io::Result<bool> {
     let has = |bytes: &[u8], text: &str| memchr::memmem::find(bytes, text.as_bytes()).is_some();
-    let (mut file, mut tail) = (input::open(path)?, Vec::new());
+    let mut file = input::open(path)?;
+    let mut tail = Vec::new();
     file.seek(SeekFrom::Start(input::size(path).saturating_sub(65_536)))?;
     file.take(65_536).read_to_end(&mut tail)?;
     let head = &view[..view.len().min(256)];

@@ -131,7 +131,8 @@ impl<'a> Lexer<'a> {
 
     /// Values through the closing parenthesis.
     pub fn values(&mut self, depth: usize) -> Option<Vec<Cell<'a>>> {
-        let (mut cells, mut bytes) = (Vec::with_capacity(12), 0);
+        let mut cells = Vec::with_capacity(12);
+        let mut bytes = 0;
         loop {
             let cell = self.value(depth)?;
             bytes += size_of::<Cell<'_>>() + cell.as_ref().map_or(0, |cell| cell.len());
@@ -243,7 +244,8 @@ fn unescape_copied(cell: &[u8]) -> Cow<'_, [u8]> {
     if !cell.contains(&b'\\') {
         return cell.into();
     }
-    let (mut input, mut out) = (Cursor(cell), Vec::with_capacity(cell.len()));
+    let mut input = Cursor(cell);
+    let mut out = Vec::with_capacity(cell.len());
     loop {
         out.extend_from_slice(input.take_while(|byte| byte != b'\\'));
         input.take(1);

@@ -108,7 +108,8 @@ trait Connection: Send {
         let limit = limit
             .map(|rows| format!(" LIMIT {rows}"))
             .unwrap_or_default();
-        let (table, mut number) = (name.to_lowercase(), 0);
+        let table = name.to_lowercase();
+        let mut number = 0;
         let damage = self.query(
             &format!("SELECT * FROM {}{limit}", quoted(name)),
             &mut |columns, cells| {

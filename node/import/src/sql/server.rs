@@ -82,8 +82,12 @@ impl Server {
             .rsplit_once(':')
             .filter(|it| !it.1.contains(']'))
             .unwrap_or((address, ""));
-        let (mut user, mut password, mut port) = (decode(user), password, port.to_owned());
-        let (mut host, mut ca, mut uses_tls) = (decode(host.trim_matches(['[', ']'])), None, None);
+        let mut user = decode(user);
+        let mut password = password;
+        let mut port = port.to_owned();
+        let mut host = decode(host.trim_matches(['[', ']']));
+        let mut ca = None;
+        let mut uses_tls = None;
         let unknown = || invalid(&format!("Its parameters can be {}.", PARAMETERS.join(", ")));
         for parameter in query
             .get(1..)

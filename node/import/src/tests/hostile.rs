@@ -292,7 +292,8 @@ fn sqlite_is_read_with_its_log_and_stays_unchanged() {
         }
         copy
     };
-    let (crashed, without_index) = (copy(&["", "-wal", "-shm"]), copy(&["", "-wal"]));
+    let crashed = copy(&["", "-wal", "-shm"]);
+    let without_index = copy(&["", "-wal"]);
     drop(server);
     for source in [crashed, without_index, copy(&[""])] {
         let before = files(source.path());
@@ -333,7 +334,8 @@ fn no_mutation_causes_a_panic() {
         for _ in 0..rounds {
             let mut bytes = original.clone();
             for _ in 0..=random(original.len() / 200) {
-                let (at, from) = (random(bytes.len()), random(original.len()));
+                let at = random(bytes.len());
+                let from = random(original.len());
                 match random(if file.ends_with("sqlite") { 2 } else { 4 }) {
                     0 => bytes[at] = random(256) as u8,
                     1 => bytes[at] = b"{}[]()<>'\"\\;,.&/\n-9"[random(19)],

@@ -458,7 +458,8 @@ fn an_unusable_source_gets_advice() {
 fn generated_data_is_read_completely() {
     let size =
         |name, usual| std::env::var(name).map_or(usual, |count| count.parse::<u64>().unwrap());
-    let (accounts, messages) = (size("ACCOUNTS", 20), size("MESSAGES", 200));
+    let accounts = size("ACCOUNTS", 20);
+    let messages = size("MESSAGES", 200);
     for format in [
         "prosody-files",
         "prosody-sqlite",
@@ -476,7 +477,9 @@ fn generated_data_is_read_completely() {
             .arg(format)
             .arg(source.path())
             .args(sizes));
-        let (start, mut found, mut last) = (std::time::Instant::now(), [0, 0], Archived::default());
+        let start = std::time::Instant::now();
+        let mut found = [0, 0];
+        let mut last = Archived::default();
         let source = Source::open(source.path().to_str().unwrap(), &Options::default()).unwrap();
         for record in source.read(&mut |_| {}).unwrap() {
             match record.unwrap() {

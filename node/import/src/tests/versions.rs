@@ -72,7 +72,8 @@ fn prosody_13_and_old_stores() {
 
 #[test]
 fn ejabberd_25_in_sql() {
-    let (sha1, sha512) = (base64(&[1; 20]), base64(&[2; 64]));
+    let sha1 = base64(&[1; 20]);
+    let sha512 = base64(&[2; 64]);
     let dump = format!(
         r#"CREATE TABLE users (username text, server_host text, type smallint, password text, serverkey text, salt text,
              iterationcount integer, PRIMARY KEY (server_host, username, type));

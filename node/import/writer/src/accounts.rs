@@ -100,11 +100,9 @@ fn keys_of(source: &muster_import::Credentials) -> Credentials {
             server_key,
         })
     };
-    let (sha1, sha256, sha512) = (
-        of(ScramHash::Sha1),
-        of(ScramHash::Sha256),
-        of(ScramHash::Sha512),
-    );
+    let sha1 = of(ScramHash::Sha1);
+    let sha256 = of(ScramHash::Sha256);
+    let sha512 = of(ScramHash::Sha512);
     Credentials {
         sha1,
         sha256,
@@ -258,10 +256,8 @@ impl Import<'_> {
 
     /// Finds out who has a local name. All accounts of the source must be known.
     pub(super) async fn successor(&self, user: &BareJid) -> Result<Successor> {
-        let (refusal, domain) = (
-            self.owner(user).map(|owner| owner.refusal),
-            user.domain().as_str(),
-        );
+        let refusal = self.owner(user).map(|owner| owner.refusal);
+        let domain = user.domain().as_str();
         if refusal == Some(None) {
             return Ok(Successor::Same);
         }
@@ -352,7 +348,8 @@ impl Import<'_> {
             writes.extend(records::erasure_writes(address));
         }
         writes.extend(writes_of(address, Change::Mirror(&new, None), None));
-        let (source, stored) = (self.digest(address, account), hash64(&new.fingerprint()));
+        let source = self.digest(address, account);
+        let stored = hash64(&new.fingerprint());
         writes.push(ledger::write(
             address.as_str(),
             LOGIN,
@@ -380,7 +377,8 @@ impl Import<'_> {
         (current, before): (&Credentials, Option<Vec<u8>>),
         old: Login,
     ) -> Result<LoginChange> {
-        let (mut login, mut new) = (old, current.clone());
+        let mut login = old;
+        let mut new = current.clone();
         let source = self.digest(address, account);
         if source != old.source && current.external.is_none() {
             if self.has_password_of(current, account).await {
@@ -458,7 +456,8 @@ impl Import<'_> {
                     .is_some_and(|it| current.keys(hash) == Some(it))
             });
         };
-        let (current, iterations) = (current.clone(), self.installation.iterations());
+        let current = current.clone();
+        let iterations = self.installation.iterations();
         run_blocking(move || sasl::is_password(&password, Some(&current), iterations)).await
     }
 

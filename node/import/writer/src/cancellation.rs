@@ -108,7 +108,8 @@ async fn has_rights_or_files(target: &Target<'_>, account: &str) -> Result<bool>
 /// gone by then, so no contact is told. Otherwise the user would lose these subscriptions on
 /// the old server too.
 async fn erase(target: &Target<'_>, address: &BareJid) -> Result {
-    let (owner, host) = (address.as_str(), address.domain().as_str());
+    let owner = address.as_str();
+    let host = address.domain().as_str();
     let places = target.read(Ledger::select(owner)).await?.places()?;
     let mut writes = Vec::from_iter(places.keys().filter_map(|place| place.removal(owner)));
     writes.push(IMPORTS.remove(host, address));

@@ -54,7 +54,8 @@ impl Import<'_> {
             .filter_map(|(account, it)| Some((it.contacts?, account.clone())))
             .collect();
         open.sort_unstable();
-        let (mut batch, mut bytes) = (vec![], 0);
+        let mut batch = vec![];
+        let mut bytes = 0;
         for (index, ((_, length), account)) in open.iter().enumerate() {
             batch.push(self.account_contacts(account));
             bytes += length;
@@ -69,7 +70,8 @@ impl Import<'_> {
     }
 
     async fn account_contacts(&self, address: &BareJid) -> Result {
-        let (owner, mut units) = (self.owner(address).unwrap_or_default(), Units::default());
+        let owner = self.owner(address).unwrap_or_default();
+        let mut units = Units::default();
         let (roster, requests): (Vec<Contact>, Vec<Request>) =
             self.spool.borrow().read(owner.contacts)?;
         if roster.len() > self.options().limits.roster_items_max {

@@ -111,10 +111,8 @@ impl Import<'_> {
                 .find(host)
                 .map(|(domain, _)| domain.name.clone())
         };
-        let (uploader, host) = (
-            source.uploader.as_ref().map(|it| it.domain.as_str()),
-            source.host.as_deref(),
-        );
+        let uploader = source.uploader.as_ref().map(|it| it.domain.as_str());
+        let host = source.host.as_deref();
         let parent = host.and_then(|host| Some(host.split_once('.')?.1));
         [uploader, host, parent]
             .into_iter()

@@ -58,10 +58,8 @@ impl Import<'_> {
         }
         let domain = BareJid::new(&source.domain)
             .map_or_else(|_| source.domain.clone(), |jid| jid.to_string());
-        let (id, host) = (
-            GroupId::new(domain, clean_name(&source.id)),
-            &self.target.host,
-        );
+        let id = GroupId::new(domain, clean_name(&source.id));
+        let host = &self.target.host;
         self.groups.borrow_mut().insert(id.clone());
         let settings = self.group_settings(&id, source);
         if let Err(error) = settings.check(&id, self.options()) {
@@ -197,9 +195,8 @@ impl Import<'_> {
         source: &muster_import::Group,
         old: &BTreeSet<BareJid>,
     ) -> Result<BTreeSet<BareJid>> {
-        let (mut members, is_here) = (BTreeSet::new(), |user: &BareJid| {
-            user.domain().as_str() == id.domain
-        });
+        let mut members = BTreeSet::new();
+        let is_here = |user: &BareJid| user.domain().as_str() == id.domain;
         for user in self
             .addresses("member", id, &source.members)
             .into_iter()

@@ -280,10 +280,8 @@ impl Import<'_> {
         units: Units,
         is_new: bool,
     ) -> Result<Vec<Write>> {
-        let (address, format) = (
-            owner.as_str(),
-            hash64(self.settings.format.as_bytes()) as u16,
-        );
+        let address = owner.as_str();
+        let format = hash64(self.settings.format.as_bytes()) as u16;
         let may_remove =
             self.settings.removes_missing || !units.is_incomplete && self.is_complete(label);
         let is_gone = |(name, unit): &(&String, &Unit)| {
@@ -297,7 +295,9 @@ impl Import<'_> {
         let gone: Vec<_> = gone
             .map(|(name, unit)| (name.clone(), (unit.0, vec![])))
             .collect();
-        let (mut writes, mut obsolete, mut has_changed) = (vec![], BTreeSet::new(), false);
+        let mut writes = vec![];
+        let mut obsolete = BTreeSet::new();
+        let mut has_changed = false;
         for (name, (kind, unit_writes)) in gone.into_iter().chain(units.wanted) {
             let places: BTreeMap<_, _> = unit_writes
                 .iter()

@@ -444,10 +444,8 @@ impl Import<'_> {
 
     /// Whether data of this owner that the source lacks was deleted on the old server.
     fn is_complete(&self, owner: &str) -> bool {
-        let (damaged, name) = (
-            self.damaged.borrow(),
-            owner.split('@').next().unwrap_or_default(),
-        );
+        let damaged = self.damaged.borrow();
+        let name = owner.split('@').next().unwrap_or_default();
         self.settings.removes_missing
             || !self.is_damaged.get() && !damaged.contains(owner) && !damaged.contains(name)
     }

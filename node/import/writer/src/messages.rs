@@ -133,7 +133,8 @@ impl Archives {
         else {
             return;
         };
-        let (options, now) = (import.options(), muster_actors::now().0 * 1_000);
+        let options = import.options();
+        let now = muster_actors::now().0 * 1_000;
         let limits = [
             (
                 "archive.days_max",
@@ -192,8 +193,9 @@ impl Archive {
         let room = known.room.map(|(secret, is_anonymous)| {
             (ImportedRoom::new(owner.clone(), &secret), is_anonymous)
         });
-        let (source, imported_last, size) =
-            (source.clone(), known.is_new.then_some(0), (u64::MAX, 0, 0));
+        let source = source.clone();
+        let imported_last = known.is_new.then_some(0);
+        let size = (u64::MAX, 0, 0);
         Some(Self {
             source,
             owner,
@@ -247,10 +249,8 @@ impl Archive {
         let imported_last = *self
             .imported_last
             .get_or_insert_with(|| read(LAST).map_or(0, |(id, _)| id));
-        let (kind, now) = (
-            Self::kind(self.room.is_some()),
-            muster_actors::now().0 * 1_000,
-        );
+        let kind = Self::kind(self.room.is_some());
+        let now = muster_actors::now().0 * 1_000;
         let log = if self.room.is_some() {
             HISTORY
         } else {
@@ -403,7 +403,9 @@ impl Import<'_> {
         self.update_owner(account, |owner| owner.has_open_offline = false);
         let domain = account.domain().as_str();
         let waiting = WAITING.set(domain, account, &());
-        let (mut units, mut id, now) = (Units::default(), 0, muster_actors::now().0 * 1_000);
+        let mut units = Units::default();
+        let mut id = 0;
+        let now = muster_actors::now().0 * 1_000;
         for Offline { time, xml, .. } in messages {
             let mut message = match convert::message(&xml) {
                 Ok(message) => message,

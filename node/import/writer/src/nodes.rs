@@ -42,12 +42,11 @@ impl Import<'_> {
         source: Vec<FullNode>,
     ) -> Result {
         self.update_owner(account, |owner| owner.has_open_nodes = false);
-        let (mut units, mut nodes) = (Units::default(), ImportedNodes::new());
+        let mut units = Units::default();
+        let mut nodes = ImportedNodes::new();
         for node in source {
-            let (name, place) = (
-                node.0.name.clone(),
-                format!("{account}, node {}", node.0.name),
-            );
+            let name = node.0.name.clone();
+            let place = format!("{account}, node {}", node.0.name);
             if !is_name(&name) {
                 self.report.left_out(Kind::PepNode, 1, place, INVALID_NAME);
                 continue;
@@ -101,10 +100,8 @@ impl Import<'_> {
     }
 
     async fn service_node(&self, source: FullNode) -> Result {
-        let (name, place) = (
-            source.0.name.clone(),
-            format!("{}, node {}", source.0.owner, source.0.name),
-        );
+        let name = source.0.name.clone();
+        let place = format!("{}, node {}", source.0.owner, source.0.name);
         let leave_out = |reason: &str| {
             self.report.left_out(Kind::Node, 1, &place, reason);
             Ok(())
@@ -158,7 +155,8 @@ impl Import<'_> {
             .filter(|item| item.by.is_none())
             .for_each(|item| item.by = Some(creator.clone()));
         node.config.creator = Some(creator);
-        let (mut units, is_new) = (Units::default(), section.is_empty());
+        let mut units = Units::default();
+        let is_new = section.is_empty();
         units.add(
             Kind::Node,
             &name,

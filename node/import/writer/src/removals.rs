@@ -107,10 +107,8 @@ impl Import<'_> {
             .target
             .read(ledger::Ledger::select(address.as_str()))
             .await?;
-        let (places, is_room) = (
-            fields.places()?,
-            fields.sections.contains_key(rooms::SECRET),
-        );
+        let places = fields.places()?;
+        let is_room = fields.sections.contains_key(rooms::SECRET);
         let mut is_used = self.is_used(address, &places, is_room).await?;
         // The address can be in maintenance since an interrupted run, and returns to
         // service with the others.

@@ -226,7 +226,8 @@ impl Report {
 
     /// The reasons for which something was left out, with examples.
     pub fn summary(&self) -> String {
-        let (state, mut text) = (self.0.borrow(), String::new());
+        let state = self.0.borrow();
+        let mut text = String::new();
         for (reason, (count, examples)) in &state.reasons {
             let _ = writeln!(text, "  {reason}\n    {}", examples.join("\n    "));
             if let more @ 1.. = count - examples.len() as u64 {

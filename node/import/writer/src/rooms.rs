@@ -38,10 +38,8 @@ impl Import<'_> {
             .read(ledger::Ledger::select(address.as_str()))
             .await?;
         let known: Option<String> = fields.get(SECRET)?;
-        let (is_new, secret) = (
-            known.is_none(),
-            known.unwrap_or_else(|| HEXLOWER.encode(&rand::random::<[u8; 32]>())),
-        );
+        let is_new = known.is_none();
+        let secret = known.unwrap_or_else(|| HEXLOWER.encode(&rand::random::<[u8; 32]>()));
         let mut room = ImportedRoom::new(address.clone(), &secret);
         for field in room.configure(convert::fields(&source.config), &self.options().limits) {
             self.report.detail(
@@ -137,7 +135,8 @@ impl Import<'_> {
     }
 
     async fn room_units(&self, room: &mut ImportedRoom, source: &Room) -> Result<Units> {
-        let (address, mut units) = (room.room().address.clone(), Units::default());
+        let address = room.room().address.clone();
+        let mut units = Units::default();
         if let Some(subject) = &source.subject {
             room.set_subject(
                 &subject.text,

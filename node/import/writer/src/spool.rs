@@ -45,7 +45,8 @@ impl Spool {
             Some(file) => file,
             none => none.insert(create().map_err(failure)?),
         };
-        let (offset, json) = (self.1, serde_json::to_vec(value).map_err(failure)?);
+        let offset = self.1;
+        let json = serde_json::to_vec(value).map_err(failure)?;
         file.write_all_at(&json, offset).map_err(failure)?;
         self.1 += json.len() as u64;
         Ok((offset, json.len()))

@@ -161,11 +161,9 @@ async fn read_page(
         .await?
         .ok_or_else(session_ended)?;
 
-    let (archives, options, accounts) = (
-        api::archives_of(system),
-        system.options(),
-        system.accounts(),
-    );
+    let archives = api::archives_of(system);
+    let options = system.options();
+    let accounts = system.accounts();
     let read = archives.export_page(token.account.as_str(), after, Some(&*options));
     let (records, next) = accounts.paced(read).await?;
     Ok(Page { records, next })

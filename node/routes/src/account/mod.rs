@@ -370,7 +370,8 @@ impl Visit {
         if listener::is_cross_origin(self.request.head()) {
             return Err(foreign_request());
         }
-        let (host, sessions) = (self.system.accounts(), &self.shared.admin.sessions);
+        let host = self.system.accounts();
+        let sessions = &self.shared.admin.sessions;
         match action {
             Action::Login { jid, password } => self.log_in(jid.trim(), &password).await,
             Action::Create { csrf, name } => {
@@ -481,7 +482,8 @@ impl Visit {
         current: &str,
         new: &str,
     ) -> Result<View, ApiError> {
-        let (peer, options) = (self.confidential_peer()?, self.system.options());
+        let peer = self.confidential_peer()?;
+        let options = self.system.options();
         self.require_trusted_site(account)?;
         if !own_account::has_local_password(&options, account, found) {
             return Err(AccountError::ReadOnly.into());

@@ -70,7 +70,8 @@ impl Notice {
             _ => StatusCode::OK,
         };
 
-        let (title, start) = (language.text("Your account"), language.text("Start page"));
+        let title = language.text("Your account");
+        let start = language.text("Start page");
         let head = format!(
             "<nav><a href=\"/\">{start}</a></nav>\n<h1>{title}</h1>\n<p class=\"lead\">{lead}</p>\n"
         );
@@ -142,16 +143,15 @@ pub(super) fn account(
 
 fn devices_section(language: Language, token: &SessionToken, devices: &[Device]) -> String {
     let row = |device: &Device| {
-        let (name, id) = (escaped(&device.name), escaped(&device.id));
+        let name = escaped(&device.name);
+        let id = escaped(&device.id);
         let button = format!(
             "<input type=\"hidden\" name=\"id\" value=\"{id}\"><button aria-label=\"{}\">{}</button>",
             language.format("Revoke {name}", &[("name", &name)]),
             language.text("Revoke"),
         );
-        let (created, expires) = (
-            time(device.created),
-            device.expires.map_or_else(|| language.text("never"), time),
-        );
+        let created = time(device.created);
+        let expires = device.expires.map_or_else(|| language.text("never"), time);
         let revoke = form(token, "revoke", &button);
         format!("<tr><td>{name}</td><td>{created}</td><td>{expires}</td><td>{revoke}</td></tr>\n")
     };

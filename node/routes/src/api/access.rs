@@ -105,10 +105,8 @@ pub(super) async fn check(
     };
     muster_http::protect_connection(request.request());
 
-    let (peer, method) = (
-        request.peer_addr().map(|peer| peer.ip()),
-        request.method().clone(),
-    );
+    let peer = request.peer_addr().map(|peer| peer.ip());
+    let method = request.method().clone();
     let system = request
         .app_data::<Data<Shared>>()
         .and_then(|shared| shared.system());
@@ -291,10 +289,8 @@ fn identify_token(shared: &Shared, presented: &str, user: &str) -> Result<Creden
             id: None,
         });
     }
-    let (status, digest) = (
-        shared.settings.status(),
-        tokens::StoredToken::digest(presented),
-    );
+    let status = shared.settings.status();
+    let digest = tokens::StoredToken::digest(presented);
     let stored = status
         .tokens
         .iter()

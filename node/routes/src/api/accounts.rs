@@ -297,11 +297,9 @@ pub(super) async fn list(
             Some(_) => Some(OFFLINE.count(&jid).read(&*system.storage()).await?),
             None => None,
         };
-        let (site, enabled, state) = (
-            own_name(&system.options()),
-            !account.disabled,
-            AccountState::of(&account, &jid, &system),
-        );
+        let site = own_name(&system.options());
+        let enabled = !account.disabled;
+        let state = AccountState::of(&account, &jid, &system);
         let source = account.external.map(|user| user.source);
         Ok::<_, ApiError>(ListedAccount {
             jid,
@@ -339,16 +337,14 @@ pub(super) async fn create(
         .as_deref()
         .map(|name| find_site(&shared.options(), name))
         .transpose()?;
-    let (
-        NewAccount {
-            jid,
-            password,
-            source,
-            subject,
-            ..
-        },
-        (_, users),
-    ) = (account.0, users(&shared)?);
+    let NewAccount {
+        jid,
+        password,
+        source,
+        subject,
+        ..
+    } = account.0;
+    let (_, users) = users(&shared)?;
     let jid = match (source == SourceName::Local, password) {
         (true, Some(password)) if subject.is_none() => users.add(&jid, &password).await?,
         (false, None) => {
@@ -391,7 +387,8 @@ async fn read_import(mut body: Payload, is_tenant: bool) -> Result<String, ApiEr
             format!("the file may have {max} {unit}; divide it"),
         )
     };
-    let (mut kept, mut bytes) = (Vec::new(), 0);
+    let mut kept = Vec::new();
+    let mut bytes = 0;
     while bytes <= IMPORT_BYTES_MAX
         && let Some(part) = body.try_next().await.map_err(|error| malformed(&error))?
     {
@@ -421,8 +418,11 @@ pub(super) async fn import(
     accounts
         .iter()
         .try_for_each(|(jid, _)| caller.authorize(jid))?;
-    let ((system, users), options, added) = (users(&shared)?, &*shared.options(), accounts.len());
-    let (me, mut by_site) = (options.sites.me(), BTreeMap::<_, Vec<_>>::new());
+    let (system, users) = users(&shared)?;
+    let options = &*shared.options();
+    let added = accounts.len();
+    let me = options.sites.me();
+    let mut by_site = BTreeMap::<_, Vec<_>>::new();
     let for_new = named_site(options, &request)?.unwrap_or(me);
     for (jid, secret) in accounts {
         let home = BareJid::new(&jid)

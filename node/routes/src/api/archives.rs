@@ -219,7 +219,9 @@ async fn query(
     )
     .await?;
     if let (Some(first), Some(last)) = (page.messages.first(), page.messages.last()) {
-        let (count, first, last) = (page.messages.len(), &first.archive_id, &last.archive_id);
+        let count = page.messages.len();
+        let first = &first.archive_id;
+        let last = &last.archive_id;
         caller.record_change(format!("messages read: {count}, from {first} to {last}"));
     }
     Ok(Json(page))
@@ -370,7 +372,8 @@ pub(super) async fn remove_from_account(
     shared: Data<Shared>,
     path: Path<(String, String)>,
 ) -> ApiResult<RemovedMessage> {
-    let ((jid, id), options) = (path.into_inner(), shared.settings.options());
+    let (jid, id) = path.into_inner();
+    let options = shared.settings.options();
     let account = users(&shared)?.1.existing(&jid).await?;
     let may_change = |peer: &BareJid| {
         is_account(&options, peer.as_str())
@@ -460,7 +463,8 @@ async fn erase(shared: &Shared, address: &BareJid) -> ApiResult {
 }
 
 pub(crate) fn archives(system: &System) -> Archives {
-    let (providers, domains) = (system.providers().clone(), system.options().domains.clone());
+    let providers = system.providers().clone();
+    let domains = system.options().domains.clone();
     Archives {
         storage: system.storage(),
         providers,

@@ -64,7 +64,8 @@ pub(super) async fn authorize_addition(
         return Ok(());
     }
 
-    let (config, web_host) = (shared.settings.config(), jid::dns_name(name));
+    let config = shared.settings.config();
+    let web_host = jid::dns_name(name);
     let mut listener_hosts = config.listeners.iter().flat_map(|listener| &listener.hosts);
     let other_use = if options.domains.at_web_host(&web_host).is_some()
         || listener_hosts.any(|host| host.eq_ignore_ascii_case(&web_host))

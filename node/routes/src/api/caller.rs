@@ -196,7 +196,8 @@ impl Caller {
 
     /// Whether the caller has a scope in at least one domain, at any site.
     pub(super) fn has_scope(&self, scope: Scope) -> bool {
-        let (options, principal) = (&self.options, self.principal());
+        let options = &self.options;
+        let principal = self.principal();
         let own = self
             .session()
             .map(|session| options.administered_by(&session.account))
@@ -411,7 +412,9 @@ impl Caller {
         let peer = peer.map(tracing::field::display);
         let change = self.change.take();
         let log = |subject: Option<String>| {
-            let (who, status, token_domain) = (self.name(), status.as_u16(), self.token_domain());
+            let who = self.name();
+            let status = status.as_u16();
+            let token_domain = self.token_domain();
             audit!(self.options, self.from, self.credential_name(), who, token_domain, %method, path, subject, change, status, peer, "administration");
         };
         let subjects = self.subjects.take();

@@ -68,7 +68,8 @@ impl DomainCertificate {
         let domain = stored
             .as_deref()
             .or_else(|| all.domains.iter().find(|domain| domain.name == name))?;
-        let (certificate, status) = (all.select(Some(&name))?, domain.status.load());
+        let certificate = all.select(Some(&name))?;
+        let status = domain.status.load();
         // The certificate of another domain is of no use, and its names are not for this
         // domain's administrators.
         let is_foreign = domain.is_stored() && !certificate.covers(&name);

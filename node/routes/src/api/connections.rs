@@ -117,7 +117,8 @@ struct LastError {
 impl Cursor {
     /// The range with one extra entry, which reveals a further page.
     pub(super) fn range(&self, domains: Vec<String>) -> PageRange {
-        let (prefix, after) = (self.prefix.to_lowercase(), self.after.clone());
+        let prefix = self.prefix.to_lowercase();
+        let after = self.after.clone();
         PageRange {
             prefix,
             after,
@@ -154,7 +155,8 @@ pub(super) async fn ask_nodes<R: Request>(
     shared: &Shared,
     request: &R,
 ) -> Result<(Vec<(String, R::Response)>, Vec<String>), ApiError> {
-    let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
+    let mut answers = Vec::new();
+    let mut unanswered = Vec::new();
     for (node, answer) in query_all(&system(shared)?, request).await {
         match answer {
             Some(answer) => answers.push((node, answer)),
@@ -185,7 +187,8 @@ pub(super) async fn online(
             .iter()
             .filter(|seen| nodes.contains(&seen.member.incarnation));
         let nodes: BTreeSet<_> = holders.map(|seen| seen.member.node.to_string()).collect();
-        let (nodes, site) = (Vec::from_iter(nodes), own_name(&shared.options()));
+        let nodes = Vec::from_iter(nodes);
+        let site = own_name(&shared.options());
         (
             jid.clone(),
             OnlineUser {

@@ -97,10 +97,8 @@ pub(super) async fn list(
         .child("fin", ns::INBOX)
         .ok_or_else(|| ApiError::unavailable("the answer has no list"))?;
     let conversation = |entry: &Element| {
-        let (message, archive_id) = (
-            entry.get_child("result", ns::MAM).and_then(preview),
-            entry.attr("id")?,
-        );
+        let message = entry.get_child("result", ns::MAM).and_then(preview);
+        let archive_id = entry.attr("id")?;
         Some(Conversation {
             jid: entry.attr("jid")?.to_owned(),
             kind: entry.attr("room").map_or("chat", |_| "room").to_owned(),

@@ -50,10 +50,8 @@ pub(super) async fn invite(
             "a join token gives all secrets, so it needs an API token with all scopes",
         ));
     }
-    let (system, minutes) = (
-        system(&shared)?,
-        request.minutes.unwrap_or(join::MINUTES_DEFAULT),
-    );
+    let system = system(&shared)?;
+    let minutes = request.minutes.unwrap_or(join::MINUTES_DEFAULT);
     let token = join::create_token(
         &system,
         credentials(&shared)?,

@@ -110,7 +110,8 @@ pub(super) async fn show(
 ) -> Result<Either<Json<DeliveryStatusPage>, Json<Side>>, ApiError> {
     let system = system(&shared)?;
     let (first, second) = path.into_inner();
-    let (first, second) = (bare_address(&first)?, bare_address(&second)?);
+    let first = bare_address(&first)?;
+    let second = bare_address(&second)?;
     if !has_archive(&system.options(), &first) {
         let why = format!(
             "{first} is no account and no room of this server: name the local address first"

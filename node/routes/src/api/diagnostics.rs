@@ -71,10 +71,8 @@ pub(super) async fn start(
     new: Json<NewTrace>,
 ) -> Created<Trace> {
     caller.authorize(&new.jid)?;
-    let (system, jid) = (
-        system(&shared)?,
-        BareJid::new(&new.jid).map_err(|error| malformed(&error))?,
-    );
+    let system = system(&shared)?;
+    let jid = BareJid::new(&new.jid).map_err(|error| malformed(&error))?;
     // Its trace would include accounts with more rights than the caller has.
     if jid.node().is_none() && system.options().host(jid.as_str()).is_some() {
         let why =
@@ -100,7 +98,8 @@ pub(super) async fn start(
         )
         .await;
     let trace = started.map_err(|error| ApiError::new(StatusCode::CONFLICT, error.to_string()))?;
-    let (who, subject) = (caller.name(), jid.as_str());
+    let who = caller.name();
+    let subject = jid.as_str();
     audit!(
         &system.options(),
         caller.site,

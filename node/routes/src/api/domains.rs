@@ -189,7 +189,8 @@ fn listed(domain: &Domain) -> ListedDomain {
 }
 
 pub(super) async fn list(caller: ReqData<Caller>, cursor: Query<Cursor>) -> ApiResult<DomainPage> {
-    let (range, permitted) = (cursor.range(vec![]), Vec::from_iter(caller.permitted()));
+    let range = cursor.range(vec![]);
+    let permitted = Vec::from_iter(caller.permitted());
     let found = permitted
         .iter()
         .filter(|domain| range.contains(&domain.name));
@@ -213,7 +214,8 @@ pub(super) async fn show(
 }
 
 async fn details(caller: &Caller, shared: &Shared, name: &str) -> Result<DomainDetails, ApiError> {
-    let (system, stored) = (system(shared)?, &shared.stored_domains);
+    let system = system(shared)?;
+    let stored = &shared.stored_domains;
     let options = &*system.options();
     let domain = options.domain(name).map(|domain| Domain::clone(&domain));
     let domain = domain.ok_or_else(|| DomainError::Unknown(name.to_owned()))?;
@@ -348,10 +350,8 @@ pub(super) async fn change(
     name: Path<String>,
     changes: Json<DomainPatch>,
 ) -> ApiResult<DomainDetails> {
-    let (name, changes) = (
-        normal_name(&name).unwrap_or_else(|_| name.into_inner()),
-        changes.into_inner().0,
-    );
+    let name = normal_name(&name).unwrap_or_else(|_| name.into_inner());
+    let changes = changes.into_inner().0;
     record(&caller, &name, &changes);
     authorize_change(&caller, &shared, &name, &changes)?;
     if shared

@@ -283,7 +283,8 @@ async fn save(
     if settings.id.as_ref().is_some_and(|new| *new != id.id) {
         return Err(ApiError::bad_request("the id of a group cannot change"));
     }
-    let (host, mut new) = (system.accounts(), settings.apply(&old)?);
+    let host = system.accounts();
+    let mut new = settings.apply(&old)?;
     let is_hosted = |room: &BareJid| is_hosted_room(&system.options(), room);
     new.rooms
         .retain(|room| is_hosted(room) || !old.rooms.contains(room));
@@ -372,7 +373,8 @@ pub(super) async fn create(
         .filter(|id| !id.trim_matches('.').is_empty());
     let id =
         id.ok_or_else(|| ApiError::bad_request("a new group needs an id, such as \"sales\""))?;
-    let (group, id) = (Group::named(&id), GroupId::new(domain, id));
+    let group = Group::named(&id);
+    let id = GroupId::new(domain, id);
     group.check(&id, &system.options())?;
     if groups::get(&system.accounts(), &id).await?.is_some() {
         return Err(ApiError::new(
@@ -435,11 +437,9 @@ pub(super) async fn members(
     let prefix = search.prefix.to_lowercase();
     // All addresses with the prefix follow the prefix without its last character.
     let before_prefix = &prefix[..prefix.char_indices().last().map_or(0, |(at, _)| at)];
-    let (host, mut after, mut found) = (
-        system.accounts(),
-        before_prefix.max(&search.after).to_owned(),
-        vec![],
-    );
+    let host = system.accounts();
+    let mut after = before_prefix.max(&search.after).to_owned();
+    let mut found = vec![];
     while found.len() <= search.limit() && (after.starts_with(&prefix) || after < prefix) {
         let page = groups::members(&host, &id, &after, PAGE_MAX + 1).await?;
         let Some(last) = page.last() else { break };

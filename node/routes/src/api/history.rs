@@ -176,7 +176,8 @@ pub(super) async fn close_report(
     shared: Data<Shared>,
     path: Path<(String, String)>,
 ) -> ApiResult {
-    let ((domain, id), store) = (path.into_inner(), system(&shared)?.accounts());
+    let (domain, id) = path.into_inner();
+    let store = system(&shared)?.accounts();
     require_domain(&caller, &shared, &domain)?;
     let report = REPORTS.get(&domain, &id).read(&store).await?;
     let report =

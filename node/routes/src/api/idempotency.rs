@@ -130,7 +130,8 @@ impl KeyUse {
     /// Stores the outcome, unless the message is known as sent. Returns the stored use, which has
     /// the id of the first request.
     pub async fn store(mut self, outcome: Outcome, system: &System) -> Result<Self, ApiError> {
-        let (record, now) = (self.key[..4].to_owned(), muster_actors::now().0);
+        let record = self.key[..4].to_owned();
+        let now = muster_actors::now().0;
         self.outcome = outcome;
         let change = |stored: Option<&Vec<Self>>| {
             let valid = stored

@@ -43,7 +43,8 @@ pub(super) async fn link(
     }
     caller.record_change(if request.dry_run { "dry run" } else { "source" }.to_owned());
     let (system, users) = users(&shared)?;
-    let (mut by_home, mut seen) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
+    let mut by_home = BTreeMap::<_, Vec<_>>::new();
+    let mut seen = BTreeSet::new();
     for entry in std::mem::take(&mut request.accounts) {
         caller.authorize(&entry.jid)?;
         let address = BareJid::new(&entry.jid).map_err(|error| malformed(&error))?;
@@ -99,10 +100,8 @@ fn binding(account: &Credentials) -> String {
     let Some(user) = &account.external else {
         return "local".to_owned();
     };
-    let (source, subject) = (
-        format!("{:?}", user.source).to_lowercase(),
-        account.subject.as_deref(),
-    );
+    let source = format!("{:?}", user.source).to_lowercase();
+    let subject = account.subject.as_deref();
     format!("{source} {} {}", user.id, subject.unwrap_or_default())
         .trim_end()
         .to_owned()
@@ -123,7 +122,10 @@ async fn link_here(
     };
     let results = stream::iter(&request.accounts).map(|entry| async move {
         let audit = |old: &Credentials, new: &Credentials, confirmed: bool| {
-            let (who, account, from, to) = (caller.name(), &entry.jid, binding(old), binding(new));
+            let who = caller.name();
+            let account = &entry.jid;
+            let from = binding(old);
+            let to = binding(new);
             audit!(
                 users.host.options(),
                 calling_site(http),

@@ -301,7 +301,8 @@ pub(super) async fn set_subject(
     jid: Path<String>,
     new: Json<NewSubject>,
 ) -> ApiResult {
-    let (system, room) = (system(&shared)?, Jid::from(rooms::room(&shared, &jid)?));
+    let system = system(&shared)?;
+    let room = Jid::from(rooms::room(&shared, &jid)?);
     let message = Message {
         subject: Some(new.into_inner().subject),
         ..Message::default()

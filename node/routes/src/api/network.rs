@@ -36,7 +36,8 @@ pub(super) async fn show(shared: Data<Shared>) -> ApiResult<NetworkCuts> {
 }
 
 pub(super) async fn act(shared: Data<Shared>, path: Path<(String, String, String)>) -> ApiResult {
-    let (network, (one, other, action)) = (network(&shared)?, path.into_inner());
+    let network = network(&shared)?;
+    let (one, other, action) = path.into_inner();
     let failed = |error: std::io::Error| ApiError::new(StatusCode::CONFLICT, error.to_string());
     if !network
         .layout()

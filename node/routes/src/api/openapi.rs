@@ -232,7 +232,8 @@ fn describe(operation: &Operation, components: &mut Components) -> path::Operati
 
 /// The OpenAPI document.
 pub fn document() -> utoipa::openapi::OpenApi {
-    let (mut document, mut components) = (Header::openapi(), Components::new());
+    let mut document = Header::openapi();
+    let mut components = Components::new();
     let token = HttpBuilder::new().scheme(HttpAuthScheme::Bearer);
     let token = token.description(Some("An API token")).build();
     components.add_security_scheme("token", SecurityScheme::Http(token));

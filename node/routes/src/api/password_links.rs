@@ -42,7 +42,8 @@ pub(super) fn can_send(shared: &Shared) -> bool {
 
 /// The webhooks that get the password links of this account.
 fn webhooks_for(shared: &Shared, account: &BareJid) -> Vec<Webhook> {
-    let (config, options) = (shared.settings.config(), shared.options());
+    let config = shared.settings.config();
+    let options = shared.options();
     let covers = |webhook: &Webhook| {
         let receiver = options
             .receivers
@@ -85,7 +86,8 @@ pub(super) async fn send(
         return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, why));
     }
 
-    let (issuer, token) = (caller.principal(), caller.issuing_token());
+    let issuer = caller.principal();
+    let token = caller.issuing_token();
     let PasswordLink { url, expires } =
         password_links::create_for(Recipient::Webhook, &users, &found, issuer, token).await?;
     let event = json!({

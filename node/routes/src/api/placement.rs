@@ -440,7 +440,8 @@ fn merge(
     others: Vec<(String, Option<Value>)>,
 ) -> Value {
     let items = |page: &Value, name: &str| page[name].as_array().cloned().unwrap_or_default();
-    let (mut pages, mut unanswered) = (vec![], vec![]);
+    let mut pages = vec![];
+    let mut unanswered = vec![];
     for (site, page) in others {
         let Some(page) = page else {
             unanswered.push(site);

@@ -119,7 +119,8 @@ pub(super) async fn add(
 ) -> Created<PushRegistration> {
     let (system, users) = users(&shared)?;
     let account = users.existing(&jid).await?;
-    let (options, domain) = (&*system.options(), account.domain().as_str());
+    let options = &*system.options();
+    let domain = account.domain().as_str();
     if provider(options, domain, device.service).is_some_and(|it| it.has_content)
         && !caller.reads_content(domain)
     {
@@ -127,10 +128,8 @@ pub(super) async fn add(
             "the device would get the text of messages, which needs the scope \"content\"",
         ));
     }
-    let (fields, mut form) = (
-        serde_json::json!(*device),
-        Form::new(FormKind::Submit, ns::PUSH),
-    );
+    let fields = serde_json::json!(*device);
+    let mut form = Form::new(FormKind::Submit, ns::PUSH);
     for (name, value) in fields
         .as_object()
         .into_iter()

@@ -88,7 +88,8 @@ pub(super) async fn undo(
         ..
     } = owner.read(&caller, &shared).await?.find(undo.revision)?;
     values.values_mut().for_each(|pair| pair.reverse());
-    let (name, mut failed) = (domain.clone().unwrap_or_default(), vec![]);
+    let name = domain.clone().unwrap_or_default();
+    let mut failed = vec![];
     let mut draft = Revision {
         undoes: Some(number),
         domain,
@@ -116,10 +117,8 @@ pub(super) async fn undo(
                 actix_web::http::StatusCode::CONFLICT,
             )?;
             for SettingChange { key, new, .. } in &changes {
-                let (host, json) = (
-                    system(&shared)?.accounts(),
-                    (!new.is_null()).then(|| new.to_string()),
-                );
+                let host = system(&shared)?.accounts();
+                let json = (!new.is_null()).then(|| new.to_string());
                 match accounts::configure(&host, &name, key, json, &mut draft).await {
                     Err(late @ AccountError::Unconfirmed) => failed.push(late.to_string()),
                     stored => stored.map_err(failure)?,

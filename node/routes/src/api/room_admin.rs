@@ -242,7 +242,8 @@ pub(super) async fn affiliations(
     cursor: Query<Cursor>,
     filter: Query<AffiliationFilter>,
 ) -> ApiResult<AffiliationPage> {
-    let (room, range) = (room(&shared, &jid)?, cursor.range(vec![]));
+    let room = room(&shared, &jid)?;
+    let range = cursor.range(vec![]);
     let all = [
         Affiliation::Owner,
         Affiliation::Admin,
@@ -292,7 +293,8 @@ pub(super) async fn set_affiliation(
     jid: Path<String>,
     entry: Json<AffiliationEntry>,
 ) -> ApiResult {
-    let (room, affiliation) = (room(&shared, &jid)?, name(entry.affiliation));
+    let room = room(&shared, &jid)?;
+    let affiliation = name(entry.affiliation);
     let user = BareJid::new(&entry.jid).map_err(|error| {
         ApiError::bad_request(format!(
             "{:?} is not the address of a user or a domain ({error})",
@@ -314,7 +316,8 @@ pub(super) async fn set_role(
     jid: Path<String>,
     change: Json<RoleChange>,
 ) -> ApiResult {
-    let (room, role) = (room(&shared, &jid)?, name(change.role));
+    let room = room(&shared, &jid)?;
+    let role = name(change.role);
     let details: Room = inspect(&system(&shared)?, &room, "room").await?;
     let occupant = details
         .occupants

@@ -324,7 +324,8 @@ pub(super) async fn explain(
 ) -> ApiResult<RuleExplanation> {
     let system = system(&shared)?;
     let parse = |text: &str| Jid::new(text).map_err(|error| malformed(&error));
-    let (from, to) = (parse(&question.from)?, parse(&question.to)?);
+    let from = parse(&question.from)?;
+    let to = parse(&question.to)?;
     if !caller.may(Target::Cluster) && !caller.may(Target::Domain(from.domain().as_str())) {
         caller.require(Target::Domain(to.domain().as_str()))?;
     }
@@ -370,7 +371,8 @@ pub(super) async fn explain(
     };
     let decision = traffic.decide(&system.options());
     let describe = |it: &Match| {
-        let (list, rule) = (it.list.owner.clone(), it.rule());
+        let list = it.list.owner.clone();
+        let rule = it.rule();
         convert(&rule.action).map(|action| RuleMatch {
             list,
             name: rule.name.clone(),

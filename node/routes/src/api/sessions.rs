@@ -188,10 +188,8 @@ pub(crate) async fn log_in_here(
     password: &str,
     code: Option<&str>,
 ) -> Result<SessionToken, ApiError> {
-    let (address, client) = (
-        origin.address.ok_or_else(wrong_credentials)?,
-        origin.software.as_deref(),
-    );
+    let address = origin.address.ok_or_else(wrong_credentials)?;
+    let client = origin.software.as_deref();
     let attempt = LoginAttempt {
         account,
         address,
@@ -214,10 +212,8 @@ pub(crate) async fn begin_session(
     credentials: &Credentials,
     site: Option<SiteId>,
 ) -> Result<SessionToken, ApiError> {
-    let (system, account) = (
-        shared.system().ok_or_else(ApiError::starting)?,
-        attempt.account,
-    );
+    let system = shared.system().ok_or_else(ApiError::starting)?;
+    let account = attempt.account;
     require_active(
         &system.options(),
         account.domain().as_str(),
@@ -277,7 +273,8 @@ pub(crate) async fn authenticate(
     password: &str,
     site: Option<SiteId>,
 ) -> Result<Credentials, ApiError> {
-    let (account, peer) = (attempt.account, attempt.address);
+    let account = attempt.account;
+    let peer = attempt.address;
     let domain = account.domain().as_str();
     if let Some(text) = system.options().refusal_before_login(domain) {
         return Err(ApiError::new(StatusCode::FORBIDDEN, text));

@@ -220,14 +220,12 @@ pub(super) async fn create_token(
     shared: Data<Shared>,
     new: Json<NewToken>,
 ) -> Created<IssuedToken> {
-    let (
-        NewToken {
-            name,
-            scopes,
-            domain,
-        },
-        secret,
-    ) = (new.into_inner(), random_secret());
+    let NewToken {
+        name,
+        scopes,
+        domain,
+    } = new.into_inner();
+    let secret = random_secret();
     let granted = tokens::scopes(&scopes.join(",")).map_err(ApiError::bad_request)?;
     if let Some(unknown) = domain
         .as_ref()
@@ -254,7 +252,8 @@ pub(super) async fn create_token(
         return Err(caller
             .forbidden("a token with all scopes needs the command line, or another such token"));
     }
-    let (created, author) = (muster_actors::now().0, caller.name().to_owned());
+    let created = muster_actors::now().0;
+    let author = caller.name().to_owned();
     let token = StoredToken {
         scopes: scopes.clone(),
         domain,
@@ -285,7 +284,8 @@ pub(super) async fn revoke_token(
 ) -> ApiResult<SettingsOutcome> {
     let mut outcome = edit(&caller, &shared, Edit::Delete(format!("{TOKEN}{name}"))).await?;
     // These tokens stay, because a program can replace its own token.
-    let (status, author) = (shared.settings.status(), format!("token {name}"));
+    let status = shared.settings.status();
+    let author = format!("token {name}");
     let created = status.tokens.iter().filter(|(_, it)| it.author == author);
     outcome
         .warnings
@@ -294,7 +294,8 @@ pub(super) async fn revoke_token(
 }
 
 pub(super) async fn webhooks(shared: Data<Shared>) -> ApiResult<WebhookList> {
-    let (store, mut webhooks) = (system(&shared)?.storage(), vec![]);
+    let store = system(&shared)?.storage();
+    let mut webhooks = vec![];
     for it in shared.settings.config().webhooks.clone() {
         webhooks.push(ListedWebhook {
             status: DeliveryStatus::read(&*store, &it.name).await?,

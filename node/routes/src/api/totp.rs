@@ -33,7 +33,8 @@ pub(super) async fn require(
     code: Option<&str>,
     site: Option<SiteId>,
 ) -> Result<(), ApiError> {
-    let (account, key) = (attempt.account, totp::sealing_key(&system.options()));
+    let account = attempt.account;
+    let key = totp::sealing_key(&system.options());
     let outcome = totp::check(
         &*system.storage(),
         &key,
@@ -43,7 +44,8 @@ pub(super) async fn require(
     )
     .await?;
     if code.is_some() {
-        let (peer, right) = (attempt.address, outcome == Outcome::Accepted);
+        let peer = attempt.address;
+        let right = outcome == Outcome::Accepted;
         audit!(system.options(), site, "one-time code", who = %account, %peer, right, "second factor for the dashboard");
     }
     let ask =

@@ -68,13 +68,11 @@ pub(super) async fn replay(
         datetime::parse(text)
             .ok_or_else(|| ApiError::bad_request("write a time as 2026-01-31T08:00:00Z"))
     };
-    let (start, end) = (
-        time(&period.start)?,
-        period
-            .end
-            .as_deref()
-            .map_or(Ok(muster_actors::now()), time)?,
-    );
+    let start = time(&period.start)?;
+    let end = period
+        .end
+        .as_deref()
+        .map_or(Ok(muster_actors::now()), time)?;
     if period.end.is_some() && end.0 < start.0 {
         return Err(ApiError::bad_request(
             "the end of the period is before its start",

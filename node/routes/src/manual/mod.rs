@@ -98,7 +98,9 @@ pub(super) async fn page(request: HttpRequest, name: Path<String>) -> HttpRespon
 /// Puts the search and the sidebar around the content. A narrow window shows a menu in
 /// place of the sidebar.
 fn layout(title: &str, current: Option<&Rendered>, query: &str, content: &str) -> HttpResponse {
-    let (links, query, length) = (links(current), escaped(query), search::QUERY_CHARS_MAX);
+    let links = links(current);
+    let query = escaped(query);
+    let length = search::QUERY_CHARS_MAX;
     let body = format!(
         "<style>\n{STYLE}</style>\n<header><a class=\"brand\" href=\"/\">Muster</a> <a href=\"/manual\">Manual</a>\n\
          <form role=\"search\" action=\"/manual\"><input type=\"search\" name=\"q\" value=\"{query}\" \
@@ -112,7 +114,8 @@ fn layout(title: &str, current: Option<&Rendered>, query: &str, content: &str) -
 /// The links to all pages, by part, and to the main sections of the current page.
 fn links(current: Option<&Rendered>) -> String {
     let link = |rendered: &Rendered| {
-        let (name, title) = (rendered.page.name, rendered.page.title);
+        let name = rendered.page.name;
+        let title = rendered.page.title;
         if current.is_none_or(|current| current.page.name != name) {
             return format!("<li><a href=\"/manual/{name}\">{title}</a></li>\n");
         }

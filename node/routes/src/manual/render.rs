@@ -34,7 +34,8 @@ impl Rendered {
         let events: Vec<_> = Parser::new_ext(&markdown, Options::ENABLE_TABLES).collect();
         let sections = sections(&events);
         let mut anchors = sections.iter().map(|section| &section.anchor);
-        let (mut in_plain_link, mut in_picture) = (false, false);
+        let mut in_plain_link = false;
+        let mut in_picture = false;
         let events = events.into_iter().filter_map(|event| match event {
             Event::Start(Tag::Heading { level, .. }) => {
                 let anchor = anchors.next()?;

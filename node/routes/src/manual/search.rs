@@ -100,7 +100,8 @@ impl<'a> Index<'a> {
     /// The results of a search, as HTML. The best result is the first.
     pub(super) fn results(&self, query: &str) -> String {
         let phrase = query.to_ascii_lowercase();
-        let (mut terms, mut unknown) = (BTreeSet::new(), Vec::new());
+        let mut terms = BTreeSet::new();
+        let mut unknown = Vec::new();
         let spaced = format!(" {} ", words(&phrase).collect::<Vec<_>>().join(" "));
         let joined = PHRASAL_VERBS
             .iter()
@@ -138,7 +139,8 @@ impl<'a> Index<'a> {
                     ..
                 },
             ) = self.sections[at];
-            let (name, page) = (rendered.page.name, rendered.page.title);
+            let name = rendered.page.name;
+            let page = rendered.page.title;
             let is_first = *anchor == rendered.sections[0].anchor;
             let title = if is_first {
                 escaped(page)
@@ -257,10 +259,8 @@ fn excerpt(text: &str, phrase: &str, terms: &BTreeSet<&str>) -> String {
     let end = spaces()
         .find(|at| *at > first + EXCERPT_BYTES.1)
         .unwrap_or(text.len());
-    let (before, after) = (
-        if start > 0 { "… " } else { "" },
-        if end < text.len() { " …" } else { "" },
-    );
+    let before = if start > 0 { "… " } else { "" };
+    let after = if end < text.len() { " …" } else { "" };
     format!("{before}{}{after}", &text[start..end])
 }
 

@@ -101,7 +101,8 @@ async fn check(
     domain: &str,
     source: &dyn AccountSource,
 ) -> Result<Pass, Refusal> {
-    let (mut enabled, mut cancelled) = (0, Vec::new());
+    let mut enabled = 0;
+    let mut cancelled = Vec::new();
     let mut range = FieldRange {
         limit: PAGE_SIZE,
         ..FieldRange::default()

@@ -66,7 +66,8 @@ pub fn start(
 ) {
     if config.acme.enabled {
         let store = Store::new(system);
-        let (node, settings) = (config.node.id.clone(), config.acme.clone());
+        let node = config.node.id.clone();
+        let settings = config.acme.clone();
         Renewer {
             system: system.clone(),
             node,

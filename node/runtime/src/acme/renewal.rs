@@ -200,10 +200,8 @@ impl Renewal<'_> {
             .status
             .next_attempt
             .max(now() + attempt.client.retry_after());
-        let (domain, seconds) = (
-            &self.domain.name,
-            self.status.next_attempt.saturating_sub(now()),
-        );
+        let domain = &self.domain.name;
+        let seconds = self.status.next_attempt.saturating_sub(now());
         let refused = self
             .status
             .refused

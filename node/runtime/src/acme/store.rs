@@ -125,13 +125,11 @@ pub async fn request_renewal(
 /// Reseals the accounts, and the certificates of the configured domains. Returns the number
 /// of outdated records.
 pub async fn reseal(system: &System) -> Result<usize, StoreError> {
-    let (
-        Store {
-            storage,
-            key: sealing,
-        },
-        mut outdated,
-    ) = (Store::new(system), 0);
+    let Store {
+        storage,
+        key: sealing,
+    } = Store::new(system);
+    let mut outdated = 0;
     for url in &CERTIFICATES.all_names(ACCOUNTS).read(&*storage).await? {
         outdated += sealing
             .reseal_stored(&*storage, CERTIFICATES.table, ACCOUNTS, Some(url), url)

@@ -77,7 +77,8 @@ impl Renewer {
         if domains.is_empty() || !self.is_responsible(&self.store.read(NODES).await?.nodes) {
             return Ok(());
         }
-        let (start, after) = (Instant::now(), std::mem::take(&mut round.after));
+        let start = Instant::now();
+        let after = std::mem::take(&mut round.after);
         for domain in domains.iter().filter(|domain| domain.name > after) {
             let Some(record) = self.stored.record(&address(&domain.name)) else {
                 continue;

@@ -81,7 +81,8 @@ impl Certificate {
         let names = names
             .filter_map(|name| name.dnsname().map(str::to_lowercase))
             .collect();
-        let (not_before, not_after) = (seconds(leaf.not_before())?, seconds(leaf.not_after())?);
+        let not_before = seconds(leaf.not_before())?;
+        let not_after = seconds(leaf.not_after())?;
         Ok(Self {
             source,
             leaf,
@@ -118,10 +119,8 @@ impl Certificate {
             .push(DnType::CommonName, "Temporary certificate of Muster");
         // Browsers refuse two certificates with one issuer and one serial number. rcgen derives the
         // number from the key.
-        let (today, day) = (
-            std::time::SystemTime::now(),
-            std::time::Duration::from_secs(DAY),
-        );
+        let today = std::time::SystemTime::now();
+        let day = std::time::Duration::from_secs(DAY);
         (params.not_before, params.not_after) = ((today - day).into(), (today + day * 365).into());
         let key = KeyPair::generate().ok()?;
         let chain = params.self_signed(&key).ok()?.pem();

@@ -195,7 +195,8 @@ impl Certificates {
 
     /// Keeps the metrics up to date, and logs the problems.
     pub fn report(self: Arc<Self>, tasks: &Tasks) {
-        let (mut logged, mut logged_at) = (Vec::new(), now());
+        let mut logged = Vec::new();
+        let mut logged_at = now();
         tasks.every("certificate-report", REPORT_EVERY, async move || {
             self.record_metrics();
             if now().abs_diff(logged_at) > LOG_AGAIN_AFTER {
@@ -294,10 +295,8 @@ impl DomainCertificate {
             let file = file.display();
             tracing::warn!(%error, %file, "the certificate cannot be saved; after a restart it comes from the store");
         }
-        let (names, until) = (
-            certificate.names.join(" "),
-            certificate.leaf.not_after().to_string(),
-        );
+        let names = certificate.names.join(" ");
+        let until = certificate.leaf.not_after().to_string();
         tracing::info!(
             domain = self.name,
             names,

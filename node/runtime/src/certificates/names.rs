@@ -45,7 +45,8 @@ pub(super) fn of_domain(config: &Config, domain: &Domain) -> Names {
 
 /// The names for each domain, in the order of the configuration.
 pub(super) fn of_domains(config: &Config) -> Vec<Names> {
-    let (encrypted, needs_services) = (|kind| encrypted(config, kind), config.federation.dns);
+    let encrypted = |kind| encrypted(config, kind);
+    let needs_services = config.federation.dns;
     let mut all: Vec<_> = config
         .options
         .domains

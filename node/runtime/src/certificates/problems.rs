@@ -136,7 +136,8 @@ impl Certificates {
     }
 
     fn renewal_problems(&self, domain: &DomainCertificate) -> Vec<Problem> {
-        let (status, name) = (domain.status.load(), &domain.name);
+        let status = domain.status.load();
+        let name = &domain.name;
         let retry = "The node tries again by itself; `muster certificate renew` tries now.";
         let mut problems = Vec::new();
         let mut add = |is_error, what, fix| {
@@ -200,7 +201,8 @@ fn validity(certificate: &Certificate) -> Option<Problem> {
             "Its renewal is overdue. `muster certificate renew` tries now, and shows the reason of a failure.",
         ),
     };
-    let (leaf, now) = (&certificate.leaf, now());
+    let leaf = &certificate.leaf;
+    let now = now();
     let (is_error, what, fix) = if certificate.not_after < now {
         (
             true,

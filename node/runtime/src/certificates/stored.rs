@@ -38,10 +38,8 @@ impl Certificates {
         domain: &Domain,
         is_uploaded: bool,
     ) -> Arc<DomainCertificate> {
-        let (name, names) = (
-            jid::dns_name(&domain.name).into_owned(),
-            names::of_domain(config, domain),
-        );
+        let name = jid::dns_name(&domain.name).into_owned();
+        let names = names::of_domain(config, domain);
         let mut required = names.iter().filter(|(_, is_required)| **is_required);
         let is_covered = self
             .default

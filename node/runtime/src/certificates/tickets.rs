@@ -86,7 +86,9 @@ impl TicketKeys {
     /// Exchanges keys with all nodes: now, after this node has created one, and at an interval.
     pub fn share(self: Arc<Self>, system: &System) {
         system.requests().register::<KeyExchange>(&self);
-        let (keys, node, mut failures) = (self.clone(), system.clone(), 0_u32);
+        let keys = self.clone();
+        let node = system.clone();
+        let mut failures = 0_u32;
         system.tasks().follow(
             "ticket-keys",
             EXCHANGE_INTERVAL,
@@ -243,10 +245,8 @@ mod tests {
             .unwrap();
         session.inspect(|session| muster_openssl::offer_session(&mut client, session).unwrap());
         let (near, far) = duplex(16 * 1024);
-        let (mut server, mut client) = (
-            SslStream::new(server, near).unwrap(),
-            SslStream::new(client, far).unwrap(),
-        );
+        let mut server = SslStream::new(server, near).unwrap();
+        let mut client = SslStream::new(client, far).unwrap();
         tokio::try_join!(
             Pin::new(&mut server).accept(),
             Pin::new(&mut client).connect()

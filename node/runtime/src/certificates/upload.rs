@@ -57,14 +57,16 @@ impl Certificate {
     /// It has none of the names, or is not valid now. The text is for the administrator.
     pub fn check_usable(&self, names: &[&str]) -> Result<(), String> {
         if !names.iter().any(|name| self.covers(name)) {
-            let (wanted, own) = (names.join(" or "), self.names.join(", "));
+            let wanted = names.join(" or ");
+            let own = self.names.join(", ");
             return Err(format!(
                 "the certificate does not name {wanted}; its names are: {}",
                 own.escape_debug()
             ));
         }
         if self.not_before > now() + CLOCK_SKEW_MAX || self.seconds_left() <= 0 {
-            let (from, until) = (self.leaf.not_before(), self.leaf.not_after());
+            let from = self.leaf.not_before();
+            let until = self.leaf.not_after();
             return Err(format!(
                 "the certificate is valid only from {from} until {until}"
             ));
@@ -159,10 +161,8 @@ fn is_ordinary(key: &Rsa<Private>) -> Option<bool> {
             .filter(|it| it.num_bits() <= bits_max)
     };
     let with_exponent = |d| {
-        let (n, e) = (
-            within(key.n(), RSA_BITS_MAX)?,
-            within(key.e(), RSA_EXPONENT_BITS_MAX)?,
-        );
+        let n = within(key.n(), RSA_BITS_MAX)?;
+        let e = within(key.e(), RSA_EXPONENT_BITS_MAX)?;
         let [p, q, dp, dq, inverse] = [key.p(), key.q(), key.dmp1(), key.dmq1(), key.iqmp()]
             .map(|it| within(it?, RSA_BITS_MAX / 2 + 64));
         Rsa::from_private_components(n, e, d, p?, q?, dp?, dq?, inverse?).ok()
@@ -237,7 +237,8 @@ mod tests {
                     .private_key_to_pem(),
             )
         };
-        let (dp, one) = (key.dmp1().unwrap(), BigNum::from_u32(1).unwrap());
+        let dp = key.dmp1().unwrap();
+        let one = BigNum::from_u32(1).unwrap();
         let equivalent_but_long = dp + &(&(key.p().unwrap() - &one) << 4_000);
         assert_eq!(
             [dp.to_owned().unwrap(), dp + &one, equivalent_but_long].map(with_dp),

@@ -101,7 +101,8 @@ fn open_in_place(path: &Path) -> Result<File, CredentialError> {
 
 /// Replaces the certificate and the private key of a node. Both may be in one file.
 pub fn replace_certificate(cluster: &Cluster, new: &PemPair) -> Result<(), CredentialError> {
-    let (certificate, key) = (required(&cluster.certificate)?, required(&cluster.key)?);
+    let certificate = required(&cluster.certificate)?;
+    let key = required(&cluster.key)?;
     if certificate == key {
         return replace(&[(
             key,

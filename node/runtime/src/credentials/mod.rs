@@ -111,7 +111,8 @@ impl Credentials {
     }
 
     fn reload_keys(&self) -> Result<(), CredentialError> {
-        let (file, running) = (self.key_file()?, self.keyring.keys());
+        let file = self.key_file()?;
+        let running = self.keyring.keys();
         if file.keys().eq(running.iter()) {
             return Ok(());
         }

@@ -148,10 +148,8 @@ impl Credentials {
 
     fn rotate_authority(&self, step: Step, new: &PemPair) -> Result<(), CredentialError> {
         let cluster = &self.config.cluster;
-        let (ca, ca_key) = (
-            files::required(&cluster.ca)?,
-            files::required(&cluster.ca_key)?,
-        );
+        let ca = files::required(&cluster.ca)?;
+        let ca_key = files::required(&cluster.ca_key)?;
         match step {
             Step::Check | Step::Reseal => Ok(()),
             Step::Install => {

@@ -14,7 +14,8 @@ fn write(directory: &Path, name: &str, text: &str) {
 /// A node with one key, which is also its secret of logins.
 fn node(directory: &Path) -> Credentials {
     let authority = Authority::generate().unwrap();
-    let (ca, own) = (authority.to_pem().unwrap(), authority.issue("a").unwrap());
+    let ca = authority.to_pem().unwrap();
+    let own = authority.issue("a").unwrap();
     let key = "k".repeat(32);
     for (name, text) in [
         ("key", key),
@@ -87,7 +88,8 @@ fn a_later_rotation_completes_an_interrupted_one_and_keeps_the_secret_of_logins(
 
 #[test]
 fn a_later_rotation_of_the_server_secret_accepts_all_earlier_secrets_until_its_last_step() {
-    let (directory, latest) = (tempfile::tempdir().unwrap(), AtomicU64::new(0));
+    let directory = tempfile::tempdir().unwrap();
+    let latest = AtomicU64::new(0);
     let node = node(directory.path());
     secrets::load_server_secret(&node.config).unwrap();
     let options = &node.config.options;
@@ -128,7 +130,9 @@ fn a_later_rotation_of_the_server_secret_accepts_all_earlier_secrets_until_its_l
 #[test]
 fn a_changed_key_file_is_used_only_if_it_has_a_key_in_use() {
     let directory = tempfile::tempdir().unwrap();
-    let (node, old, new) = (node(directory.path()), "k".repeat(32), "n".repeat(32));
+    let node = node(directory.path());
+    let old = "k".repeat(32);
+    let new = "n".repeat(32);
     for (text, expected) in [
         (new.clone(), "k"),
         (format!("use {new}\naccept {old}\nauth {old}"), "nk"),
@@ -148,10 +152,8 @@ fn a_certificate_is_renewed_only_shortly_before_its_expiry_or_if_it_has_another_
     node.maintain();
     assert_eq!(read("own"), fresh);
 
-    let (key, mut old) = (
-        PKey::private_key_from_pem(&fresh).unwrap(),
-        X509::builder().unwrap(),
-    );
+    let key = PKey::private_key_from_pem(&fresh).unwrap();
+    let mut old = X509::builder().unwrap();
     old.set_pubkey(&key).unwrap();
     old.set_not_before(&Asn1Time::days_from_now(0).unwrap())
         .unwrap();

@@ -287,7 +287,8 @@ impl StoredDomains {
     /// Follows the changes as long as the node runs.
     pub fn follow(self: Arc<Self>, system: System) {
         self.system.get_or_init(|| system.clone());
-        let (mut epoch, mut poll) = (system.epoch(), 0);
+        let mut epoch = system.epoch();
+        let mut poll = 0;
         system
             .tasks()
             .clone()
@@ -459,7 +460,8 @@ impl StoredDomains {
         if records.is_empty() {
             return;
         }
-        let (domains, mut changed) = (&self.config.options.domains, Vec::new());
+        let domains = &self.config.options.domains;
+        let mut changed = Vec::new();
         for (name, record) in records {
             if is_configured(&self.config, &name) {
                 tracing::warn!(

@@ -122,7 +122,8 @@ pub(super) async fn read(
         .await?
         .pop(),
     );
-    let (mut records, mut pages) = (BTreeMap::new(), DOMAINS.pages(CLUSTER, PAGE_SIZE));
+    let mut records = BTreeMap::new();
+    let mut pages = DOMAINS.pages(CLUSTER, PAGE_SIZE);
     while let Some(page) = pages.next(storage).await? {
         records.extend(page.into_iter().map(decode));
     }

@@ -68,7 +68,8 @@ impl StoredDomains {
     /// Reseals all domains, and returns the number of outdated ones. Other sites copy the records
     /// of the primary site.
     pub async fn reseal(&self, system: &System) -> Result<usize, AccountError> {
-        let (is_primary, mut outdated) = (system.options().sites.is_primary(), 0);
+        let is_primary = system.options().sites.is_primary();
+        let mut outdated = 0;
         match is_primary {
             // The lock waits for a change that still has the old key.
             true => self.change(system, "", None, Ok::<_, AccountError>).await?,

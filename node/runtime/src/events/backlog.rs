@@ -138,7 +138,9 @@ async fn measure(
     max: u64,
     is_journal: bool,
 ) -> Result<Backlog, StoreError> {
-    let (store, mut waiting, mut senders) = (system.accounts(), 0, Usage::default());
+    let store = system.accounts();
+    let mut waiting = 0;
+    let mut senders = Usage::default();
     for number in 0..QUEUES {
         waiting += EVENTS
             .count(events::queue(name, number))
@@ -178,7 +180,8 @@ fn full_shares(senders: &Usage, max: usize, is_journal: bool) -> BTreeMap<String
         })
     };
     let shares = || usages().map(|(share, usage)| (share, usage.count));
-    let (mut all, mut permitted) = (Shares::default(), Shares::default());
+    let mut all = Shares::default();
+    let mut permitted = Shares::default();
     shares().for_each(|(share, count)| all.add(share.into(), count as isize));
     let limit_of = |share: Share<'_>| all.limits(share.into(), max)[1];
     shares().for_each(|(share, count)| {
@@ -186,7 +189,8 @@ fn full_shares(senders: &Usage, max: usize, is_journal: bool) -> BTreeMap<String
     });
     let mut domains = Shares::default();
     for (share, count) in shares() {
-        let (key, count) = (share.into(), count.min(limit_of(share)));
+        let key = share.into();
+        let count = count.min(limit_of(share));
         let limit = permitted.limits(key, max)[0].max(max / 16);
         domains.add(
             key,
@@ -245,19 +249,24 @@ async fn count(system: &System, config: &Config, name: &str) -> Result<Next, Sto
 
 /// Starts both tasks. Without a receiver they do not use the store.
 pub(super) fn start(system: &System, settings: &Arc<StoredSettings>) {
-    let (node, listed, counted) = (system.clone(), settings.clone(), settings.clone());
+    let node = system.clone();
+    let listed = settings.clone();
+    let counted = settings.clone();
     let names = move || Vec::from_iter(queues(&listed.config()).map(|it| it.1.clone()));
     system
         .on_owner()
         .for_each(TASK, Arc::default(), names, move |assignment| {
-            let (node, settings) = (node.clone(), counted.clone());
+            let node = node.clone();
+            let settings = counted.clone();
             async move || Ok(count(&node, &settings.config(), &assignment.work).await?)
         });
-    let (node, settings) = (system.clone(), settings.clone());
+    let node = system.clone();
+    let settings = settings.clone();
     system
         .tasks()
         .every("event-backlog", INTERVAL, async move || {
-            let (config, mut ratio) = (settings.config(), 0.0_f64);
+            let config = settings.config();
+            let mut ratio = 0.0_f64;
             let counts = match config.options.receivers.is_empty() {
                 true => BTreeMap::new(),
                 false => EVENT_BACKLOGS

@@ -125,10 +125,8 @@ async fn update<T: Serialize + DeserializeOwned + Default + Clone + PartialEq>(
 /// Records the journals that this node uses. So a pause also shows if somebody has edited the
 /// settings in the store.
 pub(crate) async fn record(storage: &dyn Storage, config: &Config) -> Result<(), StoreError> {
-    let (mut journals, now) = (
-        muster_config::receivers(&config.webhooks, &[]),
-        muster_actors::now().0,
-    );
+    let mut journals = muster_config::receivers(&config.webhooks, &[]);
+    let now = muster_actors::now().0;
     journals.retain(|it| it.journal_max.is_some());
     let change = |all: &mut BTreeMap<String, Coverage>| {
         for journal in &journals {

@@ -52,7 +52,8 @@ pub(super) fn start(system: System) {
         .for_each(TASK, Arc::default(), owners, move |assignment| {
             let system = system.clone();
             async move || {
-                let (store, owner): (_, &String) = (system.accounts(), &assignment.work);
+                let store = system.accounts();
+                let owner: &String = &assignment.work;
                 let end = format!(
                     "{:020}",
                     system
@@ -94,11 +95,9 @@ pub async fn replay(
     receiver: &str,
     period: RangeInclusive<u64>,
 ) -> Result<Option<usize>, StoreError> {
-    let (start, end, mut found) = (
-        format!("{:020}", period.start()),
-        format!("{:020}!", period.end()),
-        vec![],
-    );
+    let start = format!("{:020}", period.start());
+    let end = format!("{:020}!", period.end());
+    let mut found = vec![];
     for queue in 0..QUEUES {
         let mut pages = SENT_EVENTS.pages(owner(queue), NAMES).after(&start);
         while let Some(mut names) = pages

@@ -90,10 +90,8 @@ fn address_of(field: &str) -> &str {
 impl Sender {
     pub(super) fn new(system: System, assignment: Arc<Assignment<Queue>>) -> Self {
         let name = assignment.work.receiver.name();
-        let (queue, outage) = (
-            events::queue(name, assignment.work.number),
-            Outage::of("receiver", name),
-        );
+        let queue = events::queue(name, assignment.work.number);
+        let outage = Outage::of("receiver", name);
         let (busy, idle, backoffs, error, has_failed, last_rejection, last_stored_error) =
             Default::default();
         Self {
@@ -154,7 +152,8 @@ impl Sender {
 
     /// Reads the whole queue, and repeats that after each interval in which sequences stay open.
     async fn scan(&self, output: mpsc::Sender<Sequence>) -> Result<Next, StoreError> {
-        let (mut positions, mut next) = (Positions::new(), Next::Interval);
+        let mut positions = Positions::new();
+        let mut next = Next::Interval;
         while !self.must_stop() {
             positions = self.scan_round(positions, &output).await?;
             if self.has_failed.take() {
@@ -176,13 +175,11 @@ impl Sender {
         mut previous: Positions,
         output: &mpsc::Sender<Sequence>,
     ) -> Result<Positions, StoreError> {
-        let (mut following, mut next) = (
-            FieldRange {
-                limit: 1,
-                ..FieldRange::default()
-            },
-            Positions::new(),
-        );
+        let mut following = FieldRange {
+            limit: 1,
+            ..FieldRange::default()
+        };
+        let mut next = Positions::new();
         while let Some(first) = self.fields(&following).await?.pop() {
             let domain = first.split(' ').next().unwrap_or_default();
             // A space ends the name of the domain, and this character follows the space.
@@ -304,7 +301,8 @@ impl Sender {
                 break;
             }
             let (chunk, later) = fields.split_at(self.receiver().batch_size().min(fields.len()));
-            let (mut events, mut count_max) = (self.read(chunk).await?, chunk.len());
+            let mut events = self.read(chunk).await?;
+            let mut count_max = chunk.len();
             while !events.is_empty() {
                 let mut bytes = 0;
                 let fitting = events.iter().take(count_max).take_while(|event| {
@@ -420,7 +418,9 @@ impl Sender {
             text, is_rejection, ..
         }: SendError,
     ) -> Vec<Write> {
-        let (name, first, mut writes) = (self.receiver().name(), &events[0], vec![]);
+        let name = self.receiver().name();
+        let first = &events[0];
+        let mut writes = vec![];
         muster_events_refused_total(name.to_owned()).increment(events.len() as u64);
         let is_aside = is_set_aside(&first.field);
         if !is_aside && self.outage.begins() {

@@ -88,13 +88,11 @@ impl DeliveryStatus {
 
     /// Reads the state of a receiver.
     pub async fn read(store: &(impl Store + ?Sized), receiver: &str) -> Result<Self, StoreError> {
-        let (mut status, now) = (
-            Self {
-                state: "ok",
-                ..Self::default()
-            },
-            muster_actors::now().0,
-        );
+        let mut status = Self {
+            state: "ok",
+            ..Self::default()
+        };
+        let now = muster_actors::now().0;
         for queue in (0..QUEUES).map(|number| events::queue(receiver, number)) {
             let error = EVENT_ERRORS.get(&queue).read(store).await?;
             let range = FieldRange {

@@ -163,10 +163,8 @@ impl Webhook {
     async fn post_parts(&self, record: &str, json: &[u8]) -> Result<(), SendError> {
         let parts = json.len().div_ceil(PART_BYTES);
         for (part, bytes) in (1..).zip(json.chunks(PART_BYTES)) {
-            let (id, data) = (
-                format!("{record}-{part}"),
-                data_encoding::BASE64.encode(bytes),
-            );
+            let id = format!("{record}-{part}");
+            let data = data_encoding::BASE64.encode(bytes);
             let event = json!({ "event": "part", "event_id": id, "record": record, "part": part, "parts": parts, "data": data });
             self.post(&id, event.to_string().as_bytes()).await?;
         }

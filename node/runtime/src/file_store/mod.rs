@@ -38,7 +38,8 @@ pub fn expire(system: System, config: &Config, upload: &Upload) {
         .tasks()
         .clone()
         .every("upload-expiry", SWEEP_EVERY, async move || {
-            let (clocks, directory) = (muster_actors::local_clocks(), directory.clone());
+            let clocks = muster_actors::local_clocks();
+            let directory = directory.clone();
             clock.observe(clocks);
             // No file has expired at the date 0.
             let date = if system.options().holds_files() {

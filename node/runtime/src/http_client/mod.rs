@@ -186,7 +186,8 @@ impl HttpClient {
         let permit = timeout(time_max, self.permits.acquire(share)).await;
         let permit = permit.map_err(|_| io::Error::other("too many requests wait"))?;
 
-        let (client, (sender, result)) = (self.clone(), oneshot::channel());
+        let client = self.clone();
+        let (sender, result) = oneshot::channel();
         // A thread of its own neither delays the end of the node, nor takes a blocking
         // thread of the runtime.
         let thread = std::thread::Builder::new().name("http-client".into());
@@ -209,7 +210,8 @@ impl HttpClient {
     /// Sends a request, and blocks until the whole response is read and checked.
     pub fn fetch(&self, request: Builder, body: &[u8]) -> io::Result<Response<Vec<u8>>> {
         let (head, reader) = self.open(request, body)?.into_parts();
-        let (mut body, bytes_max) = (Vec::new(), self.limits.body_bytes_max);
+        let mut body = Vec::new();
+        let bytes_max = self.limits.body_bytes_max;
         if reader.take(bytes_max as u64 + 1).read_to_end(&mut body)? > bytes_max {
             return Err(io::Error::other(format!(
                 "the answer has more than {bytes_max} bytes"
@@ -312,10 +314,8 @@ impl Resolver for AllowedAddresses {
         config: &Config,
         timeout: NextTimeout,
     ) -> Result<ResolvedSocketAddrs, ureq::Error> {
-        let (found, rules) = (
-            DefaultResolver::default().resolve(uri, config, timeout)?,
-            self.0.rules(),
-        );
+        let found = DefaultResolver::default().resolve(uri, config, timeout)?;
+        let rules = self.0.rules();
         let mut allowed = self.empty();
         found
             .iter()

@@ -106,10 +106,8 @@ fn another_host_needs_an_allowed_address_and_a_redirect_is_not_followed() {
             "HTTP/1.1 302 -\r\nlocation: /next\r\nconnection: close\r\n\r\n"
         )
     });
-    let (client, rules) = (
-        HttpClient::new("https://127.0.0.1", None, LIMITS),
-        Federation::default(),
-    );
+    let client = HttpClient::new("https://127.0.0.1", None, LIMITS);
+    let rules = Federation::default();
     assert!(client.fetch(Request::get(&url), &[]).is_err());
     let client = client.with_other_hosts(&rules);
     for host in [
@@ -137,10 +135,8 @@ fn another_host_needs_an_allowed_address_and_a_redirect_is_not_followed() {
 
 #[tokio::test]
 async fn a_thread_counts_until_it_ends_even_without_its_caller() {
-    let (client, (finish, finished)) = (
-        HttpClient::new("http://a", None, LIMITS),
-        mpsc::channel::<()>(),
-    );
+    let client = HttpClient::new("http://a", None, LIMITS);
+    let (finish, finished) = mpsc::channel::<()>();
     assert!(
         client
             .spawn(move |_| Ok(finished.recv()))
@@ -176,14 +172,10 @@ fn fuzz_answers_of_a_web_service() {
 
 #[tokio::test(start_paused = true)]
 async fn the_wait_for_a_thread_does_not_shorten_the_time_of_a_request() {
-    let (client, (finish, finished)) = (
-        HttpClient::new("http://a", None, LIMITS),
-        mpsc::channel::<()>(),
-    );
-    let (busy, almost) = (
-        client.permits.try_acquire(ShareKey::default()),
-        LIMITS.time_max * 9 / 10,
-    );
+    let client = HttpClient::new("http://a", None, LIMITS);
+    let (finish, finished) = mpsc::channel::<()>();
+    let busy = client.permits.try_acquire(ShareKey::default());
+    let almost = LIMITS.time_max * 9 / 10;
     let mut request = Box::pin(client.spawn(move |_| Ok(finished.recv())));
     assert!(timeout(almost, &mut request).await.is_err());
     drop(busy);

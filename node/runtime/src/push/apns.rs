@@ -61,7 +61,8 @@ impl Apns {
         kind: &str,
         device: &str,
     ) -> Result<(), Failure> {
-        let (provider, environment) = (&sender.provider, usize::from(push.device.is_sandbox));
+        let provider = &sender.provider;
+        let environment = usize::from(push.device.is_sandbox);
         let url = if provider.url.is_empty() {
             URLS[environment]
         } else {
@@ -116,7 +117,8 @@ impl Apns {
     }
 
     fn token(&self, sender: &Sender) -> Result<String, Failure> {
-        let (mut token, now) = (self.token.lock(), unix_seconds());
+        let mut token = self.token.lock();
+        let now = unix_seconds();
         if now.abs_diff(token.0) >= TOKEN_SECONDS {
             *token = (
                 now,

@@ -77,12 +77,10 @@ impl Fcm {
 
     /// An access token and its lifetime.
     async fn request_token(&self, sender: &Sender) -> Result<(String, Duration), Failure> {
-        let (
-            Provider {
-                issuer, token_url, ..
-            },
-            now,
-        ) = (&*sender.provider, unix_seconds());
+        let Provider {
+            issuer, token_url, ..
+        } = &*sender.provider;
+        let now = unix_seconds();
         let end = now + TOKEN_SECONDS_MAX;
         let claims =
             json!({ "iss": issuer, "scope": SCOPE, "aud": token_url, "iat": now, "exp": end });

@@ -112,7 +112,8 @@ async fn send(
         .await?
         .send_request(Request::from_parts(head, ()), false)?;
     stream.send_data(body.into(), true)?;
-    let ((head, mut chunks), mut body) = (response.await?.into_parts(), Vec::new());
+    let (head, mut chunks) = response.await?.into_parts();
+    let mut body = Vec::new();
     while body.len() < LIMITS.body_bytes_max
         && let Some(chunk) = chunks.data().await.transpose()?
     {
@@ -126,7 +127,8 @@ async fn connect(uri: &Uri, ca: Option<&[u8]>) -> io::Result<Connection> {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let socket = TcpStream::connect((host, uri.port_u16().unwrap_or(443))).await?;
     socket.set_nodelay(true)?;
-    let (host, ca) = (host.to_owned(), ca.map(<[u8]>::to_vec));
+    let host = host.to_owned();
+    let ca = ca.map(<[u8]>::to_vec);
     let tls = tokio::task::spawn_blocking(move || tls(&host, ca.as_deref())).await??;
     let mut stream = SslStream::new(tls, socket)?;
     Pin::new(&mut stream)
@@ -140,7 +142,8 @@ async fn connect(uri: &Uri, ca: Option<&[u8]>) -> io::Result<Connection> {
         .enable_push(false)
         .max_header_list_size(HEAD_BYTES_MAX);
     let (requests, mut connection) = settings.handshake(stream).await.map_err(io::Error::other)?;
-    let (pings, (close, mut closed)) = (connection.ping_pong(), mpsc::channel(1));
+    let pings = connection.ping_pong();
+    let (close, mut closed) = mpsc::channel(1);
     tokio::spawn(async move {
         tokio::select! {
             _ = connection => {}
@@ -188,7 +191,8 @@ mod tests {
     async fn only_a_connection_without_progress_is_closed() {
         let (near, far) = tokio::io::duplex(65_536);
         tokio::spawn(async move {
-            let (mut server, mut unanswered) = (h2::server::handshake(far).await.unwrap(), vec![]);
+            let mut server = h2::server::handshake(far).await.unwrap();
+            let mut unanswered = vec![];
             while let Some(Ok((request, mut respond))) = server.accept().await {
                 if request.uri().path() == "/quick" {
                     respond.send_response(Response::new(()), true).unwrap();
@@ -196,8 +200,8 @@ mod tests {
                 unanswered.push((request, respond));
             }
         });
-        let ((requests, driver), (close, mut closed)) =
-            (h2::client::handshake(near).await.unwrap(), mpsc::channel(1));
+        let (requests, driver) = h2::client::handshake(near).await.unwrap();
+        let (close, mut closed) = mpsc::channel(1);
         tokio::spawn(driver);
         let connection = Connection {
             requests,

@@ -142,7 +142,8 @@ pub fn start(system: &System) {
 
 impl Senders {
     async fn send(self: Arc<Self>, push: &DirectPush) -> Result<(), PushError> {
-        let (domain, service) = (push.account.domain().as_str(), push.device.service.name());
+        let domain = push.account.domain().as_str();
+        let service = push.device.service.name();
         let sender = self
             .sender(domain, push.device.service)
             .ok_or(PushFailure::Rejected)?;
@@ -170,10 +171,8 @@ impl Senders {
 
     /// The sender for the present settings. `None`: the domain has none for this service.
     fn sender(&self, domain: &str, service: Service) -> Option<Arc<Sender>> {
-        let (current, name) = (
-            provider(&self.options, domain, service)?,
-            (domain.to_owned(), service),
-        );
+        let current = provider(&self.options, domain, service)?;
+        let name = (domain.to_owned(), service);
         let mut senders = self.by_domain.lock();
         if let Some(known) = senders.get(&name).filter(|known| known.provider == current) {
             return Some(known.clone());

@@ -54,10 +54,8 @@ impl WebPush {
             own,
             rand::random(),
         );
-        let (origin, end) = (
-            url.origin().ascii_serialization(),
-            unix_seconds() + TOKEN_SECONDS,
-        );
+        let origin = url.origin().ascii_serialization();
+        let end = unix_seconds() + TOKEN_SECONDS;
         let token =
             sender.sign(&json!({ "aud": origin, "exp": end, "sub": sender.provider.issuer }))?;
         let request = Request::post(url.as_str())
@@ -107,7 +105,8 @@ fn encrypt(
     let mut context = BigNumContext::new()?;
     let point = EcPoint::from_bytes(own.group(), receiver, &mut context)?;
     let peer = PKey::from_ec_key(EcKey::from_public_key(own.group(), &point)?)?;
-    let (public, own) = (public_point(&own)?, PKey::from_ec_key(own)?);
+    let public = public_point(&own)?;
+    let own = PKey::from_ec_key(own)?;
     let mut agreement = Deriver::new(&own)?;
     agreement.set_peer(&peer)?;
     // HKDF with one block of output (RFC 5869).
@@ -122,7 +121,8 @@ fn encrypt(
     let key = derive(&salt, &input, b"Content-Encoding: aes128gcm\0");
     let nonce = derive(&salt, &input, b"Content-Encoding: nonce\0");
     // The byte 2 marks the last record.
-    let (record, mut tag) = ([content, &[2]].concat(), [0; 16]);
+    let record = [content, &[2]].concat();
+    let mut tag = [0; 16];
     let record = encrypt_aead(
         Cipher::aes_128_gcm(),
         &key[..16],
@@ -160,10 +160,8 @@ mod tests {
             BigNum::from_slice(&decode("yfWPiYE-n46HLnH0KqZOF1fJJU3MYrct3AELtAQ-oRw")).unwrap();
         let own = EcKey::from_private_components(&group, &number, &point).unwrap();
         let salt = decode("DGv6ra1nlYgDCS1FRnbzlw").try_into().unwrap();
-        let (text, secret) = (
-            b"When I grow up, I want to be a watermelon",
-            decode("BTBZMqHH6r4Tts7J_aSIgg"),
-        );
+        let text = b"When I grow up, I want to be a watermelon";
+        let secret = decode("BTBZMqHH6r4Tts7J_aSIgg");
         assert_eq!(
             URL_SAFE_NO_PAD
                 .encode(encrypt(text, &decode(receiver), &secret, own.clone(), salt).unwrap()),

@@ -170,7 +170,8 @@ impl<'a> Editor<'a> {
         draft: &Revision,
         edit: &Edit<'_>,
     ) -> Result<Result<SettingsOutcome, u64>, SettingsError> {
-        let (id, mut result) = (draft.id, Err(0));
+        let id = draft.id;
+        let mut result = Err(0);
         let update = |bytes: Option<&Vec<u8>>| {
             let old = match bytes.map(|bytes| serde_json::from_slice::<SettingsDocument>(bytes)) {
                 Some(Ok(old)) => old,
@@ -216,7 +217,8 @@ impl<'a> Editor<'a> {
                  Restore the source, or give them another one with `muster user link`"
             )
         };
-        let (values, of_file) = (self.effective(result), result.left_to_file(self.config));
+        let values = self.effective(result);
+        let of_file = result.left_to_file(self.config);
         let returned = own
             .iter()
             .flat_map(|own| own.values.keys())
@@ -242,14 +244,15 @@ impl<'a> Editor<'a> {
         draft: &Revision,
         edit: &Edit<'_>,
     ) -> Result<SettingsDocument, SettingsError> {
-        let (before, mut new, mut revision) = (self.effective(old), old.clone(), draft.clone());
-        let (changes, stored) = (self.changes(old, &before, edit)?, old.values(&self.sealing));
+        let before = self.effective(old);
+        let mut new = old.clone();
+        let mut revision = draft.clone();
+        let changes = self.changes(old, &before, edit)?;
+        let stored = old.values(&self.sealing);
         // The first stored key of a group overrides the others in the file, so they
         // are stored with it.
-        let (groups, mut all) = (
-            BTreeSet::from_iter(changes.keys().map(|key| cluster_keys::group(key))),
-            Values::new(),
-        );
+        let groups = BTreeSet::from_iter(changes.keys().map(|key| cluster_keys::group(key)));
+        let mut all = Values::new();
         match edit {
             Edit::Undo(number) => revision.undoes = Some(*number),
             Edit::Join => revision.is_join = true,
@@ -381,8 +384,9 @@ impl<'a> Editor<'a> {
 
     /// Turns the input of an administrator into complete keys with typed values.
     fn resolve(&self, given: Values, values: &Values) -> Result<Values, SettingsError> {
-        let (domains, mut changes, mut errors) =
-            (self.config.domain_names(), Values::new(), Vec::new());
+        let domains = self.config.domain_names();
+        let mut changes = Values::new();
+        let mut errors = Vec::new();
         let is_added = |name| {
             self.config
                 .options

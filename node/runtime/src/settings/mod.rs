@@ -158,7 +158,8 @@ impl StoredSettings {
 
     /// Follows the changes as long as the node runs.
     pub fn follow(self: &Arc<Self>, system: System) {
-        let (settings, mut poll) = (self.clone(), 0);
+        let settings = self.clone();
+        let mut poll = 0;
         system.tasks().clone().follow(
             "cluster-settings",
             POLL_INTERVAL,
@@ -177,11 +178,9 @@ impl StoredSettings {
         let Some((storage, _)) = self.store.get() else {
             return Ok(());
         };
-        let (config, old, file) = (
-            self.config(),
-            self.status(),
-            self.file.load().cluster_values(),
-        );
+        let config = self.config();
+        let old = self.status();
+        let file = self.file.load().cluster_values();
         let is_due =
             old.file.as_ref() != Some(&file) || may_retry && old.warnings().next().is_some();
         let editor = Editor::new(&config, &**storage);

@@ -54,7 +54,8 @@ impl Editor<'_> {
 
     /// Names the keys in the file that have no effect.
     pub(super) fn difference(&self, document: &SettingsDocument) -> Option<String> {
-        let (values, file) = (self.effective(document), self.config.cluster_values().ok()?);
+        let values = self.effective(document);
+        let file = self.config.cluster_values().ok()?;
         let keys = Vec::from_iter(
             file.keys()
                 .filter(|key| values.get(*key) != file.get(*key))

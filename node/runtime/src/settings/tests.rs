@@ -34,7 +34,8 @@ async fn values(editor: &Editor<'_>) -> Value {
 
 #[tokio::test]
 async fn a_file_applies_to_its_node_until_the_cluster_has_the_key() {
-    let (store, config) = (Memory::default(), node("a", "[limits]\nresources_max = 3"));
+    let store = Memory::default();
+    let config = node("a", "[limits]\nresources_max = 3");
     let editor = Editor::new(&config, &store);
     let state = async || {
         editor
@@ -64,7 +65,8 @@ async fn a_file_applies_to_its_node_until_the_cluster_has_the_key() {
 
 #[tokio::test]
 async fn a_secret_of_the_file_reaches_no_stored_address() {
-    let (store, mut config) = (Memory::default(), node("a", ""));
+    let store = Memory::default();
+    let mut config = node("a", "");
     let key = |name| format!("domain.capulet.lit.accounts.http.{name}");
     let file = |secret| {
         Values::from([
@@ -100,7 +102,8 @@ async fn a_secret_of_the_file_reaches_no_stored_address() {
 
 #[tokio::test]
 async fn an_applied_file_unsets_only_its_own_keys_and_replaces_a_damaged_document() {
-    let (store, config) = (Memory::default(), node("a", ""));
+    let store = Memory::default();
+    let config = node("a", "");
     let editor = Editor::new(&config, &store);
     store
         .write(Batch::unfenced(vec![
@@ -179,8 +182,10 @@ async fn no_applied_file_removes_a_source_of_accounts_and_a_command_warns() {
 
 #[tokio::test]
 async fn a_secret_is_sealed_and_its_loss_leaves_the_other_settings_in_use() {
-    let (store, config) = (Memory::default(), node("a", ""));
-    let (editor, keys) = (Editor::new(&config, &store), &config.options.server_secret);
+    let store = Memory::default();
+    let config = node("a", "");
+    let editor = Editor::new(&config, &store);
+    let keys = &config.options.server_secret;
     for secret in ["first mandrake", "second mandrake"] {
         set(
             &editor,
@@ -225,7 +230,8 @@ async fn a_secret_is_sealed_and_its_loss_leaves_the_other_settings_in_use() {
 
 #[tokio::test]
 async fn the_history_is_bounded() {
-    let (store, config) = (Memory::default(), node("a", ""));
+    let store = Memory::default();
+    let config = node("a", "");
     let editor = Editor::new(&config, &store);
     for number in 1..=101 {
         assert_eq!(
@@ -245,7 +251,8 @@ async fn the_history_is_bounded() {
 
 #[tokio::test]
 async fn a_stored_password_cannot_be_sent_to_another_server() {
-    let (store, config) = (Memory::default(), node("a", ""));
+    let store = Memory::default();
+    let config = node("a", "");
     let editor = Editor::new(&config, &store);
     let change =
         async |keys: Value| set(&editor, None, json!({ "domain.accounts.ldap": keys })).await;
@@ -267,8 +274,10 @@ async fn a_stored_password_cannot_be_sent_to_another_server() {
 #[tokio::test]
 async fn a_restored_key_of_another_version_is_reported_and_can_be_unset() {
     const UNKNOWN: &str = "limits.unknown_max";
-    let (store, config) = (Memory::default(), node("a", ""));
-    let (editor, mut restored) = (Editor::new(&config, &store), SettingsDocument::default());
+    let store = Memory::default();
+    let config = node("a", "");
+    let editor = Editor::new(&config, &store);
+    let mut restored = SettingsDocument::default();
     let value = muster_proto::revisions::Stored::Plain(json!(3));
     restored.entries.entry(UNKNOWN.into()).or_default().value = Some(value);
     store

@@ -35,10 +35,8 @@ impl Usable {
     /// Adds the groups of keys to a configuration. It halves each refused list of groups, so few
     /// checks find a mistake.
     pub(super) fn of(config: &Config, values: Values) -> Result<Self, String> {
-        let (mut groups, own) = (
-            BTreeMap::<_, Values>::new(),
-            config.cluster_values().unwrap_or_default(),
-        );
+        let mut groups = BTreeMap::<_, Values>::new();
+        let own = config.cluster_values().unwrap_or_default();
         for (key, value) in values
             .into_iter()
             .filter(|(key, _)| !key.starts_with(TOKEN))
@@ -55,8 +53,10 @@ impl Usable {
                 .insert(key, value);
         }
         let groups = Vec::from_iter(groups.into_values());
-        let (mut open, mut values, mut problems, mut last) =
-            (VecDeque::from([&groups[..]]), Values::new(), vec![], None);
+        let mut open = VecDeque::from([&groups[..]]);
+        let mut values = Values::new();
+        let mut problems = vec![];
+        let mut last = None;
         while let Some(some) = open.pop_front() {
             let candidate = values
                 .clone()

@@ -42,7 +42,8 @@ fn sealing_key(system: &System) -> SealingKey {
 impl SiteCredentials {
     /// A new certificate authority, and the certificate of the primary site.
     pub fn generate(name: &str, serial: u64) -> Result<Self, ErrorStack> {
-        let (authority, key) = (Authority::generate()?, new_key()?);
+        let authority = Authority::generate()?;
+        let key = new_key()?;
         let own = PemPair::new(&authority.sign_site(name, &key, serial)?, &key)?;
         let authority_key = Some(authority.to_pem()?.key);
         Ok(Self {

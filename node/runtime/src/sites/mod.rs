@@ -58,7 +58,8 @@ impl SiteRuntime {
     /// Loads the certificate that the table demands, and binds the listener. Repeats
     /// both after a failure.
     fn follow_table(self: Arc<Self>, system: System, listen: SocketAddr) {
-        let (mut tables, mut loaded) = (system.site().links.watch_site_table(), None);
+        let mut tables = system.site().links.watch_site_table();
+        let mut loaded = None;
         system.tasks().clone().every("site-certificate", RETRY_INTERVAL, async move || {
             let demanded =
                 tables.borrow_and_update().as_ref().and_then(|table| Some(table.own()?.certificate));

@@ -111,7 +111,8 @@ fn text(mut response: Response<Body>) -> String {
 
 #[track_caller]
 fn expect(response: Response<Body>, status: u16, part: &str) {
-    let (found, page) = (response.status().as_u16(), text(response));
+    let found = response.status().as_u16();
+    let page = text(response);
     assert!(
         found == status && page.contains(part),
         "{found} {}",

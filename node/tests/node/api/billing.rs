@@ -80,9 +80,11 @@ fn a_billing_token_sets_no_other_key_of_a_domain() {
 
 #[test]
 fn a_billing_token_takes_no_name_that_is_in_use() {
-    let (folder, closed) = (tempfile::tempdir().unwrap(), free_address());
+    let folder = tempfile::tempdir().unwrap();
+    let closed = free_address();
     let signed = rcgen::generate_simple_self_signed(["capulet.lit".to_owned()]).unwrap();
-    let (certificate, key) = (folder.path().join("tls.crt"), folder.path().join("tls.key"));
+    let certificate = folder.path().join("tls.crt");
+    let key = folder.path().join("tls.key");
     std::fs::write(&certificate, signed.cert.pem()).unwrap();
     std::fs::write(&key, signed.signing_key.serialize_pem()).unwrap();
     make_private(&key);

@@ -486,7 +486,8 @@ fn members_and_bots_keep_their_nicknames_through_a_restart() {
 fn a_member_gets_no_nickname_of_an_occupant_and_a_notice_for_each_mention() {
     let api = start_with_hall();
     let mut nurse = api.bind(NURSE, "kitchen");
-    let (muc, room) = (muster_proto::ns::MUC, "inn@conference.capulet.lit");
+    let muc = muster_proto::ns::MUC;
+    let room = "inn@conference.capulet.lit";
     nurse.ask(
         &format!("<presence to='{room}/Host'><x xmlns='{muc}'/></presence>"),
         &["<subject"],

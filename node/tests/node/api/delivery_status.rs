@@ -170,7 +170,8 @@ fn a_message_waits_is_stored_is_confirmed_and_is_read() {
 fn no_part_of_a_message_or_of_an_error_is_shown() {
     let api = node("");
     api.add_users();
-    let (mut juliet, mut romeo) = (api.bind(JULIET, SECRET), api.bind(ROMEO, SECRET));
+    let mut juliet = api.bind(JULIET, SECRET);
+    let mut romeo = api.bind(ROMEO, SECRET);
     let ids = [
         format!("the {SECRET} sings"),
         format!("https://{SECRET}.example/a"),
@@ -350,7 +351,8 @@ fn a_room_lists_the_messages_of_one_author() {
         if is_persistent {
             api.does("POST", "/rooms", "/rooms", json!({ "jid": HALL }));
         }
-        let (mut juliet, mut romeo) = (api.bind(JULIET, "balcony"), api.bind(ROMEO, "orchard"));
+        let mut juliet = api.bind(JULIET, "balcony");
+        let mut romeo = api.bind(ROMEO, "orchard");
         juliet.join(HALL, SECRET);
         juliet.until("<subject");
         juliet.ask(&message(HALL, "a"), &["id='a'"]);

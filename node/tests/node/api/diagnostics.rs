@@ -43,10 +43,8 @@ impl Cluster {
             std::fs::write(directory.path().join(name), text).unwrap();
             make_private(directory.path().join(name));
         };
-        let (key, mut params) = (
-            rcgen::KeyPair::generate().unwrap(),
-            rcgen::CertificateParams::default(),
-        );
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params
             .distinguished_name
@@ -54,10 +52,8 @@ impl Cluster {
         write("ca.pem", &params.self_signed(&key).unwrap().pem());
         let issuer = rcgen::Issuer::new(params, key);
         for node in ["node-0", "node-1", "node-2"] {
-            let (key, params) = (
-                rcgen::KeyPair::generate().unwrap(),
-                rcgen::CertificateParams::new([node.to_owned()]),
-            );
+            let key = rcgen::KeyPair::generate().unwrap();
+            let params = rcgen::CertificateParams::new([node.to_owned()]);
             write(
                 &format!("{node}.crt"),
                 &params.unwrap().signed_by(&key, &issuer).unwrap().pem(),
@@ -85,7 +81,8 @@ impl Cluster {
 
     /// The sections of a node's configuration, and its environment variables.
     pub(super) fn settings(&self, number: usize, more: &str) -> (String, Vec<(String, String)>) {
-        let (at, node) = (self.0.path().display(), format!("node-{number}"));
+        let at = self.0.path().display();
+        let node = format!("node-{number}");
         let sections = format!(
             "[[listener]]\nkind = \"link\"\naddress = \"127.0.0.1:{}\"\n\
              [[listener]]\nkind = \"gossip\"\naddress = \"{}\"\n\
@@ -248,7 +245,8 @@ impl Reader {
 
 /// Causes each outcome. Juliet and Romeo are connected to different nodes.
 fn cause_outcomes(nodes: &[Api], trace: &mut Reader) {
-    let (mut romeo, mut bot) = (nodes[0].bind(ROMEO, "orchard"), nodes[1].component());
+    let mut romeo = nodes[0].bind(ROMEO, "orchard");
+    let mut bot = nodes[1].component();
     romeo.say(&message(JULIET, "offline"));
     trace.expect(&nodes[2], &["offline", "stored_offline"]);
     let mut juliet = nodes[1].bind(JULIET, "phone");
@@ -404,10 +402,8 @@ fn traces_and_logins_cover_a_cluster_and_survive_its_changes() {
     });
     drop(nodes.remove(index));
     let send = |node: &Api| {
-        let (token, message) = (
-            [("authorization", &*node.token)],
-            json!({ "to": JULIET, "body": SECRET }),
-        );
+        let token = [("authorization", &*node.token)];
+        let message = json!({ "to": JULIET, "body": SECRET });
         let answer = || node.call("POST", "/messages", &token, &message).1;
         eventually(|| {
             answer()["id"]
@@ -560,7 +556,9 @@ fn a_trace_is_bounded_and_shows_the_administrator_of_a_domain_no_other_domain() 
         )
         .1
     };
-    let (own, brief, mut all) = (start(JULIET, 600), start(JULIET, 1), api.trace(JULIET));
+    let own = start(JULIET, 600);
+    let brief = start(JULIET, 1);
+    let mut all = api.trace(JULIET);
     assert_eq!(api.call("GET", &all.path, &admin, &Value::Null).0, 403);
     let mut juliet = api.bind(JULIET, "phone");
     juliet.say(&message(ROMEO, "letter"));

@@ -79,7 +79,8 @@ pub(super) fn ask(client: &mut Client, kind: &str, to: &str, payload: &str) -> S
 #[ignore = "slow: make test-all"]
 fn a_domain_is_added_suspended_and_erased_on_three_nodes_of_which_one_dies() {
     let cluster = Cluster::new();
-    let (first, second) = (cluster.start(0), cluster.start(1));
+    let first = cluster.start(0);
+    let second = cluster.start(1);
     first.does(
         "POST",
         "/domains",
@@ -90,7 +91,8 @@ fn a_domain_is_added_suspended_and_erased_on_three_nodes_of_which_one_dies() {
     second.add(JULIET);
     // This node has missed the change.
     let third = cluster.start(2);
-    let (mut prince, mut juliet) = (third.bind(PRINCE, "a"), first.bind(JULIET, "a"));
+    let mut prince = third.bind(PRINCE, "a");
+    let mut juliet = first.bind(JULIET, "a");
     third.does(
         "POST",
         "/rooms",
@@ -190,7 +192,8 @@ fn a_domain_is_added_suspended_and_erased_on_three_nodes_of_which_one_dies() {
 /// A node with uploads and the domain. Its second client listener has TLS.
 pub(super) fn start(settings: Value) -> (Api, tempfile::TempDir) {
     let [plain, direct, upload] = [(); 3].map(|()| free_address());
-    let (files, (chain, key)) = (tempfile::tempdir().unwrap(), certificate("capulet.lit"));
+    let files = tempfile::tempdir().unwrap();
+    let (chain, key) = certificate("capulet.lit");
     let pem = files.path().join("pem");
     std::fs::write(&pem, chain + &key).unwrap();
     make_private(&pem);

@@ -84,19 +84,20 @@ struct Scene {
 impl Scene {
     /// `more` continues the settings of the filter.
     fn new(more: &str, rules: Value) -> Self {
-        let (listener, service) = (
-            TcpListener::bind("127.0.0.1:0").unwrap(),
-            Arc::<Mutex<Service>>::default(),
-        );
-        let (address, shared) = (listener.local_addr().unwrap(), service.clone());
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let service = Arc::<Mutex<Service>>::default();
+        let address = listener.local_addr().unwrap();
+        let shared = service.clone();
         std::thread::spawn(move || {
             for (tcp, service) in listener.incoming().flatten().zip(std::iter::repeat(shared)) {
                 std::thread::spawn(move || serve(&tcp, &service));
             }
         });
-        let (secret, components) = (tempfile::NamedTempFile::new().unwrap(), free_address());
+        let secret = tempfile::NamedTempFile::new().unwrap();
+        let components = free_address();
         std::fs::write(&secret, SECRET).unwrap();
-        let (file, clients) = (secret.path(), free_address());
+        let file = secret.path();
+        let clients = free_address();
         let api = Api::with(&format!(
             "[[listener]]\nkind = 'client'\naddress = '{clients}'\ntls = 'none'\n[auth]\niterations = 4096\n\
              [[listener]]\nkind = 'component'\naddress = '{components}'\ntls = 'none'\n\
@@ -172,8 +173,9 @@ fn join(other: &mut Client, name: &str) -> String {
 #[ignore = "slow: make test-all"]
 fn a_filter_decides_once_on_each_message_of_clients_other_servers_and_the_api() {
     let scene = Scene::new("timeout_ms = 5000", asking());
-    let (mut juliet, mut nurse, mut other) =
-        (scene.user("juliet"), scene.user("nurse"), scene.other());
+    let mut juliet = scene.user("juliet");
+    let mut nurse = scene.user("nurse");
+    let mut other = scene.other();
     join(&mut other, "romeo");
     let bodies = [
         "refuse rude",
@@ -250,7 +252,8 @@ fn a_filter_decides_once_on_each_message_of_clients_other_servers_and_the_api() 
 #[ignore = "slow: make test-all"]
 fn a_hung_filter_gets_no_further_messages_until_it_answers_a_probe() {
     let scene = Scene::new("timeout_ms = 300\non_failure = 'pass'", asking());
-    let (mut juliet, mut nurse) = (scene.user("juliet"), scene.user("nurse"));
+    let mut juliet = scene.user("juliet");
+    let mut nurse = scene.user("nurse");
     let mut send = || {
         nurse.say(&format!(
             "<message to='{JULIET}' type='chat'><body>change new</body></message>"
@@ -381,7 +384,8 @@ fn a_block_list_follows_only_its_service_spares_members_and_survives_a_restart()
         &list,
         json!([{ "name": "a", "on_list": ["l"], "action": "refuse" }]),
     );
-    let (mut juliet, mut other) = (scene.user("juliet"), scene.other());
+    let mut juliet = scene.user("juliet");
+    let mut other = scene.other();
     let hash = data_encoding::HEXLOWER.encode(&openssl::sha::sha256(b"tybalt@other.lit"));
     accept_subscription(&mut other);
     answer(

@@ -87,10 +87,8 @@ fn bad_requests_change_no_group_and_nobody_gains_a_role() {
     ] {
         api.does("POST", "/groups/{domain}", GROUPS, group);
     }
-    let (lord, token) = (
-        api.log_in("lord@capulet.lit"),
-        vec![("authorization", api.token.clone())],
-    );
+    let lord = api.log_in("lord@capulet.lit");
+    let token = vec![("authorization", api.token.clone())];
     let refused = [
         (
             &lord,

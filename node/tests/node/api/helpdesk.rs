@@ -81,7 +81,8 @@ fn received_link(api: &Api, caller: &Headers, webhook: &TcpListener) -> String {
 #[ignore = "slow: make test-all"]
 fn the_helpdesk_gets_only_the_routes_of_its_scope_and_only_for_its_users() {
     let api = start();
-    let (desk, local_desk) = (api.log_in(DESK), api.log_in(LOCAL_DESK));
+    let desk = api.log_in(DESK);
+    let local_desk = api.log_in(LOCAL_DESK);
 
     for route in api.routes() {
         let name = format!("{} {}", route.method, route.path);
@@ -234,7 +235,8 @@ fn a_link_that_an_administrator_has_seen_ends_with_a_move_to_the_helpdesk() {
 #[ignore = "slow: make test-all"]
 fn nobody_gains_the_rights_of_a_helpdesk_through_its_accounts_or_groups() {
     let api = start();
-    let (boss, shop) = (api.log_in(BOSS), api.token_with("accounts"));
+    let boss = api.log_in(BOSS);
+    let shop = api.token_with("accounts");
     let set_password = |caller: &Headers, jid: &str| {
         api.send(
             caller,

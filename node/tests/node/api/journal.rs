@@ -241,7 +241,8 @@ fn a_redis_stream_limits_each_sender() {
 
 #[test]
 fn changes_of_accounts_and_groups_have_events() {
-    let (api, account) = (Api::new(), format!("/accounts/{JULIET}"));
+    let api = Api::new();
+    let account = format!("/accounts/{JULIET}");
     let listener = webhook(&api, json!({ "events": ["account", "group_member"] }));
     post(
         &api,

@@ -81,11 +81,9 @@ fn column(list: &Value, name: &str) -> Value {
 #[test]
 #[ignore = "slow: make test-all"]
 fn online_accounts_are_paged_searched_and_disconnected() {
-    let (juliet, nurse, romeo) = (
-        "juliet@capulet.lit",
-        "nurse@capulet.lit",
-        "romeo@montague.lit",
-    );
+    let juliet = "juliet@capulet.lit";
+    let nurse = "nurse@capulet.lit";
+    let romeo = "romeo@montague.lit";
     let (api, _) = start("client", "", &[juliet, nurse, romeo, "tybalt@capulet.lit"]);
     let mut clients = [juliet, juliet, nurse, romeo].map(|jid| log_in(&api, jid));
     let all = api.until("/online", |page| {

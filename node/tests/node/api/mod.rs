@@ -621,10 +621,8 @@ fn with_tls_only_a_cookie_with_the_host_prefix_is_valid() {
     );
 
     api.address = proxied;
-    let (https, client) = (
-        ("x-forwarded-proto", "https"),
-        ("x-forwarded-for", "192.0.2.1"),
-    );
+    let https = ("x-forwarded-proto", "https");
+    let client = ("x-forwarded-for", "192.0.2.1");
     let set = api.call("POST", "/session", &[https, client], &login).2;
     assert!(
         set.contains("; Secure") && set.contains("; Path=/;") && !set.contains("; Domain"),

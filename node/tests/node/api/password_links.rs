@@ -42,7 +42,8 @@ fn a_link_sets_the_password_once_and_ends_sessions() {
     let api = Api::new();
     api.add(ADMIN);
     let session = api.log_in(ADMIN);
-    let (replaced, link) = (api.link_of(ADMIN), api.link_of(ADMIN));
+    let replaced = api.link_of(ADMIN);
+    let link = api.link_of(ADMIN);
     assert_eq!(
         [api.open(&replaced), api.open(&link), api.open(&link)],
         [404, 200, 200]
@@ -132,10 +133,8 @@ fn the_links_of_a_token_end_with_it_in_each_way() {
             )
             .1
         };
-        let (password, invitation) = (
-            send(&format!("POST /accounts/{JULIET}/password-link")),
-            send(r#"POST /invitations {"days":1}"#),
-        );
+        let password = send(&format!("POST /accounts/{JULIET}/password-link"));
+        let invitation = send(r#"POST /invitations {"days":1}"#);
         let invitation = format!(
             "/invite/{}",
             invitation["uri"]

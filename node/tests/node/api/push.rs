@@ -57,7 +57,8 @@ fn the_health_page_advises_to_turn_federation_on() {
 fn serve(listener: &TcpListener, status: u16, body: &str) -> String {
     listener.set_nonblocking(true).unwrap();
     let (socket, _) = eventually(|| listener.accept().map_err(|error| error.to_string()));
-    let (mut reader, mut head) = (BufReader::new(&socket), String::new());
+    let mut reader = BufReader::new(&socket);
+    let mut head = String::new();
     while reader.read_line(&mut head).unwrap() > 2 {}
     let length = head
         .lines()
@@ -77,7 +78,8 @@ fn serve(listener: &TcpListener, status: u16, body: &str) -> String {
 #[test]
 #[ignore = "slow: make test-all"]
 fn an_added_domain_sends_to_fcm_until_the_token_is_unregistered() {
-    let (api, google) = (Api::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let api = Api::new();
+    let google = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", google.local_addr().unwrap());
     let pem = String::from_utf8(
         openssl::rsa::Rsa::generate(2_048)
@@ -120,7 +122,8 @@ fn an_added_domain_sends_to_fcm_until_the_token_is_unregistered() {
         "/accounts",
         json!({ "jid": "romeo@mantua.lit", "password": "secret" }),
     );
-    let (route, path) = ("/accounts/{jid}/push", "/accounts/romeo@mantua.lit/push");
+    let route = "/accounts/{jid}/push";
+    let path = "/accounts/romeo@mantua.lit/push";
     let [kept, again, other] = ["phone", "phone", "tablet"].map(|token| {
         api.does(
             "POST",

@@ -46,17 +46,13 @@ impl Api {
 fn each_undo_goes_further_back_through_all_kinds_of_settings() {
     let (api, _files) = start(json!({ "accounts": { "jwt": { "secret": "mandrake".repeat(4) } } }));
     api.configure(json!({ "admin.admins": [PRINCE] }));
-    let (system, names) = (
-        api.running.as_ref().unwrap().system().unwrap(),
-        Vec::from_iter((0..2_000).map(|it| format!("r{it}"))),
-    );
+    let system = api.running.as_ref().unwrap().system().unwrap();
+    let names = Vec::from_iter((0..2_000).map(|it| format!("r{it}")));
     let state = || {
         let options = system.options();
         let rules = Vec::from_iter(options.rules.list("*").unwrap_or_default().counts());
-        let (domain, notices) = (
-            options.domain(VERONA).unwrap(),
-            options.runtime_settings.for_domain(VERONA),
-        );
+        let domain = options.domain(VERONA).unwrap();
+        let notices = options.runtime_settings.for_domain(VERONA);
         json!([
             options.limits.resources_max,
             rules,
@@ -90,7 +86,8 @@ fn each_undo_goes_further_back_through_all_kinds_of_settings() {
         assert!(before != state());
         before
     });
-    let (history, last) = (api.revisions(""), state());
+    let history = api.revisions("");
+    let last = state();
     assert_eq!(
         json!([history[0]["changes"][1]["key"], history[1]["author"]]),
         json!(["rule.r0", PRINCE])
@@ -130,7 +127,8 @@ fn a_tenant_neither_reads_nor_undoes_nor_displaces_foreign_revisions() {
         json!({ "name": "padua.example" }),
     );
     api.set_rules(&["wall".into()]);
-    let (prince, before) = (api.log_in(PRINCE), api.revisions(""));
+    let prince = api.log_in(PRINCE);
+    let before = api.revisions("");
     let status = |request: &str| api.send(&prince, request).0;
     for query in ["", "?domain=padua.example", "?domain=cluster"] {
         assert_eq!(status(&format!("GET /settings/revisions{query}")), 403);
@@ -167,10 +165,8 @@ fn a_tenant_neither_reads_nor_undoes_nor_displaces_foreign_revisions() {
 #[test]
 #[ignore = "slow: make test-all"]
 fn an_undo_skips_no_revision_of_a_domain_that_the_overview_omits() {
-    let (api, names) = (
-        Api::new(),
-        Vec::from_iter((0..21).map(|it| format!("d{it}.example"))),
-    );
+    let api = Api::new();
+    let names = Vec::from_iter((0..21).map(|it| format!("d{it}.example")));
     for name in &names {
         api.does("POST", "/domains", "/domains", json!({ "name": name }));
     }

@@ -534,10 +534,8 @@ fn each_role_may_do_exactly_what_the_table_says() {
 
 /// Has the same effect as the command "Edit Admin List".
 fn appoint(api: &Api, account: &str) {
-    let (system, list) = (
-        api.running.as_ref().unwrap().system().unwrap(),
-        json!([account]).to_string(),
-    );
+    let system = api.running.as_ref().unwrap().system().unwrap();
+    let list = json!([account]).to_string();
     let write = SETTINGS.set("capulet.lit", "admins", &list);
     let write = async {
         system
@@ -558,10 +556,8 @@ fn the_administrator_of_a_domain_sees_nothing_of_another() {
     let api = Api::with(ROLES);
     api.add("juliet@capulet.lit");
     api.add("montague@montague.lit");
-    let (node, montague) = (
-        vec![("authorization", api.token.clone())],
-        api.log_in("montague@montague.lit"),
-    );
+    let node = vec![("authorization", api.token.clone())];
+    let montague = api.log_in("montague@montague.lit");
     api.does("POST", "/rooms", "/rooms", json!({ "jid": HALL }));
     let invite = r#"POST /invitations {"domain":"capulet.lit","days":1}"#;
     assert_eq!(
@@ -630,10 +626,12 @@ fn an_invited_stranger_cannot_take_a_name_with_rights() {
 #[test]
 #[ignore = "slow: make test-all"]
 fn a_session_that_has_ended_never_works_again() {
-    let (api, jid) = (Api::with(ROLES), "viewer@capulet.lit");
+    let api = Api::with(ROLES);
+    let jid = "viewer@capulet.lit";
     api.add(jid);
     let status = |session: &Headers| api.send(session, "GET /session").0;
-    let (first, second) = (api.log_in(jid), api.log_in(jid));
+    let first = api.log_in(jid);
+    let second = api.log_in(jid);
     assert_eq!(api.send(&first, "DELETE /session").0, 200);
     assert_eq!((status(&first), status(&second)), (401, 200));
     let change =
@@ -728,7 +726,8 @@ fn the_audit_log_names_every_account() {
 #[test]
 #[ignore = "slow: make test-all"]
 fn invitations_from_the_dashboard_end_with_the_access_of_their_administrator() {
-    let (api, jid) = (Api::with(ROLES), "root@montague.lit");
+    let api = Api::with(ROLES);
+    let jid = "root@montague.lit";
     api.add(jid);
     let open = || {
         api.does("GET", "/invitations", "/invitations", Value::Null)["invitations"]

@@ -171,7 +171,8 @@ impl Api {
 
     /// The path and the query of a request.
     fn sample_uri(&self, route: &Route<'_>, account: &str) -> String {
-        let (mut path, mut query) = (route.path.to_owned(), Vec::new());
+        let mut path = route.path.to_owned();
+        let mut query = Vec::new();
         for parameter in
             elements(&route.operation["parameters"]).filter(|it| it["required"] == true)
         {

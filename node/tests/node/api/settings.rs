@@ -132,7 +132,8 @@ fn a_token_has_its_scopes_until_it_is_revoked() {
 #[test]
 #[ignore = "slow: make test-all"]
 fn a_new_webhook_gets_the_next_event() {
-    let (api, receiver) = (Api::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let api = Api::new();
+    let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/mandrake", receiver.local_addr().unwrap());
     api.at(
         "POST",
@@ -175,7 +176,8 @@ fn a_new_webhook_gets_the_next_event() {
 
 #[test]
 fn a_claimed_user_cannot_imitate_another_author() {
-    let (api, long) = (Api::new(), "a".repeat(99));
+    let api = Api::new();
+    let long = "a".repeat(99);
     for (token, user, expected) in [
         (
             api.token.as_str(),

@@ -143,7 +143,8 @@ fn a_reason_is_one_short_line_and_needs_a_suspension() {
 #[ignore = "slow: make test-all"]
 fn only_the_users_of_a_suspended_domain_learn_the_reason() {
     let cluster = Cluster::new();
-    let (first, second) = (cluster.start(0), cluster.start(1));
+    let first = cluster.start(0);
+    let second = cluster.start(1);
     first.does(
         "POST",
         "/domains",
@@ -157,7 +158,8 @@ fn only_the_users_of_a_suspended_domain_learn_the_reason() {
         "/accounts",
         json!({ "jid": PRINCE, "password": PASSWORD }),
     );
-    let (mut prince, mut juliet) = (second.bind(PRINCE, "a"), second.bind(JULIET, "a"));
+    let mut prince = second.bind(PRINCE, "a");
+    let mut juliet = second.bind(JULIET, "a");
     let act = |action: &str| {
         first.does(
             "POST",

@@ -46,7 +46,8 @@ fn wait_for(api: &Api, route: &str, path: &str, is_met: impl Fn(&Value) -> bool)
 /// Restarts the node with a certificate authority that is down, and a name server
 /// that knows no name.
 fn enable_acme(api: &mut Api) {
-    let (socket, mut query) = (UdpSocket::bind("127.0.0.1:0").unwrap(), [0; 512]);
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let mut query = [0; 512];
     let federation = &api.config.options.federation;
     federation.replace(Rules {
         name_server: socket.local_addr().ok(),
@@ -289,7 +290,8 @@ fn an_unreachable_directory_is_a_failing_task() {
 #[test]
 #[ignore = "slow: make test-all"]
 fn an_endless_directory_delays_no_other_domain_and_ends_with_its_suspension() {
-    let (api, (sender, listings)) = (Api::with(DOMAIN), mpsc::channel());
+    let api = Api::with(DOMAIN);
+    let (sender, listings) = mpsc::channel();
     add_directory(&api, "a.test", Some(sender));
     let (mut socket, mut id) = listings.recv_timeout(WAIT_TIME_MAX).unwrap();
     add_directory(&api, "b.test", None);

@@ -348,7 +348,8 @@ impl Tenant {
 #[test]
 #[ignore = "slow: make test-all"]
 fn each_limit_permits_its_maximum_and_refuses_more() {
-    let (tenant, mut faults) = (Tenant::new(""), vec![]);
+    let tenant = Tenant::new("");
+    let mut faults = vec![];
     let defaults = tenant.set(json!({}));
     assert!(
         ["accounts", "rooms", "upload_bytes", "group_bytes"]
@@ -377,7 +378,8 @@ fn each_limit_permits_its_maximum_and_refuses_more() {
 #[test]
 #[ignore = "slow: make test-all"]
 fn each_operation_of_an_administrator_is_in_the_tables_and_in_the_manual() {
-    let (tenant, mut open) = (Tenant::new(""), vec![]);
+    let tenant = Tenant::new("");
+    let mut open = vec![];
     for (path, methods) in tenant.0.document["paths"].as_object().unwrap() {
         let methods = methods
             .as_object()
@@ -432,7 +434,8 @@ fn the_requests_of_a_domain_in_progress_are_limited() {
         .iter()
         .map(|(name, value)| format!("{name}: {value}\r\n"))
         .collect();
-    let (address, mut unfinished) = (tenant.0.address, vec![]);
+    let address = tenant.0.address;
+    let mut unfinished = vec![];
     eventually(|| {
         let mut socket = TcpStream::connect(address).unwrap();
         write!(
@@ -502,7 +505,8 @@ fn a_suspension_ends_the_groups_traces_and_sources_of_a_domain() {
 /// Accepts one event, and returns its body.
 pub(crate) fn next_event(webhook: &TcpListener) -> String {
     let (mut socket, _) = eventually(|| webhook.accept().map_err(|error| error.to_string()));
-    let (mut reader, mut body) = (BufReader::new(&socket), String::new());
+    let mut reader = BufReader::new(&socket);
+    let mut body = String::new();
     let head = reader
         .by_ref()
         .lines()
@@ -526,7 +530,8 @@ pub(crate) fn next_event(webhook: &TcpListener) -> String {
 #[test]
 #[ignore = "slow: make test-all"]
 fn a_domain_without_memory_gets_no_session_until_its_queues_shrink() {
-    let (tenant, other) = (Tenant::new(""), "juliet@capulet.lit");
+    let tenant = Tenant::new("");
+    let other = "juliet@capulet.lit";
     tenant.0.add(other);
     tenant.set(json!({ "quota": { "memory_bytes_max": 150_000 } }));
     let binds = |jid| {

@@ -34,7 +34,8 @@ struct TlsCluster {
 
 impl TlsCluster {
     fn new() -> Self {
-        let (authority, folder) = (Authority::new(), tempfile::tempdir().unwrap());
+        let authority = Authority::new();
+        let folder = tempfile::tempdir().unwrap();
         write(folder.path(), "ca.pem", &authority.pem);
         authority.server(folder.path());
         Self {
@@ -93,7 +94,8 @@ fn handshake(node: &Api, port: Port, ssl: Ssl) -> SslStream<TcpStream> {
             ("<starttls xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>", "/>"),
         ] {
             tcp.write_all(request.as_bytes()).unwrap();
-            let (mut answer, mut byte) = (Vec::new(), [0]);
+            let mut answer = Vec::new();
+            let mut byte = [0];
             while !answer.ends_with(end.as_bytes()) {
                 tcp.read_exact(&mut byte).unwrap();
                 answer.extend(byte);
@@ -147,7 +149,8 @@ fn older_clients_bind_their_login_to_tls_1_2_with_the_default_of_scram() {
 #[ignore = "slow: make test-all"]
 fn a_ticket_of_a_killed_node_resumes_at_other_nodes_and_after_a_new_certificate() {
     let files = TlsCluster::new();
-    let (first, second) = (files.start(0), files.start(1));
+    let first = files.start(0);
+    let second = files.start(1);
     first.add_users();
     let sessions = [STARTTLS, DIRECT, HTTPS].map(|port| (port, session(&first, port, offer(None))));
     wait_until(|| resumes(&second, DIRECT, &sessions[1].1));

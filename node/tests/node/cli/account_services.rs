@@ -328,10 +328,8 @@ fn the_example_service_admits_customers_until_they_cancel() {
                 .success()
         );
     }
-    let (mut service, mut url) = (
-        Service(example(&scene, &["secret", "0"], "")),
-        String::new(),
-    );
+    let mut service = Service(example(&scene, &["secret", "0"], ""));
+    let mut url = String::new();
     BufReader::new(service.0.stdout.take().unwrap())
         .read_line(&mut url)
         .unwrap();

@@ -19,7 +19,8 @@ fn start(scene: &Scene) -> muster_cli::serve::Running {
 #[test]
 #[ignore = "slow: make test-all"]
 fn a_running_server_moves_to_a_machine_on_which_init_has_run() {
-    let (old, new) = (Scene::new(""), Scene::empty());
+    let old = Scene::new("");
+    let new = Scene::empty();
     let file = old.folder.path().join("backup");
     assert!(
         old.refuses(&["backup", text(&file)], "")
@@ -57,7 +58,8 @@ fn a_running_server_moves_to_a_machine_on_which_init_has_run() {
             .contains("Stop all nodes")
     );
     running.stop().unwrap();
-    let (cut, bytes) = (old.folder.path().join("cut"), std::fs::read(&file).unwrap());
+    let cut = old.folder.path().join("cut");
+    let bytes = std::fs::read(&file).unwrap();
     std::fs::write(&cut, &bytes[..bytes.len() - 1]).unwrap();
     assert!(
         new.refuses(&["restore", text(&cut)], "")
@@ -223,10 +225,8 @@ fn an_export_has_the_keys_of_the_chosen_domains() {
 #[ignore = "slow: make test-all"]
 fn a_directory_keeps_the_newest_backups_and_all_other_files() {
     let scene = Scene::new("");
-    let (directory, old) = (
-        scene.folder.path(),
-        ["2020-01-01T000000Z", "2021-01-01T000000Z", "mine"],
-    );
+    let directory = scene.folder.path();
+    let old = ["2020-01-01T000000Z", "2021-01-01T000000Z", "mine"];
     let old = old.map(|name| directory.join(format!("muster-{name}.backup")));
     old.iter()
         .for_each(|file| std::fs::write(file, "old").unwrap());

@@ -147,10 +147,8 @@ pub(super) fn scram(client: &mut Client, user: &str, inline: &str) -> String {
     }
     let challenge =
         String::from_utf8(STANDARD.decode(between(&answer, "'>", "<")).unwrap()).unwrap();
-    let (last, [key, _]) = (
-        format!("c=biws,r={}", between(&challenge, "r=", ",")),
-        scram_keys(),
-    );
+    let last = format!("c=biws,r={}", between(&challenge, "r=", ","));
+    let [key, _] = scram_keys();
     let signature = Hash::Sha256.hmac(
         &openssl::sha::sha256(&key),
         format!("{first},{challenge},{last}").as_bytes(),
@@ -352,7 +350,8 @@ fn logins_survive_one_server_and_sessions_survive_all() {
 fn clients_with_passwords_resume_and_nothing_else_while_no_server_answers() {
     let mut company = Company::start("scram = [\"SCRAM-SHA-256\"]");
     let (phone, answer) = company.plain("romeo", "rosaline", BIND);
-    let (romeo, juliet) = (resume(&answer), resume(&company.scram("juliet", BIND)));
+    let romeo = resume(&answer);
+    let juliet = resume(&company.scram("juliet", BIND));
     company.servers.clear();
     company.expect("romeo", "rosaline", "temporary-auth-failure");
     drop(phone);

@@ -305,10 +305,8 @@ fn health_reports_all_scheduled_work_that_the_store_rejects() {
 
     let check = |report: String| {
         let is_reported = |task: &str| {
-            let (warning, error) = (
-                format!("the task {task} keeps failing"),
-                format!("no {task}"),
-            );
+            let warning = format!("the task {task} keeps failing");
+            let error = format!("no {task}");
             report
                 .lines()
                 .any(|line| line.contains(&warning) && line.contains(&error))

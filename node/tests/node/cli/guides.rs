@@ -98,7 +98,8 @@ impl Machine {
         let Some((before, rest)) = script.split_once("sudo systemctl ") else {
             return self.shell(script);
         };
-        let (output, (action, after)) = (self.shell(before), rest.split_once('\n').unwrap());
+        let output = self.shell(before);
+        let (action, after) = rest.split_once('\n').unwrap();
         match action {
             "stop muster" | "disable --now muster" => {
                 self.node
@@ -275,7 +276,8 @@ fn connect_directory(machine: &mut Machine) -> Process {
         &users,
     )
     .unwrap();
-    let (server, section) = (slapd.start(0).unwrap(), "directory#Connect a directory");
+    let server = slapd.start(0).unwrap();
+    let section = "directory#Connect a directory";
     for (name, source) in [
         ("ldap.password", "muster.password"),
         ("ldap-ca.pem", "ca.pem"),

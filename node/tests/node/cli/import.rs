@@ -62,7 +62,8 @@ fn address(user: usize) -> String {
 
 /// An account with one contact, an archive and an offline message (XEP-0227).
 fn user_xml(user: usize, nickname: &str, messages: u64) -> String {
-    let (own, friend) = (address(user), address(user ^ 1));
+    let own = address(user);
+    let friend = address(user ^ 1);
     let message = |body: &str| {
         format!(
             "<message xmlns='jabber:client' from='{friend}/a' to='{own}' type='chat'><body>{body}</body></message>"

@@ -92,7 +92,8 @@ fn the_new_server_serves_its_link_and_keeps_files_apart_from_pages() {
     let running = start_node(scene.config());
     let status =
         |host, request: &str, kind, body| https(port, host, request, kind, body)[9..12].to_owned();
-    let (pages, files) = ("capulet.lit", "upload.capulet.lit");
+    let pages = "capulet.lit";
+    let files = "upload.capulet.lit";
     let set_password = |output: &str| {
         let token = output
             .split_once(&format!("https://{pages}:{port}/password/"))
@@ -145,10 +146,8 @@ fn the_new_server_serves_its_link_and_keeps_files_apart_from_pages() {
     }
 
     let day = muster_proto::upload::day(muster_actors::now());
-    let (id, directory) = (
-        "A".repeat(24),
-        scene.config().upload.directory.join(day.to_string()),
-    );
+    let id = "A".repeat(24);
+    let directory = scene.config().upload.directory.join(day.to_string());
     std::fs::create_dir(&directory).unwrap();
     std::fs::write(directory.join(format!("{id}-a.html")), "<script>").unwrap();
     let path = format!("/{day}/{id}/a.html");
@@ -186,7 +185,8 @@ fn the_new_server_serves_its_link_and_keeps_files_apart_from_pages() {
 #[ignore = "slow: make test-all"]
 fn a_conflict_or_an_error_leaves_the_directory_as_it_was() {
     let scene = Scene::empty();
-    let (directory, kept) = (scene.folder.path(), scene.file("turn.secret", "kept"));
+    let directory = scene.folder.path();
+    let kept = scene.file("turn.secret", "kept");
     for (arguments, words) in [
         ("--domain capulet.lit --turn", "turn.secret"),
         (

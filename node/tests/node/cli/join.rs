@@ -128,8 +128,10 @@ fn assert_refused(result: Result<String, String>, reason: &str) {
 #[test]
 #[ignore = "slow: make test-all"]
 fn a_join_token_ends_with_its_api_token() {
-    let (a, b) = (Scene::first_node(), Scene::empty());
-    let (_running, line) = (a.run(), "ci all 0123456789abcdef");
+    let a = Scene::first_node();
+    let b = Scene::empty();
+    let _running = a.run();
+    let line = "ci all 0123456789abcdef";
     a.file("tokens", line);
     let url = format!(
         "http://{}/api/v1/cluster/join-tokens",
@@ -156,7 +158,8 @@ fn a_join_token_ends_with_its_api_token() {
 #[test]
 #[ignore = "slow: make test-all"]
 fn a_token_works_once_and_no_refusal_uses_it_up() {
-    let (a, b) = (Scene::first_node(), Scene::empty());
+    let a = Scene::first_node();
+    let b = Scene::empty();
     let _running = a.run();
     let token = a.invite();
     assert_refused(
@@ -195,7 +198,8 @@ fn a_token_works_once_and_no_refusal_uses_it_up() {
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     }
     let is_limited = || {
-        let (mut tcp, mut answer) = (TcpStream::connect(a.link()).unwrap(), [0]);
+        let mut tcp = TcpStream::connect(a.link()).unwrap();
+        let mut answer = [0];
         tcp.write_all(muster_cluster::JOIN_PREAMBLE).unwrap();
         tcp.read(&mut answer).is_ok() && answer == *b"L"
     };
@@ -211,10 +215,8 @@ fn an_impostor_with_the_public_certificates_does_not_get_the_token() {
         a.invite()
     };
     wait_until(|| TcpListener::bind(a.link()).is_ok());
-    let (listener, forged) = (
-        TcpListener::bind(a.link()).unwrap(),
-        rcgen::generate_simple_self_signed(["a".into()]).unwrap(),
-    );
+    let listener = TcpListener::bind(a.link()).unwrap();
+    let forged = rcgen::generate_simple_self_signed(["a".into()]).unwrap();
     let mut acceptor = SslAcceptor::mozilla_modern_v5(SslMethod::tls()).unwrap();
     acceptor
         .set_certificate_file(a.file("forged", &forged.cert.pem()), SslFiletype::PEM)
@@ -250,7 +252,9 @@ fn an_impostor_with_the_public_certificates_does_not_get_the_token() {
 #[test]
 #[ignore = "slow: make test-all"]
 fn any_node_invites_and_rotates_and_a_node_that_was_down_rejoins() {
-    let (a, b, c) = (Scene::first_node(), Scene::empty(), Scene::empty());
+    let a = Scene::first_node();
+    let b = Scene::empty();
+    let c = Scene::empty();
     let first = a.run();
     let before = secrets(&first);
     b.join_as(&a.invite(), "b").unwrap();
@@ -258,7 +262,8 @@ fn any_node_invites_and_rotates_and_a_node_that_was_down_rejoins() {
     first.stop().unwrap();
     c.join_as(&b.invite(), "c").unwrap();
     let third = c.run();
-    let (unused, old) = (c.invite(), a.credential("node.pem"));
+    let unused = c.invite();
+    let old = a.credential("node.pem");
     assert!(b.accepts(&old));
 
     assert!(
@@ -312,7 +317,8 @@ fn any_node_invites_and_rotates_and_a_node_that_was_down_rejoins() {
 #[test]
 #[ignore = "slow: make test-all"]
 fn all_nodes_follow_the_settings_and_no_file_reverts_them() {
-    let (a, b) = (Scene::first_node(), Scene::empty());
+    let a = Scene::first_node();
+    let b = Scene::empty();
     let first = a.run();
     b.join_as(&a.invite(), "b").unwrap();
     assert!(b.config().components.is_empty());

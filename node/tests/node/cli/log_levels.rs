@@ -102,10 +102,8 @@ fn exports_and_an_administrators_reads_by_xmpp_are_audited() {
         &pubsub(muster_proto::ns::PUBSUB_OWNER, owner),
     );
     let log = says("audit list --search content --json");
-    let (membership, ownership) = (
-        "affiliation member for nurse@capulet.lit",
-        "set affiliations of node n",
-    );
+    let membership = "affiliation member for nurse@capulet.lit";
+    let ownership = "set affiliations of node n";
     for entry in [
         "archive export",
         "export",
@@ -150,7 +148,9 @@ fn each_outage_gives_one_warning_and_one_line_at_its_end() {
         &romeo,
     )
     .unwrap();
-    let (mut ldap, url, xmpp) = (slapd.start(0).unwrap(), start_webhook(), free_address());
+    let mut ldap = slapd.start(0).unwrap();
+    let url = start_webhook();
+    let xmpp = free_address();
     let secret = a.file("secret", &"A".repeat(32));
     make_private(&secret);
     for scene in [&a, &b] {

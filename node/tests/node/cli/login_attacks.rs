@@ -69,7 +69,8 @@ struct Server {
 
 impl Server {
     fn start() -> Self {
-        let (url, xmpp) = (start_service(), free_address());
+        let url = start_service();
+        let xmpp = free_address();
         let scene = Scene::new(&format!(
             r#"serves = ["chat", "health"]
             [[listener]]
@@ -277,11 +278,9 @@ fn the_most_verbose_log_has_no_secret() {
     let answer = scram(&mut server.connect(), "juliet", &request_token());
     let api_token =
         std::fs::read_to_string(server.scene.folder.path().join("data/admin-token")).unwrap();
-    let (log, keys, plain) = (
-        server.log(),
-        stored_keys(),
-        STANDARD.encode("\0nurse\0wormwood"),
-    );
+    let log = server.log();
+    let keys = stored_keys();
+    let plain = STANDARD.encode("\0nurse\0wormwood");
     let generated = [
         &jwt,
         between(&answer, " token='", "'"),

@@ -101,10 +101,8 @@ fn the_sidebar_the_links_and_the_search_lead_to_the_documents() {
         .map(|page| get(&format!("/manual/{}", page.name)))
         .collect();
     assert_eq!(served.len(), pages.len(), "two pages have one name");
-    let (search, attack) = (
-        "/manual?q=drain_seconds_max",
-        "/manual?q=%22%3E%3Cscript%3E",
-    );
+    let search = "/manual?q=drain_seconds_max";
+    let attack = "/manual?q=%22%3E%3Cscript%3E";
     served.extend(["/manual", search, attack].map(get));
     let mut faults = failed_searches(|path| get(path).1);
     let unanswered = unanswered_questions(|path| get(path).1);

@@ -135,7 +135,8 @@ fn a_node_on_a_restored_store_names_the_command_that_repairs_it() {
 fn a_cluster_refuses_a_stand_alone_node_and_removes_a_stopped_member() {
     let [a, b] = members(["node-a", "node-b"]);
     let b = b.on_store_of(&a);
-    let (_stays, leaves) = (a.run(), b.run());
+    let _stays = a.run();
+    let leaves = b.run();
     Scene::new("")
         .on_store_of(&a)
         .is_refused("no link and gossip listeners");

@@ -117,7 +117,8 @@ fn text(path: &Path) -> &str {
 #[test]
 #[ignore = "slow: make test-all"]
 fn the_check_fails_like_the_start() {
-    let (port, store) = (Scene::new(""), Scene::new(""));
+    let port = Scene::new("");
+    let store = Scene::new("");
     let _other_program = std::net::TcpListener::bind(port.config().listeners[0].address).unwrap();
     store.file("db", &"not a database\n".repeat(100));
     let listener =
@@ -135,7 +136,8 @@ fn the_check_fails_like_the_start() {
         .chain(wrong.iter().map(|more| Scene::new(more)))
     {
         scene.muster(&["user", "list"], "");
-        let (check, start) = (scene.refuses(&["check"], ""), scene.refuses(&["serve"], ""));
+        let check = scene.refuses(&["check"], "");
+        let start = scene.refuses(&["serve"], "");
         assert_eq!(check.0, start.0, "{}", start.1);
     }
 
@@ -330,7 +332,8 @@ fn a_command_of_root_does_not_follow_links_of_the_service_user() {
         return;
     }
     let scene = Scene::new("");
-    let (folder, data) = (scene.folder.path(), scene.folder.path().join("data"));
+    let folder = scene.folder.path();
+    let data = scene.folder.path().join("data");
     std::fs::set_permissions(folder, PermissionsExt::from_mode(0o755)).unwrap();
     std::fs::create_dir(&data).unwrap();
     chown(&data, Some(65_534), Some(65_534)).unwrap();

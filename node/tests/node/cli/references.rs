@@ -116,7 +116,8 @@ fn every_operation_has_a_command() {
 
 #[test]
 fn every_command_has_help_and_an_example_that_parses() {
-    let (mut faults, mut parser) = (Vec::new(), muster_cli::parser());
+    let mut faults = Vec::new();
+    let mut parser = muster_cli::parser();
     for (name, command) in commands() {
         let examples = help_lines(&command, "  ");
         if command.get_about().is_none()
@@ -331,7 +332,9 @@ Each error has the type [`Refusal`](#refusal). A `?` marks an optional member. `
 
 #[test]
 fn the_reference_of_the_api_is_current() {
-    let (document, commands, mut page) = (openapi(), commands(), API_INTRODUCTION.to_owned());
+    let document = openapi();
+    let commands = commands();
+    let mut page = API_INTRODUCTION.to_owned();
     for (call, operation) in operations(&document) {
         let heading = format!("\n## Path /{}\n", call.split('/').nth(1).unwrap());
         page.extend((!page.contains(&heading)).then_some(heading));

@@ -547,10 +547,8 @@ fn no_revoked_credential_returns_and_no_protection_is_dropped() {
         *it == ([true; 3], true, true)
     });
     let bind = |account, subject: Option<&str>| {
-        let (external, subject) = (
-            Some(External::new(Source::Ldap, account)),
-            subject.map(str::to_owned),
-        );
+        let external = Some(External::new(Source::Ldap, account));
+        let subject = subject.map(str::to_owned);
         server.write(CREDENTIALS.put(
             account,
             &Credentials {

@@ -97,7 +97,8 @@ fn backup_run(days_ago: u64, error: Option<&str>) -> Value {
 fn each_node_reports_a_failed_backup_also_after_the_death_of_the_node_that_ran_it() {
     let [a, b] = members(["node-a", "node-b"]);
     let b = b.on_store_of(&a);
-    let (_first, mut second) = (a.start_process(), b.start_process());
+    let _first = a.start_process();
+    let mut second = b.start_process();
     let file = b.folder.path().join("backup");
     poll_until(
         "the cluster is healthy",
@@ -304,7 +305,8 @@ fn an_unusable_certificate_or_secret_is_a_failure_of_the_reload() {
         "[auth]\nsecret_file = 'secret'\n[tls]\ncertificate = 'crt'\nkey = 'key'\nreload_seconds = 1\n",
     );
     let issued = rcgen::generate_simple_self_signed(["capulet.lit".to_owned()]).unwrap();
-    let (certificate, secret) = (issued.cert.pem(), "s".repeat(32));
+    let certificate = issued.cert.pem();
+    let secret = "s".repeat(32);
     scene.file("crt", &certificate);
     make_private(scene.file("key", &issued.signing_key.serialize_pem()));
     make_private(scene.file("secret", &secret));

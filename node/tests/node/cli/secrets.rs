@@ -53,8 +53,10 @@ impl Scene {
 #[test]
 #[ignore = "slow: make test-all"]
 fn sealed_records_and_an_older_backup_outlast_the_server_secret() {
-    let (scene, other) = (Scene::with_secret(""), Scene::with_secret(""));
-    let (running, backup) = (scene.run(), scene.file("backup", ""));
+    let scene = Scene::with_secret("");
+    let other = Scene::with_secret("");
+    let running = scene.run();
+    let backup = scene.file("backup", "");
     scene.add_sealed_domain();
     scene.says(
         &["config", "set", "component.irc.capulet.lit.secret=mandrake"],
@@ -99,10 +101,8 @@ fn a_node_follows_the_files_of_its_secrets() {
     scene.secret("shared", OLD);
     let running = scene.run();
     let options = (*running.system().unwrap().options()).clone();
-    let (login_key, bucket) = (
-        options.sasl_secret.current(),
-        options.upload.unwrap().bucket.clone().unwrap(),
-    );
+    let login_key = options.sasl_secret.current();
+    let bucket = options.upload.unwrap().bucket.clone().unwrap();
     scene.add_sealed_domain();
 
     ["secret", "shared", "data/admin-token"]
@@ -144,7 +144,8 @@ fn the_primary_site_rotates_the_secrets_of_all_sites() {
     let [a, b] = addresses
         .each_ref()
         .map(|it| Scene::with_secret(&format!("[sites]\nlisten = \"{it}\"\n")));
-    let (first, second) = (a.run(), b.run());
+    let first = a.run();
+    let second = b.run();
     // A command fails until the link is up.
     let succeeds =
         |scene: &Scene, words: &[&str]| wait_until(|| scene.muster(words, "").status.success());

@@ -134,7 +134,8 @@ impl Bundle {
             .entries()
             .unwrap()
         {
-            let (mut entry, mut content) = (entry.unwrap(), String::new());
+            let mut entry = entry.unwrap();
+            let mut content = String::new();
             entry.read_to_string(&mut content).unwrap();
             files.insert(
                 text(

@@ -120,7 +120,8 @@ fn unfinished_bodies_of_one_address_hold_only_its_share_of_the_memory() {
     );
     let (sender, statuses) = std::sync::mpsc::channel();
     for _ in 0..60 {
-        let (mut stream, sender) = (dial(clear), sender.clone());
+        let mut stream = dial(clear);
+        let sender = sender.clone();
         stream.write_all(request.as_bytes()).unwrap();
         std::thread::spawn(move || {
             let mut status = [0; 12];

@@ -289,7 +289,8 @@ impl BoshClient {
 
     /// Sends a request, and polls until the answers contain the expected text.
     fn exchange(&mut self, mut request: &str, expected: &str) -> String {
-        let (mut answers, last) = (String::new(), self.rid + 4);
+        let mut answers = String::new();
+        let last = self.rid + 4;
         while !answers.contains(expected) {
             assert!(
                 self.rid < last,
@@ -330,7 +331,8 @@ fn bosh_loses_nothing_when_a_held_request_is_closed() {
         held.read_to_string(&mut answer).unwrap();
         assert_eq!(answer, "");
         // The error comes after the receiver's session has handled the message.
-        let (to, account) = (&client.jid, client.jid.split('/').next().unwrap());
+        let to = &client.jid;
+        let account = client.jid.split('/').next().unwrap();
         let message =
             format!("<message xmlns='jabber:client' to='{to}'><body>meanwhile</body></message>");
         let fence = format!(

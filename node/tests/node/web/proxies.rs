@@ -216,7 +216,8 @@ fn tls_on_a_listener_for_files_waits_in_the_admission_queue() {
     let folder = tempfile::tempdir().unwrap();
     let listener = "proxies = [\"127.0.0.1\"]\nproxy_protocol = true\ntls = \"direct\"\nconnections_max = 9999";
     let running = node_with(folder.path(), &[("upload", listener)]);
-    let (system, mut stalled) = (running.system().unwrap(), Vec::new());
+    let system = running.system().unwrap();
+    let mut stalled = Vec::new();
     muster_kit::wait_until(|| {
         for host in 0..100 {
             stalled.push(proxied(

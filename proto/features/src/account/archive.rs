@@ -307,7 +307,8 @@ fn set_preferences(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaE
             .map(|jid| Ok(Jid::new(&jid)?))
             .collect()
     };
-    let (always, never) = (list("always")?, list("never")?);
+    let always = list("always")?;
+    let never = list("never")?;
     if always.len().max(never.len()) > LISTED_MAX {
         let text = format!("A list may have {LISTED_MAX} addresses.");
         return Err(StanzaError::from(Condition::PolicyViolation).text(text));

@@ -137,10 +137,8 @@ fn add_hash(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         Some(_) if stanza.facts.contains(Facts::MUC) => Reader::Anybody,
         Some(to) => Reader::of(cx, to),
     };
-    let (sent, hash) = (
-        hash_in(stanza),
-        visible_to(cx, &reader).map(|avatar| avatar.id),
-    );
+    let sent = hash_in(stanza);
+    let hash = visible_to(cx, &reader).map(|avatar| avatar.id);
     if sent != hash && sent.as_deref() != Some("") {
         set_hash(stanza, hash.as_deref());
     }

@@ -294,7 +294,9 @@ fn replace(
         config,
         ..Edit::default()
     };
-    let (ids, mut wanted, mut bytes) = (rooms(cx).collect::<BTreeMap<_, _>>(), BTreeSet::new(), 0);
+    let ids = rooms(cx).collect::<BTreeMap<_, _>>();
+    let mut wanted = BTreeSet::new();
+    let mut bytes = 0;
     for (room, bookmark) in storage
         .children()
         .filter_map(|child| Some((room_of(child)?, child)))
@@ -671,7 +673,8 @@ mod tests {
             .contains("<bad-request")
         );
 
-        let (node, extensions) = (ns::BOOKMARKS, "y".repeat(150_000));
+        let node = ns::BOOKMARKS;
+        let extensions = "y".repeat(150_000);
         for id in ["a@b", "c@d"] {
             let item = format!(
                 "<item id='{id}'><conference xmlns='{node}'><extensions>{extensions}</extensions></conference></item>"

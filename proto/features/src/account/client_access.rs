@@ -161,14 +161,12 @@ fn revoke(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
         cx.step.refuse(iq, password_reset_required());
     }
     let credential = device_passwords::credential(iq.from.as_ref());
-    let (iq, operation) = (
-        iq.clone(),
-        Operation::RevokeDevice {
-            client: id.to_owned(),
-            device,
-            credential,
-        },
-    );
+    let iq = iq.clone();
+    let operation = Operation::RevokeDevice {
+        client: id.to_owned(),
+        device,
+        credential,
+    };
     cx.step
         .operate(address, operation, move |_, outcome, step| match outcome {
             Ok(()) if is_requester => {}

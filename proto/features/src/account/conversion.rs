@@ -170,7 +170,8 @@ where
     S: Fn(&Cx<'_, '_>) -> Vec<ItemName> + Send + 'static,
     F: FnOnce(&mut Cx<'_, '_>, Result<Snapshot, StanzaError>) + Send + 'static,
 {
-    let (before, account) = (revision(cx.session, source), cx.session.address.clone());
+    let before = revision(cx.session, source);
+    let account = cx.session.address.clone();
     let field = |item: ItemName| (content_field(item.0, &item.1), item);
     let mut items: BTreeMap<_, _> = select(cx).into_iter().map(field).collect();
     let contents = Arc::new(OnceLock::new());

@@ -58,10 +58,8 @@ mod tests {
     #[test]
     fn delay_stamps_in_the_name_of_other_local_addresses_are_removed() {
         let mut world = crate::testing::new_world();
-        let (romeo, juliet) = (
-            world.enter("romeo@montague.lit/orchard"),
-            world.enter("juliet@capulet.lit/balcony"),
-        );
+        let romeo = world.enter("romeo@montague.lit/orchard");
+        let juliet = world.enter("juliet@capulet.lit/balcony");
         for (from, passes) in [
             ("romeo@montague.lit/orchard", true),
             ("romeo@montague.lit", true),

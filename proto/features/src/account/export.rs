@@ -56,10 +56,8 @@ pub fn contents(mut stored: Stored, receiver: Receiver, now: Timestamp) -> Vec<u
 /// The block list as the default privacy list (XEP-0227 §4.8, XEP-0191 §5).
 fn privacy_list(stored: &Stored) -> Option<Element> {
     // A command without a node has not registered the type of this state.
-    let (table, json) = (
-        FEATURES.with(Codec::<Vec<String>>::JSON),
-        stored.states.json(Blocked::NAME)?,
-    );
+    let table = FEATURES.with(Codec::<Vec<String>>::JSON);
+    let json = stored.states.json(Blocked::NAME)?;
     let blocked = table
         .decode_value(stored.account.as_str(), &Blocked::NAME, json.into())
         .ok()?;

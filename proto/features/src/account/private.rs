@@ -74,7 +74,8 @@ fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
             el("query", ns::PRIVATE).child(storage)
         }));
     }
-    let (wanted, iq) = (wanted.clone(), iq.clone());
+    let wanted = wanted.clone();
+    let iq = iq.clone();
     let query = PRIVATE.get(&cx.session.address, &field(&wanted));
     cx.step.query(query, move |_, reply, step| match reply {
         Ok(stored) => {
@@ -107,7 +108,9 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let writes = children
         .iter()
         .map(|child| PRIVATE.set(&cx.session.address, &field(child), child));
-    let (writes, first, iq) = (writes.collect::<Vec<_>>(), field(children[0]), iq.clone());
+    let writes = writes.collect::<Vec<_>>();
+    let first = field(children[0]);
+    let iq = iq.clone();
     let before = *written(cx.session);
     cx.step.query(
         PRIVATE.count(&cx.session.address),

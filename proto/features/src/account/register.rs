@@ -103,7 +103,8 @@ fn change_password(cx: &mut Cx<'_, '_>, iq: &Stanza, query: &Element) -> Result<
         &password,
         domain.map_or(0, |domain| domain.password_chars_min),
     )?;
-    let (iq, by) = (without_content(iq), cx.sid);
+    let iq = without_content(iq);
+    let by = cx.sid;
     cx.step
         .derive_keys(password, move |session, credentials, step| {
             if by.is_some_and(|sid| session.resource(sid).is_none()) {

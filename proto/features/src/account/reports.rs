@@ -305,10 +305,8 @@ fn store<M: Responder>(
     } else {
         "server"
     };
-    let (domain, id) = (
-        sender.address().domain().to_string(),
-        format!("{:016x}-{id}-{origin}", !step.date.0),
-    );
+    let domain = sender.address().domain().to_string();
+    let id = format!("{:016x}-{id}-{origin}", !step.date.0);
     let stored = Report {
         at: step.date,
         reporter: reporter.to_string(),

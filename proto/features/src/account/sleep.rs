@@ -112,7 +112,8 @@ impl Sleeper {
         let registration = push::registration_of(session, client).filter(|_| !session.anonymous)?;
         let occupancies = client.features.get::<Occupancies>()?.occupied_by(client);
         occupancies.rooms().next()?;
-        let (jid, until) = (client.jid.clone(), Timestamp(date.0 + SLEEP_MILLIS_MAX));
+        let jid = client.jid.clone();
+        let until = Timestamp(date.0 + SLEEP_MILLIS_MAX);
         Some(Self {
             sid: client.sid,
             jid,
@@ -338,7 +339,8 @@ pub(super) fn rooms(session: &Session) -> impl Iterator<Item = &BareJid> {
 fn reconcile(cx: &mut Cx<'_, '_>) {
     for sid in select(cx.session, |_| true) {
         leave_unwanted(cx, sid);
-        let (session, now) = (&*cx.session, cx.step.now);
+        let session = &*cx.session;
+        let now = cx.step.now;
         let Some(sleeper) = find(session, sid) else {
             continue;
         };
@@ -495,7 +497,8 @@ fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     let Some(client) = sender.and_then(|sid| session.resource(sid)) else {
         return;
     };
-    let (client_sid, jid) = (client.sid, client.jid.clone());
+    let client_sid = client.sid;
+    let jid = client.jid.clone();
     for sid in select(session, |sleeper| sleeper.is_device(session, client)) {
         let Some(to) = &stanza.to else {
             if stanza.kind == Kind::Presence(PresenceType::Unavailable) {

@@ -251,23 +251,20 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
         return Err(Condition::Forbidden.into());
     }
     let vcard = iq.child("vCard", ns::VCARD).ok_or(Condition::BadRequest)?;
-    let (picture, mut text) = (
-        vcard.children().find_map(Picture::of),
-        without_picture(&vcard),
-    );
+    let picture = vcard.children().find_map(Picture::of);
+    let mut text = without_picture(&vcard);
     // A client must be able to save the avatar that the server has put into its vCard.
     let is_known = picture
         .as_ref()
         .is_some_and(|picture| picture.is_current(cx));
-    let (bytes, max) = (
-        to_xml(if is_known { &text } else { &vcard }).len(),
-        cx.step.options.limits.vcard_bytes_max,
-    );
+    let bytes = to_xml(if is_known { &text } else { &vcard }).len();
+    let max = cx.step.options.limits.vcard_bytes_max;
     if bytes > max {
         let text = format!("A vCard may have {max} bytes, this one has {bytes}.");
         return Err(StanzaError::from(Condition::PolicyViolation).text(text));
     }
-    let (iq, is_empty) = (iq.clone(), !has_text(&vcard));
+    let iq = iq.clone();
+    let is_empty = !has_text(&vcard);
     conversion::read(cx, SOURCE, text_items, move |cx, snapshot| {
         let snapshot = match snapshot {
             Ok(snapshot) => snapshot,
@@ -306,11 +303,10 @@ fn take_nickname(
     if !node(cx.session, ns::NICK).is_some_and(|node| node.config.persist) {
         return (None, None);
     }
-    let (profile, published) = (
-        profile(cx, snapshot).unwrap_or_else(empty),
-        nickname(cx, snapshot),
-    );
-    let (written, in_profile) = (nickname_in(vcard), nickname_in(&profile));
+    let profile = profile(cx, snapshot).unwrap_or_else(empty);
+    let published = nickname(cx, snapshot);
+    let written = nickname_in(vcard);
+    let in_profile = nickname_in(&profile);
     let shown = published.as_ref().unwrap_or(&in_profile);
     if !written.is_empty() && (in_profile.is_empty() || in_profile != *shown) {
         let before = profile

@@ -216,7 +216,8 @@ pub fn list(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer
     let asked = query
         .as_ref()
         .and_then(|query| query.get_child("set", ns::RSM));
-    let (page, is_paged) = (Page::parse(asked)?, asked.is_some());
+    let page = Page::parse(asked)?;
+    let is_paged = asked.is_some();
     Ok(answer(
         cx,
         iq,
@@ -407,7 +408,8 @@ mod tests {
     fn a_list_of_long_names_comes_in_pages() {
         let mut world = rooms(300, &"n".repeat(4_000));
         let items = |set: &str| format!("<query xmlns='{}'>{set}</query>", ns::DISCO_ITEMS);
-        let (mut after, mut found) = (String::new(), 0);
+        let mut after = String::new();
+        let mut found = 0;
         while found < 300 {
             let heard = asks(&mut world, &items(&after));
             let count = heard.matches("<item ").count();
@@ -494,7 +496,8 @@ mod tests {
         );
         let between =
             |text: &str, start, end| Some(text.split_once(start)?.1.split_once(end)?.0.to_owned());
-        let (mut found, mut after) = (vec![], Some(String::new()));
+        let mut found = vec![];
+        let mut after = Some(String::new());
         while let Some(last) = after {
             let set = format!(
                 "<set xmlns='{}'><max>2</max><after>{last}</after></set>",

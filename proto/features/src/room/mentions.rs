@@ -89,7 +89,8 @@ fn copy_to_members(
     ) {
         return;
     }
-    let (sender, mut members) = (room.author_of(message), room.notified_members(step));
+    let sender = room.author_of(message);
+    let mut members = room.notified_members(step);
     if let Some(sender) = sender {
         if members.remove(&sender.user) {
             let mark = el("member", ns::CONVERSATIONS).with("silent", "true");

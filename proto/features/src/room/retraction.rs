@@ -299,7 +299,8 @@ impl Search {
     /// Writes the tombstones of the original, if it was found, and of the
     /// corrections that lead to it.
     fn finish(self, original: Option<(u64, Stanza)>, cx: &mut Cx<'_, '_>) {
-        let (mut names, mut tombstones) = (BTreeSet::from([self.id]), Vec::from_iter(original));
+        let mut names = BTreeSet::from([self.id]);
+        let mut tombstones = Vec::from_iter(original);
         for (id, corrected, tombstone) in self.corrections.into_iter().rev() {
             if names.contains(&corrected) {
                 names.extend(tombstone.id.as_deref().map(str::to_owned));

@@ -281,7 +281,8 @@ fn notify_watchers(room: &mut Room, step: &mut Step<'_, Room>) {
     let Some(watchers) = room.features.get::<Watchers>() else {
         return;
     };
-    let (mut told, mut gone) = (vec![], vec![]);
+    let mut told = vec![];
+    let mut gone = vec![];
     for (user, watcher) in &watchers.0 {
         let waiting = watcher.clients.iter().filter(|client| !client.told);
         let jids = waiting.filter_map(|client| user.with_resource_str(&client.resource).ok());

@@ -272,10 +272,8 @@ mod tests {
     fn an_owner_gives_a_persistent_room_a_picture() {
         let mut world = crate::testing::new_world();
         world.options.rooms.persistent = true;
-        let (juliet, romeo) = (
-            world.enter("juliet@capulet.lit/balcony"),
-            world.enter("romeo@montague.lit/orchard"),
-        );
+        let juliet = world.enter("juliet@capulet.lit/balcony");
+        let romeo = world.enter("romeo@montague.lit/orchard");
         let room = "hall@conference.capulet.lit";
         for (client, nick) in [(juliet, "J"), (romeo, "R")] {
             world.says(

@@ -134,7 +134,9 @@ fn host_items(
             let options = cx.step.options;
             let domain = options.domain(name);
             let services = domain.iter().flat_map(|domain| {
-                let (rooms, pubsub, upload) = (&domain.conference, &domain.pubsub, &domain.upload);
+                let rooms = &domain.conference;
+                let pubsub = &domain.pubsub;
+                let upload = &domain.upload;
                 [
                     (rooms.as_str(), "Rooms"),
                     (pubsub, "Publish-subscribe"),
@@ -207,7 +209,8 @@ fn account_items(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Element {
     match node {
         _ if !is_trusted_sender(cx, iq) => items(node, []),
         Some(ns::COMMANDS) => {
-            let (address, commands) = (cx.session.address.as_str(), adhoc::commands_for(cx, iq));
+            let address = cx.session.address.as_str();
+            let commands = adhoc::commands_for(cx, iq);
             items(
                 node,
                 commands.map(|command| (address, Some(command.node), Some(command.name))),

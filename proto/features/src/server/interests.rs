@@ -232,10 +232,8 @@ fn resolve_caps(cx: &mut Cx<'_, '_>, sid: SessionId, caps: Caps) {
     if id_of(client) == Some(&caps.id) && wanted_nodes(cx.session, client).is_some() {
         return;
     }
-    let (before, to) = (
-        effective_nodes(cx.session, client).to_vec(),
-        client.jid.clone().into(),
-    );
+    let before = effective_nodes(cx.session, client).to_vec();
+    let to = client.jid.clone().into();
     cx.change_client::<CapsId>(sid, &caps.id);
     if cached(cx.session, &caps.id).is_some() {
         return on_resolved(cx, sid, &OwnInterests::default(), &before);
@@ -370,10 +368,8 @@ fn own_last_items(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
     let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else {
         return;
     };
-    let (jid, nodes) = (
-        client.jid.clone(),
-        effective_nodes(cx.session, client).to_vec(),
-    );
+    let jid = client.jid.clone();
+    let nodes = effective_nodes(cx.session, client).to_vec();
     last::to_client(cx, &jid, &nodes, SendLast::OnPresence);
 }
 

@@ -208,7 +208,8 @@ fn for_component(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, Sta
         UploadUsage::NAME,
         component.ok_or_else(forbidden)?.name
     );
-    let (table, iq) = (FEATURES.with(Codec::<UploadUsage>::JSON), iq.clone());
+    let table = FEATURES.with(Codec::<UploadUsage>::JSON);
+    let iq = iq.clone();
     cx.step.query(
         table.get(&cx.session.address, &field),
         move |host, reply, step| {

@@ -93,7 +93,8 @@ impl Entry {
                 .map(|found| found.text().trim().chars().take(CHARS_MAX).collect())
                 .unwrap_or_default()
         };
-        let (mut first, mut last) = (text(&["N", "GIVEN"]), text(&["N", "FAMILY"]));
+        let mut first = text(&["N", "GIVEN"]);
+        let mut last = text(&["N", "FAMILY"]);
         if first.is_empty() && last.is_empty() {
             first = text(&["FN"]);
             if let Some((given, family)) = first
@@ -177,12 +178,14 @@ fn handle_search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaErr
         .try_for_each(|(_, text)| search_words(text).map(drop))?;
     // Users without a vCard are found by their user names.
     let prefix = text("nick").filter(|_| wanted.len() == 1);
-    let (iq, has_form) = (iq.clone(), form.is_some());
+    let iq = iq.clone();
+    let has_form = form.is_some();
     let words = wanted
         .iter()
         .map(|(name, text)| ((*name).to_owned(), text.clone()))
         .collect();
-    let (owner, filter) = (domain.name.clone(), Filter::Users(words));
+    let owner = domain.name.clone();
+    let filter = Filter::Users(words);
     let read = lists::Search {
         owner,
         filter,
@@ -210,14 +213,12 @@ fn handle_search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaErr
                 if is_cut && candidates.len() == 0 {
                     return step.refuse(&iq, Condition::NotAcceptable.text(TOO_FREQUENT));
                 }
-                let (checks, found) = (
-                    if step.options.sites.is_enabled() {
-                        CHECKS_AT_ONCE
-                    } else {
-                        1
-                    },
-                    vec![],
-                );
+                let checks = if step.options.sites.is_enabled() {
+                    CHECKS_AT_ONCE
+                } else {
+                    1
+                };
+                let found = vec![];
                 let search = Search {
                     iq,
                     has_form,

@@ -41,8 +41,10 @@ fn race<T>(
     first: impl Future<Output = T>,
     second: impl Future<Output = T>,
 ) -> [T; 2] {
-    let (mut first, mut second, mut results, mut step) =
-        (pin!(first), pin!(second), [None, None], 0);
+    let mut first = pin!(first);
+    let mut second = pin!(second);
+    let mut results = [None, None];
+    let mut step = 0;
     finish(poll_fn(|cx| {
         if results[0].is_none()
             && let Poll::Ready(result) = first.as_mut().poll(cx)
@@ -130,7 +132,8 @@ fn traces(world: &World, text: &str) -> Vec<String> {
 fn one_of_two_simultaneous_creations_succeeds() {
     for delay in 0..12 {
         let mut world = crate::testing::new_world();
-        let (host, juliet) = (world.host(), jid(JULIET));
+        let host = world.host();
+        let juliet = jid(JULIET);
         let create = |password| Operation::Create(keys(password)).run(&host, &juliet);
         assert_eq!(
             race(delay, create("one"), create("two")),
@@ -143,7 +146,8 @@ fn one_of_two_simultaneous_creations_succeeds() {
 #[test]
 fn a_creation_that_a_new_password_follows_at_once_is_not_refused() {
     let mut world = crate::testing::new_world();
-    let (host, juliet) = (world.host(), jid(JULIET));
+    let host = world.host();
+    let juliet = jid(JULIET);
     let mut creation = pin!(Operation::Create(keys("one")).run(&host, &juliet));
     while finish(host.exists(&juliet)).unwrap().is_none() {
         assert!(
@@ -197,7 +201,8 @@ fn an_invited_user_joins_the_groups_that_grant_no_role() {
         .store
         .write(&invitation.creation_writes(&token))
         .unwrap();
-    let (host, sales) = (world.host(), GroupId::new("capulet.lit", "sales"));
+    let host = world.host();
+    let sales = GroupId::new("capulet.lit", "sales");
     let joined = async {
         let root = Group {
             role: Some(Role::ClusterAdmin),
@@ -223,7 +228,8 @@ fn a_new_password_restores_no_removed_or_disabled_account() {
         for operation in [Operation::Remove, Operation::Disable(None)] {
             let mut world = crate::testing::new_world();
             world.account(JULIET);
-            let (host, juliet) = (world.host(), jid(JULIET));
+            let host = world.host();
+            let juliet = jid(JULIET);
             let change = Operation::reset_password(keys("new")).run(&host, &juliet);
             assert_eq!(
                 race(delay, operation.run(&host, &juliet), change)[0],
@@ -403,10 +409,8 @@ fn world_with_rights() -> World {
     world.options.domains.update("capulet.lit", |domain| {
         domain.upload = "upload.capulet.lit".into()
     });
-    let (juliet, romeo) = (
-        device(&mut world, "phone"),
-        world.enter(&format!("{ROMEO}/orchard")),
-    );
+    let juliet = device(&mut world, "phone");
+    let romeo = world.enter(&format!("{ROMEO}/orchard"));
     let slot = format!(
         "<request xmlns='{}' filename='a b.jpg' size='1'/>",
         ns::HTTP_UPLOAD
@@ -473,7 +477,8 @@ fn world_with_rights() -> World {
             &command(&format!("urn:xmpp:hats:commands:{step}"), &hat),
         );
     }
-    let (settings, admins) = (SETTINGS.key("capulet.lit"), format!("[\"{JULIET}\"]"));
+    let settings = SETTINGS.key("capulet.lit");
+    let admins = format!("[\"{JULIET}\"]");
     world
         .options
         .runtime_settings
@@ -553,7 +558,8 @@ fn the_name_is_blocked_until_all_holders_have_confirmed() {
 fn an_interrupted_removal_is_completed() {
     for steps in (9..48).step_by(4) {
         let mut world = world_with_rights();
-        let (host, juliet) = (world.host(), jid(JULIET));
+        let host = world.host();
+        let juliet = jid(JULIET);
         let mut removal = Box::pin(Operation::Remove.run(&host, &juliet));
         for _ in 0..steps {
             assert!(

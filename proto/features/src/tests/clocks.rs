@@ -37,10 +37,8 @@ fn query(archive: &str, form: &str) -> String {
 fn a_step_changes_neither_rate_limits_nor_the_time_to_resume() {
     for seconds in [-300, -DAY, DAY] {
         let mut world = new_world();
-        let (romeo, juliet) = (
-            world.enter("romeo@montague.lit/a"),
-            world.enter("juliet@capulet.lit/a"),
-        );
+        let romeo = world.enter("romeo@montague.lit/a");
+        let juliet = world.enter("juliet@capulet.lit/a");
         world.enables(juliet, true, None);
         world.leaves(juliet);
         world.says(romeo, &message(JULIET, "one"));
@@ -60,7 +58,8 @@ fn a_step_changes_neither_rate_limits_nor_the_time_to_resume() {
 #[test]
 fn messages_after_a_correction_keep_their_order_and_have_the_right_date() {
     let mut world = new_world();
-    let (juliet, date) = (world.enter("juliet@capulet.lit/a"), stamp(world.now));
+    let juliet = world.enter("juliet@capulet.lit/a");
+    let date = stamp(world.now);
     let join = format!(
         "<presence to='{ROOM}/Juliet'><x xmlns='{}'/></presence>",
         ns::MUC
@@ -140,10 +139,8 @@ fn the_lock_of_a_dead_holder_lasts_one_minute_on_any_clock() {
     for seconds in [-DAY, DAY] {
         let mut world = new_world();
         {
-            let (host, mut cx) = (
-                world.host(),
-                std::task::Context::from_waker(std::task::Waker::noop()),
-            );
+            let host = world.host();
+            let mut cx = std::task::Context::from_waker(std::task::Waker::noop());
             let mut holder = Box::pin(with_lock(&host, "name", async |_| {
                 std::future::pending::<()>().await
             }));

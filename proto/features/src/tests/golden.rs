@@ -141,7 +141,8 @@ fn read(text: &str) -> World {
         let collection = muster_proto::store::catalogue::find(collection)
             .unwrap()
             .name;
-        let (key, value) = (Key::new(collection, owner), value.as_bytes().to_vec());
+        let key = Key::new(collection, owner);
+        let value = value.as_bytes().to_vec();
         let write = match (name, name.parse()) {
             ("", _) => Write::Put(key, value),
             (_, Ok(id)) => Write::Append(key, id, value),

@@ -167,7 +167,8 @@ fn each_host_gives_a_remote_user_and_a_component_the_same_answers() {
                 juliet,
                 &format!("<iq type='set' id='c' to='{}'>{create}</iq>", HOSTS[2]),
             );
-            let (rooms, hall) = (ROOMS.key(HOSTS[1]), format!("hall@{}", HOSTS[1]));
+            let rooms = ROOMS.key(HOSTS[1]);
+            let hall = format!("hall@{}", HOSTS[1]);
             let listing = Listing {
                 public: true,
                 ..Listing::default()

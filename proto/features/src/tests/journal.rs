@@ -34,10 +34,8 @@ fn stage(receiver: Receiver) -> (World, Client, Client) {
         },
         features,
     );
-    let (juliet, romeo) = (
-        world.enter("juliet@capulet.lit/a"),
-        world.enter("romeo@montague.lit/b"),
-    );
+    let juliet = world.enter("juliet@capulet.lit/a");
+    let romeo = world.enter("romeo@montague.lit/b");
     (world, juliet, romeo)
 }
 
@@ -152,7 +150,8 @@ fn has_secret(world: &World, log: Log<muster_proto::Stanza>, owner: &str) -> boo
 #[test]
 fn a_receiver_for_a_domain_gets_nothing_of_a_hosted_subdomain() {
     for (domain, is_covered) in [("capulet.lit", true), ("lit", false)] {
-        let (kinds, addresses) = (vec![EventKind::Message], vec![domain.into()]);
+        let kinds = vec![EventKind::Message];
+        let addresses = vec![domain.into()];
         let (mut world, _, romeo) = stage(Receiver {
             name: "j".into(),
             kinds,
@@ -318,8 +317,12 @@ fn a_room_records_its_invitations() {
 }
 
 fn take_over(mut machine: impl Machine, world: &mut World) {
-    let (clocks, options, features) = (world.clocks(), &world.options, &world.features);
-    let (now, date, queue) = (clocks.now, clocks.date, Default::default());
+    let clocks = world.clocks();
+    let options = &world.options;
+    let features = &world.features;
+    let now = clocks.now;
+    let date = clocks.date;
+    let queue = Default::default();
     let mut step = Step::new(Env {
         now,
         date,
@@ -752,7 +755,8 @@ fn the_nicknames_of_an_account_at_another_server_have_one_share() {
 
 #[test]
 fn only_a_changed_subscription_is_an_event() {
-    let (kinds, addresses) = (vec![EventKind::Subscription], vec![JULIET.into()]);
+    let kinds = vec![EventKind::Subscription];
+    let addresses = vec![JULIET.into()];
     let (mut world, juliet, romeo) = stage(Receiver {
         name: "j".into(),
         kinds,
@@ -1115,10 +1119,8 @@ fn a_legal_hold_stops_retraction_moderation_and_removal() {
 #[test]
 fn the_files_of_a_removed_account_stay_until_the_hold_of_another_one_ends() {
     let (mut world, ..) = stage(Receiver::default());
-    let (romeo, file) = (
-        ROMEO.parse().unwrap(),
-        FileLocation::new("1", &"A".repeat(24), "a.jpg").unwrap(),
-    );
+    let romeo = ROMEO.parse().unwrap();
+    let file = FileLocation::new("1", &"A".repeat(24), "a.jpg").unwrap();
     world.store.persist(&files::record(&romeo, 1, &file, 0));
     world.options.legal_hold = [JULIET.to_owned()].into();
     world.operate(&romeo, Operation::Remove).unwrap();

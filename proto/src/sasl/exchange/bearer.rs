@@ -24,7 +24,8 @@ impl Exchange {
 
     pub(super) fn verify_bearer(&mut self, token: &str) -> Step {
         self.state = State::Bearer;
-        let (domain, account) = (self.context.domain.clone(), self.account.clone());
+        let domain = self.context.domain.clone();
+        let account = self.account.clone();
         Step::VerifyBearer(BearerCheck {
             domain,
             token: token.to_owned(),

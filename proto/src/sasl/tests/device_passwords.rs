@@ -45,7 +45,8 @@ fn scram_succeeds(hash: Hash, password: &str, account: &Credentials) -> bool {
 #[test]
 fn each_password_of_an_account_works_with_each_mechanism_until_it_is_revoked() {
     for mut account in [juliet().unwrap(), Credentials::default()] {
-        let (first, second) = (add_device(&mut account, 1), add_device(&mut account, 2));
+        let first = add_device(&mut account, 1);
+        let second = add_device(&mut account, 2);
         assert!(has_form(&first) && !serde_json::to_string(&account).unwrap().contains(&first));
         for hash in Hash::ALL {
             assert!(
@@ -128,7 +129,8 @@ fn a_fast_token_inherits_its_device_password_and_ends_with_it() {
 
 #[test]
 fn a_resource_names_only_the_device_password_of_its_own_login() {
-    let (old, new) = ("~aaaaaaaa", "~bbbbbbbb");
+    let old = "~aaaaaaaa";
+    let new = "~bbbbbbbb";
     assert_eq!(
         resource("phone/~aaaaaaaa/fast", Some(new), Some("fast")),
         "phone/~bbbbbbbb/fast"

@@ -48,7 +48,8 @@ impl Session {
         cost: u64,
         env: &Env<'_>,
     ) -> bool {
-        let (now, limits) = (Duration::from_millis(env.now.0), &env.options.limits);
+        let now = Duration::from_millis(env.now.0);
+        let limits = &env.options.limits;
         self.is_for_room(stanza, address_kind)
             && !self
                 .transient
@@ -72,11 +73,10 @@ impl Session {
         stanza: &Stanza,
         env: &Env<'_>,
     ) -> Duration {
-        let (now, limits) = (Duration::from_millis(env.now.0), &env.options.limits);
-        let (address_kind, budget) = (
-            self.address_kind(stanza.to.as_ref(), env),
-            &self.transient.budget,
-        );
+        let now = Duration::from_millis(env.now.0);
+        let limits = &env.options.limits;
+        let address_kind = self.address_kind(stanza.to.as_ref(), env);
+        let budget = &self.transient.budget;
         let cost = self.work_cost(sid, stanza, address_kind);
         let delay = budget
             .work
@@ -116,10 +116,8 @@ impl Session {
 
     /// Whether the debt stays within [`OWED_MAX`] if these points are charged at once.
     pub(in crate::session) fn may_owe(&self, points: u64, env: &Env<'_>) -> bool {
-        let (now, rate) = (
-            Duration::from_millis(env.now.0),
-            work_rate(&env.options.limits),
-        );
+        let now = Duration::from_millis(env.now.0);
+        let rate = work_rate(&env.options.limits);
         let mut work = self.transient.budget.work;
         work.charge(points, &rate, now);
         work.wait_time(0, &rate, now) <= OWED_MAX || self.is_exempt(env)
@@ -167,10 +165,8 @@ impl Session {
         if self.is_exempt(env) {
             return Ok(());
         }
-        let (cost, budget) = (
-            self.work_cost(sid, stanza, address_kind),
-            &mut self.transient.budget,
-        );
+        let cost = self.work_cost(sid, stanza, address_kind);
+        let budget = &mut self.transient.budget;
         budget.work.charge(
             cost,
             &work_rate(&env.options.limits),

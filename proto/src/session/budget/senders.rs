@@ -52,10 +52,8 @@ impl Session {
     /// Whether strangers who have subscribed to nodes of the account may get so many
     /// bytes of events now.
     pub(crate) fn may_notify_strangers(&mut self, bytes: usize, step: &mut Step<'_, Self>) -> bool {
-        let (points, now) = (
-            bytes as u64 / points::SENT_BYTES,
-            Duration::from_millis(step.now.0),
-        );
+        let points = bytes as u64 / points::SENT_BYTES;
+        let now = Duration::from_millis(step.now.0);
         let may = points == 0
             || self.budget_of(Relation::Stranger).events.take(
                 points,
@@ -101,10 +99,8 @@ impl Session {
         {
             return None;
         }
-        let (now, rate) = (
-            Duration::from_millis(step.now.0),
-            message_rate(&step.options.limits),
-        );
+        let now = Duration::from_millis(step.now.0);
+        let rate = message_rate(&step.options.limits);
         let budget = self.budget_of(self.relation(answer.to.as_ref()));
         budget.unanswered = budget.unanswered.checked_sub(1)?;
         if budget.answers.wait_time(0, &rate, now) > MINUTE {
@@ -204,12 +200,11 @@ impl Session {
         {
             return true;
         }
-        let (relation, now) = (
-            self.relation(stanza.from.as_ref()),
-            Duration::from_millis(step.now.0),
-        );
+        let relation = self.relation(stanza.from.as_ref());
+        let now = Duration::from_millis(step.now.0);
         let is_request = stanza.is_request() && relation != Relation::Contact;
-        let (limits, budget) = (&step.options.limits, self.budget_of(relation));
+        let limits = &step.options.limits;
+        let budget = self.budget_of(relation);
         let limit = match () {
             () if is_full && relation == Relation::Stranger => "resume_queue_max",
             () if is_request
@@ -245,10 +240,8 @@ impl Session {
         bytes: usize,
         env: &Env<'_>,
     ) -> Duration {
-        let (now, cost) = (
-            Duration::from_millis(env.now.0),
-            LAST_ITEMS_RATE.tokens.min(bytes as u64),
-        );
+        let now = Duration::from_millis(env.now.0);
+        let cost = LAST_ITEMS_RATE.tokens.min(bytes as u64);
         if bytes < ITEMS_FREE {
             return Duration::ZERO;
         }

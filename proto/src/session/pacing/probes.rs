@@ -127,7 +127,8 @@ impl Session {
                 WINDOW.saturating_sub(self.transient.windows.get(sid).map_or(0, Window::load))
             && free >= WINDOW / 2
         {
-            let (next, is_available) = (next.clone(), client.is_available());
+            let next = next.clone();
+            let is_available = client.is_available();
             if !self.has_read_enough(sid, step) {
                 return;
             }

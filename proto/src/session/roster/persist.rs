@@ -39,7 +39,8 @@ impl Session {
         step: &mut Step<'_, Self>,
         then: impl FnOnce(&mut Self, Result<(), StanzaError>, &mut Step<'_, Self>) + Send + 'static,
     ) {
-        let (old, new) = (self.contact(&contact), (item, request));
+        let old = self.contact(&contact);
+        let new = (item, request);
         let Some(writes) = self.change_contact(&contact, &old, &new, step) else {
             return then(self, Ok(()), step);
         };

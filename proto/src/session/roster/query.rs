@@ -167,10 +167,8 @@ impl Session {
                 .with_from(self.address.clone())
                 .with_to(contact.clone())
         };
-        let (unsubscribe, unsubscribed) = (
-            presence_of_type(PresenceType::Unsubscribe),
-            presence_of_type(PresenceType::Unsubscribed),
-        );
+        let unsubscribe = presence_of_type(PresenceType::Unsubscribe);
+        let unsubscribed = presence_of_type(PresenceType::Unsubscribed);
         if state.to || state.ask {
             step.route(unsubscribe);
         }

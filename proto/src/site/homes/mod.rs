@@ -177,7 +177,8 @@ impl Options {
     }
 
     fn home_in(&self, table: &SiteTable, address: &Jid) -> (SiteId, HomeState) {
-        let (domain, homes) = (address.domain().as_str(), self.sites.homes());
+        let domain = address.domain().as_str();
+        let homes = self.sites.homes();
         let home = match (self.host(domain), address.node()) {
             (Some(kind @ (HostKind::Users | HostKind::Rooms)), Some(localpart)) => {
                 let bare = &address.as_str()[..localpart.as_str().len() + 1 + domain.len()];

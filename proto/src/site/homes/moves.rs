@@ -245,7 +245,8 @@ impl<'a> Part<'a> {
     /// The write of a row of this part. `None`: the row is malformed, or its site is not trusted
     /// and may not send it.
     pub fn write(self, row: &Row, is_trusted: bool) -> Option<Write> {
-        let (Self { table, address }, value) = (self, STANDARD.decode(&row.value).ok()?);
+        let Self { table, address } = self;
+        let value = STANDARD.decode(&row.value).ok()?;
         let value = if is_trusted {
             value
         } else {

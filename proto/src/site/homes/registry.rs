@@ -144,7 +144,8 @@ impl Tables {
 impl HomeRegistry {
     /// The record of a bare address.
     pub fn get(&self, address: &str) -> Option<HomeRecord> {
-        let (tables, key) = (self.tables.get()?, key_of(address));
+        let tables = self.tables.get()?;
+        let key = key_of(address);
         tables.buckets[usize::from(key[0])]
             .read()
             .records
@@ -175,7 +176,8 @@ impl HomeRegistry {
     }
 
     fn insert(&self, address: &str, is_room: bool, record: HomeRecord) -> bool {
-        let (tables, key) = (self.tables.get_or_init(Tables::new), key_of(address));
+        let tables = self.tables.get_or_init(Tables::new);
+        let key = key_of(address);
         let bucket = &mut *tables.buckets[usize::from(key[0])].write();
         let pass = self.pass.load(Ordering::Relaxed);
         let mut has_moved = !matches!(record.state, HomeState::Active | HomeState::Removed);

@@ -106,10 +106,8 @@ impl HomeEntry {
     fn from_field(field: &str) -> Option<Self> {
         let (address, rest) = field.split_once('\n')?;
         let mut words = rest.split(' ');
-        let (version, home) = (
-            words.next()?.parse().ok()?,
-            SiteId(words.next()?.parse().ok()?),
-        );
+        let version = words.next()?.parse().ok()?;
+        let home = SiteId(words.next()?.parse().ok()?);
         let state = words.next()?;
         let record = HomeRecord {
             version,

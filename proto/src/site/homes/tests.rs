@@ -39,7 +39,8 @@ fn entry(address: &str, record: HomeRecord) -> HomeEntry {
 
 #[test]
 fn the_registry_takes_at_most_100_bytes_for_an_address_while_it_grows_and_shrinks() {
-    let (homes, count) = (HomeRegistry::default(), 60_000);
+    let homes = HomeRegistry::default();
+    let count = 60_000;
     assert_eq!(homes.bytes(), 0);
     let long = "x".repeat(40);
     let nth = |n| {
@@ -192,7 +193,8 @@ fn every_kind_of_address_has_its_location() {
 
 #[test]
 fn a_name_is_granted_once_and_again_only_after_all_sites_have_confirmed_its_removal() {
-    let (mut table, now) = (table(VERONA), Timestamp(500));
+    let mut table = table(VERONA);
+    let now = Timestamp(500);
     let first = record(500, MANTUA, HomeState::Active);
     assert_eq!(grant(None, None, MANTUA, &table, now), Grant::Free(first));
     assert_eq!(
@@ -273,7 +275,8 @@ fn a_home_releases_an_unused_name_after_the_grace_period_but_not_during_a_cut() 
 
 #[test]
 fn a_new_site_needs_the_primary_site_and_a_recovered_site_needs_all() {
-    let (mut padua, new) = (table(PADUA), Progress::default());
+    let mut padua = table(PADUA);
+    let new = Progress::default();
     assert!(!new.is_complete(&table(VERONA)) && new.is_serving(&padua));
     assert_eq!(new.sources(&padua), [VERONA]);
     let merged = Progress {

@@ -137,7 +137,9 @@ impl Outbox {
     /// one. `end` has the last number and the totals at the time of the query, if all entries
     /// were written then.
     fn expire(&mut self, page: Entries, end: Option<(u64, Totals)>, step: &mut Step<'_, Self>) {
-        let (mut log, mut writes, is_removed) = (self.log.clone(), vec![], self.is_removed(step));
+        let mut log = self.log.clone();
+        let mut writes = vec![];
+        let is_removed = self.is_removed(step);
         if log.confirmed >= log.last {
             return;
         }
@@ -182,10 +184,8 @@ impl Outbox {
         written: u64,
         step: &mut Step<'_, Self>,
     ) {
-        let (after, until) = (
-            requests.after.max(self.log.start()),
-            requests.last.min(written),
-        );
+        let after = requests.after.max(self.log.start());
+        let until = requests.last.min(written);
         self.read(
             (after, until, PAGE_ENTRIES),
             step,

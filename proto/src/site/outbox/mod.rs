@@ -365,11 +365,10 @@ impl Outbox {
     }
 
     fn admit(&self, append: &Append, env: &Env<'_>) -> Result<(), Refusal> {
-        let (limits, bytes) = (&env.options.links, append.content.len() as u64);
-        let (waiting, waiting_max) = (
-            self.log.waiting_bytes() + bytes,
-            limits.partition_bytes_max(),
-        );
+        let limits = &env.options.links;
+        let bytes = append.content.len() as u64;
+        let waiting = self.log.waiting_bytes() + bytes;
+        let waiting_max = limits.partition_bytes_max();
         let of_sender = self
             .senders
             .get(&append.sender)
@@ -391,7 +390,8 @@ impl Outbox {
     /// The store joins the writes that wait for one slot, so a busy outbox writes
     /// many entries at once.
     fn append(&mut self, append: &Append, step: &mut Step<'_, Self>) {
-        let (address, previous) = (self.address(), self.log.last);
+        let address = self.address();
+        let previous = self.log.last;
         let mut writes = Vec::with_capacity(1);
         let number = previous + if self.has_producer { 1 } else { PRODUCER_GAP };
         if !self.has_producer {
@@ -476,7 +476,8 @@ impl Outbox {
 
     /// Forgets the senders and requests that have no waiting entries.
     fn release(&mut self) {
-        let (start, waiting) = (self.log.start(), self.log.waiting_bytes());
+        let start = self.log.start();
+        let waiting = self.log.waiting_bytes();
         self.senders.retain(|_, (bytes, last)| {
             *bytes = waiting.min(*bytes);
             *last > start

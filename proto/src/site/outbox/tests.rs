@@ -47,8 +47,11 @@ fn load(store: &MemoryStore) -> Outbox {
 
 impl Fixture {
     fn new() -> Self {
-        let (store, now) = (MemoryStore::default(), Timestamp(20_000 * DAY));
-        let (outbox, replica, queue) = (load(&store), load(&store), QueueState::Normal);
+        let store = MemoryStore::default();
+        let now = Timestamp(20_000 * DAY);
+        let outbox = load(&store);
+        let replica = load(&store);
+        let queue = QueueState::Normal;
         Self {
             outbox,
             replica,
@@ -69,7 +72,8 @@ impl Fixture {
 
     fn step(&mut self, run: impl FnOnce(&mut Outbox, &mut Step<'_, Outbox>)) {
         self.steps += 1;
-        let (options, features) = (&self.options, &Features::new(vec![]));
+        let options = &self.options;
+        let features = &Features::new(vec![]);
         let env = Env {
             now: ClusterTime(self.now.0),
             date: self.now,
@@ -79,7 +83,8 @@ impl Fixture {
             queue: self.queue,
             arrival: None,
         };
-        let (mut step, mut effects) = (Step::new(env), VecDeque::new());
+        let mut step = Step::new(env);
+        let mut effects = VecDeque::new();
         run(&mut self.outbox, &mut step);
         loop {
             step.out
@@ -111,7 +116,8 @@ impl Fixture {
 
     /// Appends an entry. Returns the last number of the log.
     fn append(&mut self, sender: u64, content: &Content) -> u64 {
-        let (class, content) = (content.class(&self.options), content.encode());
+        let class = content.class(&self.options);
+        let content = content.encode();
         self.input(Input::Append(Append {
             site: TOKYO,
             partition: Partition(3),
@@ -183,7 +189,9 @@ fn an_entry_can_be_sent_only_after_the_store_has_it() {
     let mut fixture = Fixture::new();
     let mut held = Vec::new();
     fixture.step(|outbox, step| {
-        let (partition, class, content) = (Partition(3), Class::Message, chat("a").encode());
+        let partition = Partition(3);
+        let class = Class::Message;
+        let content = chat("a").encode();
         outbox.handle(
             Input::Append(Append {
                 site: TOKYO,
@@ -250,7 +258,8 @@ fn a_restart_keeps_the_backlog_and_begins_a_new_producer() {
     );
     let newer = fixture.append(1, &chat("d"));
     let status = fixture.status();
-    let (old, new) = (status.producer_of(numbers[2]), status.producer_of(newer));
+    let old = status.producer_of(numbers[2]);
+    let new = status.producer_of(newer);
     assert_ne!(old, new);
     let at = |producer, number| Cursor { producer, number };
     assert_eq!(status.position_of(&[at(old, numbers[1])]), Some(numbers[1]));

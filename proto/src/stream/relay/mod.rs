@@ -72,10 +72,8 @@ impl RemoteLogin {
             (Framing::WebSocket, 127) => 10,
             (Framing::WebSocket, _) => 2,
         };
-        let (xml, tag) = (
-            self.answer.get(header_bytes..)?,
-            format!("<success xmlns='{}'", self.ns),
-        );
+        let xml = self.answer.get(header_bytes..)?;
+        let tag = format!("<success xmlns='{}'", self.ns);
         (!tag.as_bytes().starts_with(xml)).then(|| xml.starts_with(tag.as_bytes()))
     }
 }

@@ -246,7 +246,8 @@ impl Stream {
     }
 
     fn accept_claim(&mut self, claim: DialbackClaim, step: &mut StreamStep<'_>) -> State {
-        let (from, to) = (claim.from.clone(), claim.to.clone());
+        let from = claim.from.clone();
+        let to = claim.to.clone();
         self.server().claim = Some(claim);
         self.request_server_session(from, &to, step)
     }
@@ -257,10 +258,8 @@ impl Stream {
         element: &Element,
         step: &mut StreamStep<'_>,
     ) -> Result<(), StreamError> {
-        let (from, to) = (
-            parse_domain(element.attr("from")),
-            parse_domain(element.attr("to")),
-        );
+        let from = parse_domain(element.attr("from"));
+        let to = parse_domain(element.attr("to"));
         let (Some(from), Some(to), Some(id)) = (from, to, element.attr("id")) else {
             return Err(StreamCondition::ImproperAddressing.into());
         };

@@ -49,7 +49,8 @@ fn ping(number: u32) -> String {
 
 /// Writes so many stanzas after that number, and returns what else was written.
 fn writes(scene: &mut Scene, after: u32, count: u32) -> String {
-    let (mut bytes, message) = (vec![], Stanza::message(crate::stanza::MessageType::Chat));
+    let mut bytes = vec![];
+    let message = Stanza::message(crate::stanza::MessageType::Chat);
     for number in after + 1..=after + count {
         assert_eq!(
             scene.stream.write_counted(number, &message, &mut bytes),
@@ -159,7 +160,8 @@ fn a_faulty_stanza_is_refused_alone() {
     });
     for (xml, condition) in heads.into_iter().chain(contents) {
         for size in [1, 5, 1_000] {
-            let (mut scene, text) = (open(), format!("{xml}<presence to='a@b' id='next'/>"));
+            let mut scene = open();
+            let text = format!("{xml}<presence to='a@b' id='next'/>");
             text.as_bytes()
                 .chunks(size)
                 .for_each(|chunk| scene.answers(Input::Bytes(chunk)));
@@ -303,10 +305,8 @@ fn a_stanza_over_a_limit_costs_only_itself_in_both_directions() {
     ));
     assert!(matches!(scene.next(), Effect::Stanza(_)));
 
-    let (message, mut bytes) = (
-        crate::testing::stanza(&format!("<message from='a@b'>{deep}</message>")),
-        vec![],
-    );
+    let message = crate::testing::stanza(&format!("<message from='a@b'>{deep}</message>"));
+    let mut bytes = vec![];
     let wrote = scene.stream.write_counted(5, &message, &mut bytes);
     assert!(
         matches!(wrote, WriteOutcome::Refused(Some(error)) if is_refusal(&error, "a@b"))

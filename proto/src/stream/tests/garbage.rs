@@ -32,7 +32,8 @@ fn pieces() -> impl Strategy<Value = String> {
 /// Plays a scene to its end, answers all requests, and returns all events. Written bytes may be
 /// split differently.
 fn play(mut scene: Scene, chunks: &[&[u8]]) -> (String, Vec<String>) {
-    let (mut written, mut events) = (String::new(), vec![]);
+    let mut written = String::new();
+    let mut events = vec![];
     for chunk in chunks {
         scene.answers(Input::Bytes(chunk));
         while !scene.effects.is_empty() {

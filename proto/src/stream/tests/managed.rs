@@ -111,7 +111,8 @@ fn acknowledged_numbers_never_decrease() {
 
 #[test]
 fn confirmed_events_are_not_repeated() {
-    let (mut scene, mut known) = (managed(), 0);
+    let mut scene = managed();
+    let mut known = 0;
     for h in [0, 0, 1, 1, 3] {
         scene.says(&format!("<a xmlns='urn:xmpp:sm:3' h='{h}'/>"));
         if h != known {
@@ -145,7 +146,8 @@ fn acknowledgements_are_read_in_any_spelling_and_fragmentation() {
         "<r xmlns='urn:xmpp:sm:3'/><a xmlns='urn:xmpp:sm:3' h='1'/><presence/><r xmlns='urn:xmpp:sm:3'/>",
     ];
     for words in words {
-        let (mut whole, mut slow) = (managed(), managed());
+        let mut whole = managed();
+        let mut slow = managed();
         whole.says(words);
         words.split("").for_each(|byte| slow.says(byte));
         assert_eq!(

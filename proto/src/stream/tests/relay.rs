@@ -90,7 +90,8 @@ impl Journey {
         match self.visited.next() {
             Effect::Write(bytes) => self.written.extend(bytes),
             Effect::Relay(RelayEffect::Connect(HOME, stream, login)) => {
-                let (address, stream) = ([192, 0, 2, 1].into(), *stream);
+                let address = [192, 0, 2, 1].into();
+                let stream = *stream;
                 let client = RelayedClient {
                     address,
                     is_rate_limited: false,
@@ -107,7 +108,8 @@ impl Journey {
                     client.is_rate_limited_at_home(&home.options),
                     "the home decides"
                 );
-                let (options, features) = (&home.options, &home.features);
+                let options = &home.options;
+                let features = &home.features;
                 let env = Env {
                     now: ClusterTime(1),
                     date: Timestamp(1),

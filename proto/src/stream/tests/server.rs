@@ -96,7 +96,8 @@ impl Side {
 /// Exchanges bytes until neither side has more.
 fn talk(one: &mut Side, other: &mut Side) {
     loop {
-        let (said, answered) = (one.works(), other.works());
+        let said = one.works();
+        let answered = other.works();
         if !said.is_empty() {
             other.scene.answers(Input::Bytes(&said));
         }
@@ -129,7 +130,8 @@ fn enters(side: &Side) -> bool {
 
 #[test]
 fn certificates_prove_who_they_are_and_stanzas_are_acknowledged() {
-    let (mut caller, mut called) = (Side::caller(None), Side::called());
+    let mut caller = Side::caller(None);
+    let mut called = Side::called();
     called.sees = &["*.example", OURS];
     meet(&mut caller, &mut called);
     assert!(
@@ -173,7 +175,8 @@ fn certificates_prove_who_they_are_and_stanzas_are_acknowledged() {
 
 #[test]
 fn without_a_certificate_the_server_of_the_domain_is_asked() {
-    let (mut caller, mut called) = (Side::caller(None), Side::called());
+    let mut caller = Side::caller(None);
+    let mut called = Side::called();
     meet(&mut caller, &mut called);
     let Some(Effect::VerifyDialback(claim)) = called.happened.pop() else {
         panic!("{:?}", called.happened)
@@ -207,7 +210,8 @@ fn without_a_certificate_the_server_of_the_domain_is_asked() {
 
 #[test]
 fn a_forged_key_is_refused() {
-    let (mut caller, mut called) = (Side::caller(None), Side::called());
+    let mut caller = Side::caller(None);
+    let mut called = Side::called();
     meet(&mut caller, &mut called);
     called.scene.answers(Input::Verified(Ok(false)));
     talk(&mut caller, &mut called);
@@ -294,7 +298,8 @@ fn refused_and_unencrypted_servers_are_disconnected() {
 
 #[test]
 fn a_bidirectional_stream_carries_stanzas_both_ways() {
-    let (mut caller, mut called) = (Side::caller(None), Side::called());
+    let mut caller = Side::caller(None);
+    let mut called = Side::called();
     called.sees = &[OURS];
     meet(&mut caller, &mut called);
     for (side, name) in [(&caller, "capulet.lit"), (&called, "montague.lit")] {
@@ -344,7 +349,8 @@ fn a_bidirectional_stream_carries_stanzas_both_ways() {
 #[test]
 fn a_site_neither_offers_nor_requests_a_bidirectional_stream() {
     for is_caller in [true, false] {
-        let (mut caller, mut called) = (Side::caller(None), Side::called());
+        let mut caller = Side::caller(None);
+        let mut called = Side::called();
         called.sees = &[OURS];
         crate::testing::enable_sites(if is_caller {
             &caller.scene.options
@@ -359,7 +365,8 @@ fn a_site_neither_offers_nor_requests_a_bidirectional_stream() {
 
 #[test]
 fn a_server_may_not_claim_names_without_end() {
-    let (mut caller, mut called) = (Side::caller(None), Side::called());
+    let mut caller = Side::caller(None);
+    let mut called = Side::called();
     meet(&mut caller, &mut called);
     let mut asked = 0;
     while !called.scene.stream.is_closed() {
@@ -383,7 +390,8 @@ fn a_server_may_not_claim_names_without_end() {
 /// Two connected servers. With a certificate they use stream management. The called one has
 /// this limit in bytes.
 fn connected(has_certificate: bool, bytes_max: usize) -> (Side, Side) {
-    let (mut caller, mut called) = (Side::caller(None), Side::called());
+    let mut caller = Side::caller(None);
+    let mut called = Side::called();
     called.scene.options.limits.stanza_bytes_max = bytes_max;
     called.sees = if has_certificate { &[OURS] } else { &[] };
     meet(&mut caller, &mut called);
@@ -441,7 +449,8 @@ fn a_received_stanza_over_a_limit_is_counted_and_answered() {
 #[test]
 fn a_stanza_over_the_limit_of_the_peer_is_not_sent_and_the_counters_agree() {
     let (Side { mut scene, .. }, mut called) = connected(true, 10_000);
-    let (large, mut bytes) = ("a".repeat(50_000), vec![]);
+    let large = "a".repeat(50_000);
+    let mut bytes = vec![];
     for (number, content) in (8..).zip([&*nested(64), "", &large, &large, ""]) {
         match scene
             .stream

@@ -147,10 +147,8 @@ fn a_managed_stream_asks_and_answers_in_messages() {
     ));
     scene.answers(Input::Enabled { id: None, max: 0 });
     assert_eq!(scene.hears_messages(), ["<enabled xmlns='urn:xmpp:sm:3'/>"]);
-    let (mut bytes, message) = (
-        vec![],
-        Stanza::parse(b"<message xmlns='jabber:client'/>").unwrap(),
-    );
+    let mut bytes = vec![];
+    let message = Stanza::parse(b"<message xmlns='jabber:client'/>").unwrap();
     for number in 1..=8 {
         scene.stream.write_counted(number, &message, &mut bytes);
     }

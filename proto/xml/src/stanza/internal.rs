@@ -26,7 +26,9 @@ impl Stanza {
         if NAMESPACE.find(xml).is_none() {
             return Cow::Borrowed(self);
         }
-        let (mut kept, mut copied, mut at) = (Vec::with_capacity(xml.len()), 0, 0);
+        let mut kept = Vec::with_capacity(xml.len());
+        let mut copied = 0;
+        let mut at = 0;
         while let Some(offset) = memchr::memchr(b'<', &xml[at..]) {
             at += offset;
             let rest = &xml[at..];

@@ -20,11 +20,9 @@ impl Stanza {
         if self.content_bytes() > Bounds::SITE.bytes_max() {
             return Err(Bounds::SITE.too_large());
         }
-        let (xml, outer, mut parser) = (
-            self.to_xml(),
-            StreamNamespaces::new(),
-            ElementParser::default(),
-        );
+        let xml = self.to_xml();
+        let outer = StreamNamespaces::new();
+        let mut parser = ElementParser::default();
         if parser.read(&xml, &outer, &Bounds::SITE)? != Some(xml.len()) {
             return Err(not_well_formed("not exactly one stanza"));
         }

@@ -55,7 +55,8 @@ impl Chat {
     /// A load of `count` clients, an even number, that send messages of about `bytes` bytes.
     #[must_use]
     pub fn new(parameters: LoadParameters, count: usize, pace: Pace, bytes: usize) -> Self {
-        let (count, run) = (count - count % 2, RunId::new());
+        let count = count - count % 2;
+        let run = RunId::new();
         let to = |id: usize| parameters.settings.accounts.full(id ^ 1);
         Self {
             templates: (0..count)

@@ -45,10 +45,8 @@ impl Failover {
     /// # Errors The engine cannot be created.
     pub fn run(&self, parameters: &LoadParameters, targets: &Targets) -> anyhow::Result<Report> {
         let course = Rc::new(RefCell::new(FailoverPhase::default()));
-        let (warm_up, seconds) = (
-            Duration::from_secs_f64(parameters.warm_up_seconds),
-            Duration::from_secs_f64(parameters.seconds),
-        );
+        let warm_up = Duration::from_secs_f64(parameters.warm_up_seconds);
+        let seconds = Duration::from_secs_f64(parameters.seconds);
         let victim = self
             .victim
             .and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
@@ -67,7 +65,8 @@ impl Failover {
         );
         engine.run(&mut hold)?;
         engine.close();
-        let (status, faults) = (hold.status(), hold.faults());
+        let status = hold.status();
+        let faults = hold.faults();
         Ok(Report {
             load: "failover".into(),
             clients: status.came,

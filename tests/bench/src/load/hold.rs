@@ -132,7 +132,8 @@ impl HeldSessions {
         bytes: usize,
         controller: PhaseController,
     ) -> Self {
-        let (count, run) = (count - count % 2, RunId::new());
+        let count = count - count % 2;
+        let run = RunId::new();
         let member = |_| Member {
             state: MemberState::New,
             opening: false,
@@ -257,7 +258,8 @@ impl HeldSessions {
 
 impl Load for HeldSessions {
     fn ready(&mut self, id: ClientId, clients: &mut Clients) {
-        let (before, login_result) = (self.up(id), clients.take_login_result(id));
+        let before = self.up(id);
+        let login_result = clients.take_login_result(id);
         let member = &mut self.members[id];
         if let Some(h) = login_result.resumed {
             member.session.acked(h);

@@ -185,7 +185,8 @@ impl Offline {
                 if self.is_server_idle(now) {
                     self.stored.1 = self.last_sample.1.saturating_sub(self.busy);
                     let receivers = std::mem::take(&mut self.waiting);
-                    let (failed, why) = (self.ramp_up.failed, self.ramp_up.why.take());
+                    let failed = self.ramp_up.failed;
+                    let why = self.ramp_up.why.take();
                     self.ramp_up = RampUp::of(receivers, self.parameters.concurrency);
                     (self.ramp_up.failed, self.ramp_up.why) = (failed, why);
                     self.set_phase(OfflinePhase::LoginReceivers, now);

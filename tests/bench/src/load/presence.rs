@@ -50,7 +50,8 @@ impl Groups {
     /// their presence in turn.
     #[must_use]
     pub fn new(parameters: LoadParameters, groups: usize, members: usize) -> Self {
-        let (count, run) = (groups * members, RunId::new());
+        let count = groups * members;
+        let run = RunId::new();
         Self {
             ramp_up: RampUp::new(count, parameters.concurrency),
             parameters,

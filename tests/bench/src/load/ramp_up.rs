@@ -30,8 +30,8 @@ impl RampUp {
 
     /// The logins of some of the clients.
     pub(super) fn of(clients: impl IntoIterator<Item = ClientId>, concurrency: usize) -> Self {
-        let (waiting, concurrency): (VecDeque<_>, _) =
-            (clients.into_iter().collect(), concurrency.max(1));
+        let waiting: VecDeque<_> = clients.into_iter().collect();
+        let concurrency = concurrency.max(1);
         Self {
             total: waiting.len(),
             begun: false,

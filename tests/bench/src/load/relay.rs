@@ -59,8 +59,9 @@ impl Relay {
             }
         }
         stream.set_read_timeout(None)?;
-        let (mut own, domain, accounts) =
-            (stream.try_clone()?, domain.to_owned(), accounts.clone());
+        let mut own = stream.try_clone()?;
+        let domain = domain.to_owned();
+        let accounts = accounts.clone();
         let notifications = Arc::new(AtomicUsize::new(0));
         let counter = notifications.clone();
         let thread = std::thread::Builder::new()
@@ -123,10 +124,8 @@ fn answer(stanza: &[u8], domain: &str, accounts: &Accounts, out: &mut Vec<u8>) {
     let [Some(from), Some(to)] = ["from", "to"].map(|name| attribute(stanza, name)) else {
         return;
     };
-    let (id, kind) = (
-        attribute(stanza, "id").unwrap_or_default(),
-        attribute(stanza, "type"),
-    );
+    let id = attribute(stanza, "id").unwrap_or_default();
+    let kind = attribute(stanza, "type");
     match kind.as_deref() {
         Some("get" | "set") => {
             out.extend_from_slice(
@@ -135,7 +134,9 @@ fn answer(stanza: &[u8], domain: &str, accounts: &Accounts, out: &mut Vec<u8>) {
         }
         Some("chat") => {
             let name = |address: &str| address.split('@').next().unwrap_or_default().to_owned();
-            let (sender, receiver, home) = (name(&from), name(&to), &accounts.domain);
+            let sender = name(&from);
+            let receiver = name(&to);
+            let home = &accounts.domain;
             let resource = &accounts.resource;
             let head = format!(
                 "<message type='chat' id='{id}' from='{sender}@{domain}' to='{receiver}@{home}/{resource}'>"

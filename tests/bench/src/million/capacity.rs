@@ -40,7 +40,9 @@ pub(super) fn backlog_seconds(status: &Status, rate: f64) -> f64 {
 /// Whether a multiple of a rate is carried: the generators send it, and the backlog ends
 /// within one second.
 fn trial(fleet: &mut Fleet, rate: f64, factor: f64) -> anyhow::Result<bool> {
-    let (rate, began, before) = (rate * factor, Instant::now(), fleet.status()?.sent);
+    let rate = rate * factor;
+    let began = Instant::now();
+    let before = fleet.status()?.sent;
     fleet.set_phase(Phase::Calibrate(factor))?;
     // A trial ends early when the backlog grows, so that it leaves no long overload behind.
     let status = wait(fleet, "measure", |status| {
@@ -62,7 +64,9 @@ fn trial(fleet: &mut Fleet, rate: f64, factor: f64) -> anyhow::Result<bool> {
 
 /// The highest factor that is carried. The search doubles or halves the factor, and then bisects.
 fn search(mut is_carried: impl FnMut(f64) -> anyhow::Result<bool>) -> anyhow::Result<f64> {
-    let (mut carried, mut refused, mut factor) = (None, None, 1.0);
+    let mut carried = None;
+    let mut refused = None;
+    let mut factor = 1.0;
     loop {
         *if is_carried(factor)? {
             &mut carried

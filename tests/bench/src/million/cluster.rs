@@ -50,14 +50,10 @@ fn borrowed<'a>(settings: &'a [(&'static str, String)]) -> Vec<(&'a str, &'a str
 impl<'a> Cluster<'a> {
     /// Creates the accounts, and starts the nodes.
     pub(super) fn start(options: &'a Options, count: usize) -> anyhow::Result<Self> {
-        let (program, dir) = (
-            std::path::absolute(&options.muster)?,
-            prepare(&options.dir)?,
-        );
-        let (count, domain) = (
-            u16::from(u8::try_from(count).context("too many nodes")?),
-            options.users.domain.as_str(),
-        );
+        let program = std::path::absolute(&options.muster)?;
+        let dir = prepare(&options.dir)?;
+        let count = u16::from(u8::try_from(count).context("too many nodes")?);
+        let domain = options.users.domain.as_str();
         let mut settings = vec![
             ("MUSTER_NODE__THREADS", options.threads.to_string()),
             // The default, which `muster up` shortens.
@@ -73,7 +69,8 @@ impl<'a> Cluster<'a> {
             settings.push(("MUSTER_STORAGE__URL", database.url()));
         }
         let backup = create_accounts(options, &program, &dir.join("originals"))?;
-        let (port, variables) = (free_range(count + 1)?.to_string(), borrowed(&settings));
+        let port = free_range(count + 1)?.to_string();
+        let variables = borrowed(&settings);
         let arguments = [
             "--port",
             port.as_str(),
@@ -94,7 +91,8 @@ impl<'a> Cluster<'a> {
         ])
         .arg((count + 1).to_string());
         execute(up.args(arguments).arg("--dir").arg(&dir))?;
-        let (began, mut restore) = (Instant::now(), Command::new(&program));
+        let began = Instant::now();
+        let mut restore = Command::new(&program);
         restore
             .arg("restore")
             .arg(backup)
@@ -103,7 +101,8 @@ impl<'a> Cluster<'a> {
         execute(restore.envs(variables.iter().copied()))?;
         eprintln!("the store was filled in {} s", began.elapsed().as_secs());
         let nodes = Nodes::start_with(&program, &dir, count, domain, &variables, &arguments)?;
-        let (name, secret) = (format!("relay.{domain}"), nodes.component_secret()?);
+        let name = format!("relay.{domain}");
+        let secret = nodes.component_secret()?;
         let push_service =
             Relay::connect(nodes.component, &name, &secret, &options.users.accounts(0))?;
         wait_for_checks(&nodes, options.first_sleeper() + options.sleepers)?;
@@ -137,10 +136,12 @@ impl<'a> Cluster<'a> {
     /// Writes to a sample of the rooms of sleeping phones. Fails unless each occupant gets a
     /// notification, and no phone got one before.
     pub(super) fn check_sleepers(&self) -> anyhow::Result<()> {
-        let (options, groups) = (self.options, self.options.sleepers / MEMBERS);
+        let options = self.options;
+        let groups = self.options.sleepers / MEMBERS;
         let arrived = || self.push_service.notifications.load(Ordering::Relaxed);
         ensure!(arrived() == 0, "{} were woken without a message", arrived());
-        let (first, rooms) = (options.first_sleeper(), groups.min(ROOMS_CHECKED_MAX));
+        let first = options.first_sleeper();
+        let rooms = groups.min(ROOMS_CHECKED_MAX);
         let guests = options
             .users
             .population(first + options.sleepers, MEMBERS)?;
@@ -171,11 +172,10 @@ impl Drop for Cluster<'_> {
 /// Returns a backup with the accounts that get sessions, the sleeping accounts, and one guest. A
 /// separate node creates one group of each through XMPP, and the others are copies.
 fn create_accounts(options: &Options, program: &Path, dir: &Path) -> anyhow::Result<PathBuf> {
-    let (users, first_sleeper) = (&options.users, options.first_sleeper());
-    let (size, guest) = (
-        users.accounts_for(users.group_sessions(options.sessions)),
-        first_sleeper + options.sleepers,
-    );
+    let users = &options.users;
+    let first_sleeper = options.first_sleeper();
+    let size = users.accounts_for(users.group_sessions(options.sessions));
+    let guest = first_sleeper + options.sleepers;
     let groups = [
         Group {
             numbers: 0..size,
@@ -206,10 +206,8 @@ fn create_accounts(options: &Options, program: &Path, dir: &Path) -> anyhow::Res
         RealUse::new(&users.population(0, size)?, &node.starttls)?.prepare()?;
     }
     if options.sleepers > 0 {
-        let (sleepers, service) = (
-            users.population(first_sleeper, MEMBERS)?,
-            format!("relay.{}", users.domain),
-        );
+        let sleepers = users.population(first_sleeper, MEMBERS)?;
+        let service = format!("relay.{}", users.domain);
         let mut load = RealUse::new(&sleepers, &node.starttls)?;
         load.play_on_phones(stanzas::create_rooms)?;
         load.play_on_phones(|population, id| stanzas::register_for_push(population, id, &service))?;
@@ -217,7 +215,8 @@ fn create_accounts(options: &Options, program: &Path, dir: &Path) -> anyhow::Res
         load.log_out()?;
     }
     drop(node);
-    let (backup, config) = (dir.join("backup"), dir.join("node-0/muster.toml"));
+    let backup = dir.join("backup");
+    let config = dir.join("node-0/muster.toml");
     execute(
         Command::new(program)
             .args(["backup", "--no-files"])
@@ -241,7 +240,8 @@ fn execute(command: &mut Command) -> anyhow::Result<()> {
 
 /// The response to a GET request. Fails unless its status is 200.
 fn fetch(address: SocketAddr, path: &str) -> anyhow::Result<String> {
-    let (mut stream, mut response) = (TcpStream::connect(address)?, String::new());
+    let mut stream = TcpStream::connect(address)?;
+    let mut response = String::new();
     stream.set_read_timeout(Some(STALL_MAX))?;
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
     stream.read_to_string(&mut response)?;

@@ -129,7 +129,8 @@ mod tests {
     #[test]
     fn each_copy_has_its_own_names_and_other_records_are_left_out() {
         let item = |kind: u8, parts: [&'static str; 4]| (kind, parts.map(str::as_bytes));
-        let (header, end) = (item(b'H', ["", "", "", "{}"]), item(b'Z', [""; 4]));
+        let header = item(b'H', ["", "", "", "{}"]);
+        let end = item(b'Z', [""; 4]);
         let room = item(
             b'F',
             [

@@ -65,7 +65,8 @@ pub(super) struct Users {
 impl Users {
     /// The accounts from this number on.
     pub(super) fn accounts(&self, first: usize) -> Accounts {
-        let (domain, password) = (self.domain.clone(), self.password.clone());
+        let domain = self.domain.clone();
+        let password = self.password.clone();
         Accounts {
             domain,
             password,

@@ -123,7 +123,8 @@ impl Options {
     /// Checks that this machine can run all nodes and generators.
     fn check_limits(&self, machine: &OsLimits, nodes: usize) -> anyhow::Result<()> {
         let mut faults = machine.faults(self.sessions);
-        let (needed, allowed) = (self.sessions + NODE_FILES, machine.files_of_process);
+        let needed = self.sessions + NODE_FILES;
+        let allowed = machine.files_of_process;
         if self.drain && allowed < needed {
             faults.push(format!(
                 "files of the drained node: {needed} are needed, {allowed} allowed; raise ulimit -Hn"
@@ -144,7 +145,8 @@ impl Options {
     /// Divides the sessions among `count` generators. Users write only to users of
     /// their own generator.
     fn parts(&self, count: usize, targets: &[SocketAddr]) -> Vec<Generator> {
-        let (group, mut users) = (self.users.group_sessions(self.sessions), self.users.clone());
+        let group = self.users.group_sessions(self.sessions);
+        let mut users = self.users.clone();
         users.prepared |= self.target.is_empty();
         let first = |part: usize| group * (self.sessions / group * part / count);
         let part = |part: usize| {
@@ -180,11 +182,9 @@ impl Options {
 /// A limit is too low, something cannot be started, the run was interrupted, or a session or
 /// a message was lost.
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    let (machine, sessions, group) = (
-        OsLimits::this(),
-        options.sessions,
-        options.users.group_sessions(options.sessions),
-    );
+    let machine = OsLimits::this();
+    let sessions = options.sessions;
+    let group = options.users.group_sessions(options.sessions);
     ensure!(
         sessions > 0 && sessions.is_multiple_of(group),
         "--sessions must be a multiple of {group}"
@@ -197,7 +197,8 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         options.rate.is_finite() && options.rate >= 1.0,
         "--rate must be at least 1"
     );
-    let (mut division, is_local) = (machine.divide(sessions), options.target.is_empty());
+    let mut division = machine.divide(sessions);
+    let is_local = options.target.is_empty();
     division.nodes = if is_local {
         options.nodes.unwrap_or(division.nodes)
     } else {
@@ -251,7 +252,8 @@ impl MillionRun<'_> {
         outcome.sleepers = options.sleepers;
         outcome.empty = ProcessMemory::now(&servers, &Processes::default());
 
-        let (began, busy) = (Instant::now(), servers.cpu());
+        let began = Instant::now();
+        let busy = servers.cpu();
         let mut fleet = Fleet::start(
             &options.parts(self.division.generators, &targets),
             &options.via,
@@ -301,8 +303,10 @@ impl MillionRun<'_> {
         generators: &Processes,
         seconds: f64,
     ) -> anyhow::Result<PeriodReport> {
-        let (began, before) = (Instant::now(), fleet.status()?);
-        let (busy, own) = (servers.cpu(), generators.cpu());
+        let began = Instant::now();
+        let before = fleet.status()?;
+        let busy = servers.cpu();
+        let own = generators.cpu();
         let status = wait(fleet, "talk", |_| began.elapsed().as_secs_f64() >= seconds)?;
         Ok(PeriodReport::between(
             began.elapsed(),
@@ -372,7 +376,8 @@ fn wait(
     what: &str,
     mut done: impl FnMut(&Status) -> bool,
 ) -> anyhow::Result<Status> {
-    let (mut seen, mut moved_at) = ((0, 0, 0), Instant::now());
+    let mut seen = (0, 0, 0);
+    let mut moved_at = Instant::now();
     for round in 0u32.. {
         let status = fleet.status()?;
         if done(&status) {

@@ -52,7 +52,8 @@ impl PeriodReport {
         servers: Duration,
         generators: Duration,
     ) -> Self {
-        let (seconds, units) = (took.as_secs_f64().max(1e-9), delivered.max(1) as f64);
+        let seconds = took.as_secs_f64().max(1e-9);
+        let units = delivered.max(1) as f64;
         Self {
             seconds,
             delivered,
@@ -83,7 +84,8 @@ pub(super) struct ThreadReport {
 impl ThreadReport {
     /// The threads that exist at the end of a period, with the highest share first.
     pub(super) fn between(before: &ThreadTimes, after: ThreadTimes) -> Vec<Self> {
-        let (mut threads, mut totals) = (Vec::new(), BTreeMap::<u32, f64>::new());
+        let mut threads = Vec::new();
+        let mut totals = BTreeMap::<u32, f64>::new();
         for (key, time) in after {
             let seconds = time
                 .saturating_sub(before.get(&key).copied().unwrap_or_default())
@@ -282,7 +284,8 @@ impl Outcome {
             ),
         ];
         for (name, after, before) in rows {
-            let (mib, first) = (after as f64 / 1024.0, before as f64 / 1024.0);
+            let mib = after as f64 / 1024.0;
+            let first = before as f64 / 1024.0;
             let kib = each(after, before);
             let _ = match name.starts_with("all") {
                 true => writeln!(text, "| {name} | | | {kib:.1} |"),

@@ -101,7 +101,9 @@ impl TwoSites {
 }
 
 fn accounts(first: usize) -> Accounts {
-    let (domain, password, resource) = (DOMAIN.into(), PASSWORD.into(), "bench".into());
+    let domain = DOMAIN.into();
+    let password = PASSWORD.into();
+    let resource = "bench".into();
     Accounts {
         domain,
         password,

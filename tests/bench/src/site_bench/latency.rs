@@ -13,8 +13,10 @@ const REMOTE_EXTRA_MS_MAX: f64 = 20.0;
 pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<Row>> {
     let lone = clusters::start(clusters::config(options, "lone")?, 0..CLIENTS)?;
     let two = TwoSites::start(&clusters::config(options, "latency")?, CLIENTS..2 * CLIENTS)?;
-    let (pace, mut rows) = (Pace::Open(options.rate), Vec::new());
-    let (mut alone, mut at_site) = (Vec::new(), Vec::new());
+    let pace = Pace::Open(options.rate);
+    let mut rows = Vec::new();
+    let mut alone = Vec::new();
+    let mut at_site = Vec::new();
     for run in 0..usize::from(options.runs) {
         two.wan
             .set_round_trip(0, 1, ROUND_TRIPS[run % ROUND_TRIPS.len()]);
@@ -38,7 +40,8 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<Row>> {
                 .filter_map(|it| Some(it.latency_ms.as_ref()?.p50)),
         )
     };
-    let (alone, at_site) = (p50(&alone), p50(&at_site));
+    let alone = p50(&alone);
+    let at_site = p50(&at_site);
     let more = percent_above(at_site, alone);
     let row = Row::new(
         "local latency, median: site / lone cluster",
@@ -53,11 +56,10 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<Row>> {
             pace,
             options.seconds * 3.0,
         )?;
-        let (latency, one_way) = (
-            report.latency_ms.unwrap_or_default(),
-            round_trip.as_secs_f64() * 500.0,
-        );
-        let (p50, p99) = (latency.p50 - one_way, latency.p99 - one_way);
+        let latency = report.latency_ms.unwrap_or_default();
+        let one_way = round_trip.as_secs_f64() * 500.0;
+        let p50 = latency.p50 - one_way;
+        let p99 = latency.p99 - one_way;
         let figure = format!(
             "remote latency above the one-way delay, round trip {} ms: median / p99",
             round_trip.as_millis()

@@ -17,10 +17,8 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<Row>> {
     if options.addresses == 0 {
         return Ok(Vec::new());
     }
-    let (empty, full) = (
-        resident_kib(options, 0)?,
-        resident_kib(options, options.addresses)?,
-    );
+    let empty = resident_kib(options, 0)?;
+    let full = resident_kib(options, options.addresses)?;
     let bytes = (full as f64 - empty as f64) * 1024.0 / options.addresses as f64;
     let figure = format!(
         "memory of the home registry for each of {} addresses",
@@ -34,10 +32,8 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<Row>> {
 
 /// The resident memory of a freshly started node, whose peer has this number of accounts.
 fn resident_kib(options: &Options, accounts: usize) -> anyhow::Result<u64> {
-    let (config, wan) = (
-        clusters::config(options, "registry")?.single_node(),
-        Wan::open(2)?,
-    );
+    let config = clusters::config(options, "registry")?.single_node();
+    let wan = Wan::open(2)?;
     // The page cache of SQLite would count as memory of the node.
     let measured = TestbedConfig {
         store: Store::Redis,

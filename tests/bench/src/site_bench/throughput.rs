@@ -18,7 +18,8 @@ const WINDOW: u32 = 12;
 const MESSAGES_PER_SECOND_MIN: f64 = 5000.0;
 
 pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<Row>> {
-    let (mut rows, mut bytes_per_second_max) = (Vec::new(), 0.0_f64);
+    let mut rows = Vec::new();
+    let mut bytes_per_second_max = 0.0_f64;
     let config = || clusters::config(options, "throughput");
     for archives in ["with", "without"] {
         let config = if archives == "with" {
@@ -30,7 +31,8 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<Row>> {
         let mut cpu_us = Vec::new();
         for round_trip in [Duration::ZERO].into_iter().chain(ROUND_TRIPS) {
             two.wan.set_round_trip(0, 1, round_trip);
-            let (before, seconds) = (two.wan.bytes(0, 1), options.seconds * 2.0);
+            let before = two.wan.bytes(0, 1);
+            let seconds = options.seconds * 2.0;
             let report = chat(&two.sites, 0..CLIENTS, Pace::Closed(WINDOW), seconds)?;
             // The bytes include those of the warm-up, so this rate is an upper bound.
             bytes_per_second_max =
@@ -49,7 +51,8 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<Row>> {
         let figure = format!("CPU time of both sites for a remote message, {archives} archives");
         rows.push(Row::new(figure, format!("{:.0} µs", super::median(cpu_us))));
     }
-    let (capacity, used) = (proxy_capacity()? / 1e6, bytes_per_second_max / 1e6);
+    let capacity = proxy_capacity()? / 1e6;
+    let used = bytes_per_second_max / 1e6;
     let row = Row::new(
         "the proxy: capacity of one connection / highest use",
         format!("{capacity:.0} / {used:.1} MB/s"),
@@ -62,13 +65,17 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<Row>> {
 /// longest round trip.
 fn proxy_capacity() -> anyhow::Result<f64> {
     const BYTES: usize = 128 * 1024 * 1024;
-    let (wan, sink) = (Wan::open(2)?, TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?);
+    let wan = Wan::open(2)?;
+    let sink = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     wan.set_nodes(1, vec![sink.local_addr()?]);
     wan.set_round_trip(0, 1, ROUND_TRIPS[1]);
-    let (mut source, began) = (TcpStream::connect(wan.proxy(0, 1))?, Instant::now());
+    let mut source = TcpStream::connect(wan.proxy(0, 1))?;
+    let began = Instant::now();
     let chunk = [0; 16 * 1024];
     std::thread::spawn(move || (0..BYTES / chunk.len()).try_for_each(|_| source.write_all(&chunk)));
-    let (mut sink, mut buffer, mut received) = (sink.accept()?.0, vec![0; 256 * 1024], 0);
+    let mut sink = sink.accept()?.0;
+    let mut buffer = vec![0; 256 * 1024];
+    let mut received = 0;
     while let length @ 1.. = sink.read(&mut buffer)? {
         received += length;
     }

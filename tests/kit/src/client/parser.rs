@@ -41,7 +41,8 @@ impl StreamParser {
     /// # Panics
     /// The server sent invalid XML.
     pub fn feed(&mut self, bytes: &[u8]) -> Vec<StreamEvent> {
-        let (mask, header) = (&self.mask, &mut self.header);
+        let mask = &self.mask;
+        let header = &mut self.header;
         let mut heard = vec![];
         self.framer.feed(bytes, |frame| {
             heard.push(match frame {

@@ -82,10 +82,8 @@ impl Client {
     #[track_caller]
     pub fn ask(&mut self, text: &str, ends: &[&str]) -> String {
         self.say(text);
-        let (mut read, deadline) = (
-            std::mem::take(&mut self.unread),
-            Instant::now() + crate::WAIT_TIME_MAX,
-        );
+        let mut read = std::mem::take(&mut self.unread);
+        let deadline = Instant::now() + crate::WAIT_TIME_MAX;
         while !ends.iter().any(|end| read.contains(end)) {
             match self.pipe.as_mut().map(|pipe| pipe.receive(deadline)) {
                 Some(Received::Bytes(bytes)) => read += &String::from_utf8_lossy(&bytes),

@@ -64,7 +64,10 @@ impl PlatformProbe {
     /// The next stanzas to send.
     pub fn compose(&mut self) -> Vec<String> {
         self.turn += 1;
-        let (colleague, room, user, turn) = (&self.colleague, &self.room, &self.user, &self.turn);
+        let colleague = &self.colleague;
+        let room = &self.room;
+        let user = &self.user;
+        let turn = &self.turn;
         let mut stanzas = Vec::from(self.wall.compose(*turn));
         if !self.is_in_room {
             stanzas.push(format!(

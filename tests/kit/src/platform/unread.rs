@@ -215,7 +215,8 @@ impl UnreadProbe {
     }
 
     pub fn receive(&mut self, xml: &str) {
-        let (id, is_error) = (attribute(xml, "id"), attribute(xml, "type") == "error");
+        let id = attribute(xml, "id");
+        let is_error = attribute(xml, "type") == "error";
         // A new session can get the result of an older session's request, without the entries.
         let is_current = self
             .lists
@@ -279,17 +280,16 @@ impl UnreadProbe {
             archived,
             ..
         } = &self.conversations[index];
-        let (is_room, all) = (
-            peer == archive,
-            BTreeSet::from_iter(archived.values().copied()),
-        );
+        let is_room = peer == archive;
+        let all = BTreeSet::from_iter(archived.values().copied());
         let texts = BTreeSet::from_iter(
             archived
                 .iter()
                 .filter(|it| it.0.starts_with(TEXT))
                 .map(|it| *it.1),
         );
-        let (mut found, mut markers) = (vec![], markers.iter().peekable());
+        let mut found = vec![];
+        let mut markers = markers.iter().peekable();
         // A marker that was refused, or whose session has ended, may have had an effect or not.
         let mut positions = BTreeSet::from([0]);
         for (number, list) in (1..)

@@ -32,7 +32,8 @@ impl WallProbe {
 
     /// Publishes a presence, a vCard and a public nickname.
     pub fn profile(&self) -> Vec<String> {
-        let (account, mark) = (bare(&self.addresses[self.user]), mark(self.user));
+        let account = bare(&self.addresses[self.user]);
+        let mark = mark(self.user);
         let nick = format!("<item id='current'><nick xmlns='{NICK}'>{mark}</nick></item>");
         vec![
             format!("<presence><status>{mark}</status></presence>"),
@@ -49,12 +50,12 @@ impl WallProbe {
     /// One direct attempt, and one through the lobby.
     pub fn compose(&self, turn: usize) -> [String; 2] {
         let Self { user, lobby, .. } = self;
-        let (other, mark) = (user ^ 2, mark(*user));
-        let (client, account) = (&self.addresses[other], bare(&self.addresses[other]));
-        let (body, status) = (
-            format!("<body>{mark}</body>"),
-            format!("<status>{mark}</status>"),
-        );
+        let other = user ^ 2;
+        let mark = mark(*user);
+        let client = &self.addresses[other];
+        let account = bare(&self.addresses[other]);
+        let body = format!("<body>{mark}</body>");
+        let status = format!("<status>{mark}</status>");
         let call = format!("<propose xmlns='urn:xmpp:jingle-message:0' id='{turn}'/>");
         let invitation = format!(
             "<x xmlns='{MUC}#user'><invite to='{account}'><reason>{mark}</reason></invite></x>"

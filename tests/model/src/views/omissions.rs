@@ -43,7 +43,8 @@ impl World {
         let mut trial = (*self.nodes[node].membership).clone();
         trial.handle(input.clone(), self.now(node), &mut Vec::new());
 
-        let (old, new) = (self.view(node), trial.view());
+        let old = self.view(node);
+        let new = trial.view();
         old.voters().count() != new.voters().count()
             && new
                 .members

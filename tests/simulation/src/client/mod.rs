@@ -148,12 +148,11 @@ impl Client {
         connection: &mut Connection,
         call: impl FnOnce(&mut PlatformProbe) -> T,
     ) -> Result<(), DisconnectReason> {
-        let (stanzas, mut result) = (
-            self.probe
-                .as_ref()
-                .map(|probe| call(&mut probe.borrow_mut())),
-            Ok(()),
-        );
+        let stanzas = self
+            .probe
+            .as_ref()
+            .map(|probe| call(&mut probe.borrow_mut()));
+        let mut result = Ok(());
         for xml in stanzas.into_iter().flatten() {
             self.oracle.note(self.role.number, "sends", &xml);
             result = result.and(self.send(connection, xml, None).await);
@@ -181,7 +180,8 @@ impl Client {
         let user = format!("u{}", self.role.number);
         let mut connection = Connection::open(&self.network, node, &user).await?;
         if let Some(session) = &self.session {
-            let (h, id) = (session.received, &session.id);
+            let h = session.received;
+            let id = &session.id;
             connection
                 .send(&format!(
                     "<resume xmlns='urn:xmpp:sm:3' h='{h}' previd='{id}'/>"

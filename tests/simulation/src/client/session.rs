@@ -42,7 +42,10 @@ impl Message {
             _ => return None,
         };
         let mut number = || parts.next()?.parse::<u32>().ok();
-        let (from, to, count, session) = (number()?, number()?, number()?, number()?);
+        let from = number()?;
+        let to = number()?;
+        let count = number()?;
+        let session = number()?;
         let at = |number: u32| usize::try_from(number).unwrap_or_default();
         Some((
             Self {

@@ -171,7 +171,8 @@ fn a_drain_waits_for_a_closed_stream() {
                 "full".into(),
             )));
         sender.send(1, END).await;
-        let (nodes, node) = (scene.nodes.clone(), sender.node);
+        let nodes = scene.nodes.clone();
+        let node = sender.node;
         tokio::task::spawn_local(async move { nodes.drain(node).await });
         sleep(Duration::from_secs(1)).await;
         scene.store.heal();
@@ -275,7 +276,8 @@ fn a_login_with_the_same_resource_does_not_overtake_repeated_messages() {
                 .unwrap();
             let is_backup =
                 |place: &usize| crate::environment::name(*place).to_string() == ring.preference[1];
-            let (owner, backup) = (owner_of(&scene, &address), (0..4).find(is_backup).unwrap());
+            let owner = owner_of(&scene, &address);
+            let backup = (0..4).find(is_backup).unwrap();
             let node = (0..4)
                 .find(|place| ![owner, backup].contains(place))
                 .unwrap();

@@ -128,7 +128,8 @@ impl Crowd {
             true => client.send(&join(&user(number))).await.unwrap(),
             false => self.ready.set(self.ready.get() + 1),
         }
-        let (mut handled, mut next) = (0, 0);
+        let mut handled = 0;
+        let mut next = 0;
         loop {
             let Ok(element) = client.receive().await else {
                 drop(client);
@@ -167,7 +168,8 @@ impl Crowd {
     }
 
     async fn resume(&self, number: usize, request: &str) -> Connection {
-        let (FaultTargets { nodes, network, .. }, mut rng) = (&self.scene, Rng::new(number as u64));
+        let FaultTargets { nodes, network, .. } = &self.scene;
+        let mut rng = Rng::new(number as u64);
         let since = Instant::now();
         loop {
             sleep(rng.millis(100, 3_000)).await;
@@ -254,10 +256,8 @@ async fn say(client: &mut Connection, number: usize) {
 /// microseconds of one delivery.
 fn measure_and_kill(occupants: usize) -> [f64; 3] {
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
-    let (_installed, metrics) = (
-        metrics::set_default_local_recorder(&recorder),
-        recorder.handle(),
-    );
+    let _installed = metrics::set_default_local_recorder(&recorder);
+    let metrics = recorder.handle();
     let totals = move || {
         let text = metrics.render();
         let sent = |name: &str| -> f64 {
@@ -283,7 +283,8 @@ fn measure_and_kill(occupants: usize) -> [f64; 3] {
             say(&mut creator, number).await;
             sleep(WINDOW).await;
         }
-        let (last, deliveries) = (totals(), (occupants * MEASURED_MESSAGES) as f64);
+        let last = totals();
+        let deliveries = (occupants * MEASURED_MESSAGES) as f64;
         let cost = [0, 1, 2].map(|at| (last[at] - idle[at] - (idle[at] - first[at])) / deliveries);
         println!(
             "{occupants} occupants: frames, bytes and CPU microseconds of a delivery: {cost:.3?}"
@@ -359,7 +360,8 @@ fn a_room_refuses_occupants_before_its_snapshot_is_too_large_for_a_link() {
             ..Script::default()
         },
         async |scene, mut creator, owner| {
-            let (place, mut occupants) = (bystander(&scene, ROOM), Vec::new());
+            let place = bystander(&scene, ROOM);
+            let mut occupants = Vec::new();
             for number in 0..100 {
                 let mut client = log_in(&scene, place, &user(number)).await;
                 client
@@ -398,7 +400,8 @@ fn a_drain_of_many_connections_loses_no_session() {
             start(&scene, 0, script.slow, &mut rng).await;
             let crowd = Crowd::start(&scene, size("CONNECTIONS", 450), false).await;
             let is_empty = Rc::new(Cell::new(None));
-            let (result, since) = (is_empty.clone(), Instant::now());
+            let result = is_empty.clone();
+            let since = Instant::now();
             scene.nodes.spawn(0, async move |system| {
                 result.set(Some(system.drain(Duration::from_secs(20)).await))
             });

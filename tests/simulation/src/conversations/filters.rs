@@ -62,7 +62,8 @@ async fn start_filter(scene: &FaultTargets) -> Asked {
 fn filtered_messages_arrive_once_and_in_order_and_keep_their_ids() {
     for case in [0, 3, 4, 7, 9, 10] {
         around_owner(case, async move |scene, [owner, _, third, fourth]| {
-            let (asked, is_managed) = (start_filter(&scene).await, case & 1 == 0);
+            let asked = start_filter(&scene).await;
+            let is_managed = case & 1 == 0;
             let mut writer = log_in(&scene, third, "writer", is_managed).await;
             let mut reader = Connection::open(&scene.network, fourth, "u0")
                 .await
@@ -114,7 +115,8 @@ fn filtered_messages_arrive_once_and_in_order_and_keep_their_ids() {
 fn a_room_message_causes_one_question_and_is_acknowledged_after_the_answer() {
     on_three_nodes(0, 3, 0, async |scene, mut clients| {
         enter_room(&mut clients).await;
-        let (asked, since) = (start_filter(&scene).await, Instant::now());
+        let asked = start_filter(&scene).await;
+        let since = Instant::now();
         clients[1]
             .send(&(burst(ROOM, "groupchat", 1) + "<r xmlns='urn:xmpp:sm:3'/>"))
             .await

@@ -26,10 +26,8 @@ fn user(number: u64) -> BareJid {
 fn change_members(scene: &FaultTargets, place: usize, mut rng: Rng) {
     scene.nodes.spawn(place, async move |system| {
         for _ in 0..CHANGES {
-            let (add, remove) = (
-                [user(rng.draw() % CLIENTS).into()],
-                [user(rng.draw() % CLIENTS)],
-            );
+            let add = [user(rng.draw() % CLIENTS).into()];
+            let remove = [user(rng.draw() % CLIENTS)];
             // A change can fail with the store. The store decides who is a member.
             let _ = groups::change_members(&system.accounts(), &id(), &add, &remove).await;
             sleep(rng.millis(0, 200)).await;
@@ -39,7 +37,8 @@ fn change_members(scene: &FaultTargets, place: usize, mut rng: Rng) {
 
 /// The contacts that pushes have given a client, and the accounts that it sees as available.
 async fn view(client: &mut Connection) -> [BTreeSet<String>; 2] {
-    let (mut contacts, mut available) = (BTreeSet::new(), BTreeSet::new());
+    let mut contacts = BTreeSet::new();
+    let mut available = BTreeSet::new();
     while let Ok(element) = timeout(Duration::from_secs(1), client.receive()).await {
         let element = element.unwrap();
         let (set, address, is_gone) = match element.xml.split_once(" jid='") {

@@ -55,7 +55,8 @@ fn a_guest_resumes_at_another_node_after_the_death_of_its_own() {
             scene.nodes.kill(1, true);
             clients[0].send(&burst(address, "chat", 3)).await.unwrap();
 
-            let (mut guest, id) = (log_in(&scene, 2).await, enabled.attr("id").unwrap());
+            let mut guest = log_in(&scene, 2).await;
+            let id = enabled.attr("id").unwrap();
             guest
                 .send(&format!("<resume xmlns='{}' previd='{id}' h='0'/>", ns::SM))
                 .await

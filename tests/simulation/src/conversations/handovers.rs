@@ -64,10 +64,8 @@ async fn begin_handover(scene: &FaultTargets, owner: HostId, place: HostId) {
 fn the_stanzas_that_the_old_owner_has_lost_precede_those_at_the_new_owner() {
     for case in 0..8 {
         around_owner(case, async move |scene, [owner, backup, third, fourth]| {
-            let (place, count) = (
-                if case & 1 == 0 { third } else { backup },
-                if case & 2 == 0 { 6 } else { 3 },
-            );
+            let place = if case & 1 == 0 { third } else { backup };
+            let count = if case & 2 == 0 { 6 } else { 3 };
             let mut writer = log_in(&scene, place, "writer", case & 4 != 0).await;
             let mut reader = log_in(&scene, fourth, "reader", true).await;
             scene.network.cut(place, owner, true);

@@ -99,10 +99,8 @@ fn a_login_with_many_contacts_and_rooms_is_completed_by_the_next_owner() {
                 wait_for(&mut client, "<enabled").await;
             }
             let enter = |room| {
-                let (room, query) = (
-                    format!("r{room}@conference.{DOMAIN}"),
-                    format!("<query xmlns='{}'/>", ns::MAM),
-                );
+                let room = format!("r{room}@conference.{DOMAIN}");
+                let query = format!("<query xmlns='{}'/>", ns::MAM);
                 let join = format!(
                     "<presence to='{room}/u'><x xmlns='{}'/></presence>",
                     ns::MUC

@@ -41,7 +41,8 @@ fn one_slow_link_delays_only_the_rooms_that_use_it() {
     simulate(0, script, false, async |scene, _, mut rng| {
         start(&scene, ACCOUNTS, Duration::ZERO, &mut rng).await;
         sleep(Duration::from_secs(10)).await;
-        let (service, accounts) = (format!("conference.{DOMAIN}"), owned_by(&scene, 0, DOMAIN));
+        let service = format!("conference.{DOMAIN}");
+        let accounts = owned_by(&scene, 0, DOMAIN);
         let rooms = owned_by(&scene, 0, &service);
         let [free, delayed] = [0, 1].map(|index| format!("{}@{service}", rooms[index]));
         let near = User::connect(&scene, 0, &accounts[0], "r").await.unwrap();
@@ -89,7 +90,8 @@ fn the_pacer_slows_down_only_the_busy_rooms_that_use_a_slow_link() {
                 sleep(Duration::from_secs(10)).await;
                 let service = format!("conference.{DOMAIN}");
                 let room = format!("{}@{service}", owned_by(&scene, 0, &service)[0]);
-                let (near, far) = (owned_by(&scene, 0, DOMAIN), owned_by(&scene, 2, DOMAIN));
+                let near = owned_by(&scene, 0, DOMAIN);
+                let far = owned_by(&scene, 2, DOMAIN);
                 let mut users = Vec::new();
                 for name in near[..8].iter().chain(&far[..usize::from(uses_link)]) {
                     let user = User::connect(&scene, 0, name, "r").await.unwrap();

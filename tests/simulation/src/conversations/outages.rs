@@ -179,7 +179,9 @@ fn a_user_who_returns_during_an_outage_gets_the_waiting_messages() {
 #[test]
 fn a_retraction_during_an_outage_reaches_the_archive() {
     on_three_nodes(0, 2, 0, async |scene, mut clients| {
-        let (kind, to, archive) = ("chat", RECEIVER, ARCHIVE.key("u0@verona.lit"));
+        let kind = "chat";
+        let to = RECEIVER;
+        let archive = ARCHIVE.key("u0@verona.lit");
         meet(&mut clients).await;
         scene.store.set_unavailable(true);
         let retract = "<retract xmlns='urn:xmpp:message-retract:1' id='m0'/>";

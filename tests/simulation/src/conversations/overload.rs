@@ -42,7 +42,8 @@ fn with_crowd<T: 'static>(
 /// Waits until all clients have resumed, and checks their progress. Returns the time from the
 /// first to the last.
 async fn recovery(crowd: &Crowd) -> Duration {
-    let (mut first, mut last) = (None, (0, Instant::now()));
+    let mut first = None;
+    let mut last = (0, Instant::now());
     while last.0 < CLIENTS {
         sleep(Duration::from_millis(100)).await;
         if crowd.resumed.get() > last.0 {
@@ -76,7 +77,8 @@ fn kill(percent: u32) -> Duration {
 
 #[test]
 fn all_clients_of_a_dead_node_resume_and_twice_the_processor_time_admits_them_twice_as_fast() {
-    let (slow, fast) = (kill(4), kill(8));
+    let slow = kill(4);
+    let fast = kill(8);
     // Two nodes with 4 % of a core need 12.5 s for the handshakes alone.
     assert!(slow < Duration::from_secs(25), "{slow:?}");
     assert!(slow.div_duration_f64(fast) >= 1.6, "{slow:?} and {fast:?}");
@@ -113,7 +115,8 @@ async fn chat(
 #[test]
 fn online_users_and_logins_each_keep_a_share_of_the_time() {
     with_crowd(4, async |scene, crowd| {
-        let (longest, count) = (Rc::default(), Rc::new(Cell::new(0)));
+        let longest = Rc::default();
+        let count = Rc::new(Cell::new(0));
         let mut online = Vec::new();
         for number in 0..200 {
             let user = format!("online{number}");
@@ -131,7 +134,8 @@ fn online_users_and_logins_each_keep_a_share_of_the_time() {
         scene.nodes.kill(0, false);
         sleep(Duration::from_secs(8)).await;
         longest.set(Duration::ZERO);
-        let (before, beside) = (crowd.resumed.get(), rate(5).await);
+        let before = crowd.resumed.get();
+        let beside = rate(5).await;
         // Without online users, two nodes could do 200 handshakes in that time.
         let resumed = crowd.resumed.get() - before;
         assert!(

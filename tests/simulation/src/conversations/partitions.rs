@@ -62,7 +62,9 @@ fn busiest_share(peer: usize, nodes: usize, partitions: u8) -> usize {
             });
         }
         sleep(Duration::from_secs(1)).await;
-        let (before, to, body) = (link_bytes(&scene), domain_of(peer), "x".repeat(4_000));
+        let before = link_bytes(&scene);
+        let to = domain_of(peer);
+        let body = "x".repeat(4_000);
         for id in 0..SENDERS * MESSAGES {
             let message = format!(
                 "<message to='{to}' type='headline' id='{id}'><body>{body}</body></message>"

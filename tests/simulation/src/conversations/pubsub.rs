@@ -77,7 +77,8 @@ async fn play(
     act: ScheduledFault,
     seed: u64,
 ) {
-    let (to, mut owners) = (format!("to='{SERVICE}'"), BTreeSet::new());
+    let to = format!("to='{SERVICE}'");
+    let mut owners = BTreeSet::new();
     subscriber.send("<presence/>").await.unwrap();
     for node in 0..NODES {
         ask(

@@ -70,7 +70,8 @@ async fn prepare(client: &mut Connection, number: usize) {
 /// Requests with their receivers. A second run of most of them would fail. Those to one room
 /// wait for each other.
 fn requests(number: usize) -> Vec<(String, String)> {
-    let (account, service) = (format!("u{number}@{DOMAIN}"), SERVICE.to_owned());
+    let account = format!("u{number}@{DOMAIN}");
+    let service = SERVICE.to_owned();
     let ban = format!(
         "<query xmlns='{}'><item jid='x@{DOMAIN}' affiliation='outcast'/></query>",
         ns::MUC_ADMIN
@@ -254,10 +255,8 @@ fn a_command_that_adds_an_account_gets_one_true_response() {
             let payload = format!(
                 "<{command} sessionid='{session}'><x xmlns='jabber:x:data' type='submit'>{fields}</x></command>"
             );
-            let (victim, batches) = (
-                3 - bystander(&scene, &format!("u0@{DOMAIN}")),
-                scene.store.batches(),
-            );
+            let victim = 3 - bystander(&scene, &format!("u0@{DOMAIN}"));
+            let batches = scene.store.batches();
             clients[0]
                 .send(&format!(
                     "<iq type='set' id='r' to='{DOMAIN}'>{payload}</iq>"

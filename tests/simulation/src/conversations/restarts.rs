@@ -424,7 +424,8 @@ fn a_stop_waits_for_the_store_for_a_limited_time() {
     for outage in [50, 600].map(Duration::from_secs) {
         with_waiting_message(0, nodes(1), async move |scene, ids| {
             scene.store.set_unavailable(true);
-            let (store, since) = (scene.store.clone(), Instant::now());
+            let store = scene.store.clone();
+            let since = Instant::now();
             tokio::task::spawn_local(async move {
                 sleep(outage).await;
                 store.set_unavailable(false);

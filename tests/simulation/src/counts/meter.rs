@@ -51,7 +51,8 @@ impl Meter {
         instruments: Instruments,
     ) -> Self {
         let allocations = Rc::new(Cell::new(0));
-        let (nodes, sum) = (scene.nodes.clone(), allocations.clone());
+        let nodes = scene.nodes.clone();
+        let sum = allocations.clone();
         tokio::task::spawn_local(poll_fn(move |cx| {
             let before = (instruments.allocations)();
             poll_nodes(&nodes, cx);
@@ -78,7 +79,8 @@ impl Meter {
         let profile = format!("{name}-{}", self.scene.nodes.count());
         self.instructions(&profile);
         for window in 0..windows {
-            let (before, end) = (self.totals(), Instant::now() + WINDOW);
+            let before = self.totals();
+            let end = Instant::now() + WINDOW;
             operation(window).await;
             sleep_until(end).await;
             let instructions = self

@@ -138,10 +138,8 @@ fn on_cluster<F: Future + 'static>(
     work: impl FnOnce(FaultTargets, Meter) -> F + 'static,
 ) -> F::Output {
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
-    let (_installed, metrics) = (
-        metrics::set_default_local_recorder(&recorder),
-        recorder.handle(),
-    );
+    let _installed = metrics::set_default_local_recorder(&recorder);
+    let metrics = recorder.handle();
     muster_metrics::register();
     runner::run(
         seed,

@@ -124,10 +124,8 @@ impl Devices {
 
     pub(super) async fn connect(&self, device: ClientId) -> User {
         // Each node gets both kinds of devices.
-        let (account, node) = (
-            self.population.account(device),
-            device.div_ceil(2) % self.scene.nodes.count(),
-        );
+        let account = self.population.account(device);
+        let node = device.div_ceil(2) % self.scene.nodes.count();
         let client =
             User::connect_with(&self.scene, node, &account.name, &account.resource, ENABLE).await;
         let client = client.expect("the client logs in");

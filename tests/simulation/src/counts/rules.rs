@@ -40,7 +40,8 @@ pub(super) async fn measure(scene: FaultTargets, meter: Meter) -> [(String, Meas
 /// Stores the rules, and a group with the sender and the receiver of the measured messages.
 async fn store(scene: &FaultTargets) {
     let members = ["u0", "u1"].map(|name| BareJid::new(&account(name)).expect("an address"));
-    let (domain, revision) = (members[0].domain().as_str(), vec![1]);
+    let domain = members[0].domain().as_str();
+    let revision = vec![1];
     let rule = |number: usize| {
         let mut rule = match number % 3 {
             0 => json!({ "from": [account(&format!("spammer{number}"))], "to": [domain] }),

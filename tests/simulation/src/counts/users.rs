@@ -86,7 +86,8 @@ impl Users {
             writes.extend(others.iter().flat_map(|other| contacts(name, other)));
         }
         scene.store.put(Batch::unfenced(writes)).await;
-        let (mut desktops, mut phones) = (vec![], vec![]);
+        let mut desktops = vec![];
+        let mut phones = vec![];
         for (number, name) in names[..USERS].iter().enumerate() {
             desktops.push(log_in(scene, number, name, "desktop").await);
             phones.push(log_in(scene, number + 1, name, "phone").await);

@@ -268,7 +268,8 @@ impl Checks {
             .into_iter()
             .flat_map(|from| others(from).map(move |to| (from, to)))
         {
-            let (text, mut seen) = (self.world.links.written(from, to), BTreeSet::new());
+            let text = self.world.links.written(from, to);
+            let mut seen = BTreeSet::new();
             for (message, session) in bodies(&text).filter(|body| !seen.insert(body.clone())) {
                 let what = format!(
                     "{} crosses twice from {} to {}",

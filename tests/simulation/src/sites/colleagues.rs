@@ -130,7 +130,9 @@ impl Colleagues {
     /// Returns true when the client logs out, and false when it loses its connection.
     async fn talk(&self, number: usize, user: &User, rng: &mut Rng) -> bool {
         let mut pinged: Option<Instant> = None;
-        let (mut next, mut has_contested, mut is_in_lobby) = (Instant::now(), false, false);
+        let mut next = Instant::now();
+        let mut has_contested = false;
+        let mut is_in_lobby = false;
         self.set_status(number, user, rng);
         while user.end().is_none() && pinged.is_none_or(|at| at.elapsed() < PING_TIME_MAX) {
             let wakes = if has_contested {
@@ -204,10 +206,8 @@ impl Colleagues {
             return;
         };
         let (bare, resource) = from.split_once('/').unwrap_or((from, ""));
-        let (name, me) = (
-            bare.split('@').next().unwrap_or_default().to_owned(),
-            nick(number),
-        );
+        let name = bare.split('@').next().unwrap_or_default().to_owned();
+        let me = nick(number);
         let mut views = self.views.borrow_mut();
         let view = views.entry(me.clone()).or_default();
         match (bare == room(&name), element.attr("type")) {
@@ -251,7 +251,8 @@ impl Colleagues {
 
     /// The contacts and occupants that a client sees differently from the truth.
     pub fn wrong_views(&self) -> Vec<String> {
-        let (views, mut found) = (self.views.borrow(), vec![]);
+        let views = self.views.borrow();
+        let mut found = vec![];
         let online =
             || (0..HOMES.len()).filter_map(|number| Some((number, views.get(&nick(number))?)));
         for (number, view) in online() {

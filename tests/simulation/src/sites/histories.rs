@@ -73,7 +73,8 @@ pub fn play_plan(seed: u64, mut plan: Plan, loud: bool) -> Outcome {
         let stores = SITES.map(|site| world.site(site).store).into();
         let oracle = Rc::new(Oracle::new(world.history.clone(), stores));
         let roles = roles(&mut world.rng());
-        let (standby_time, data) = (Cell::new(None), StoredData::default());
+        let standby_time = Cell::new(None);
+        let data = StoredData::default();
         Rc::new(Checks {
             world,
             plan,
@@ -239,11 +240,10 @@ impl Checks {
 
     /// A client connects at the present home of its account. A traveller connects anywhere.
     fn start_client(&self, role: &Role) {
-        let (world, mut rng) = (self.world.clone(), self.world.rng());
-        let (address, travels) = (
-            account(&format!("u{}", role.number)),
-            self.plan.traveller == Some(role.number),
-        );
+        let world = self.world.clone();
+        let mut rng = self.world.rng();
+        let address = account(&format!("u{}", role.number));
+        let travels = self.plan.traveller == Some(role.number);
         let first = world.site(HOMES[role.number]);
         let client = Client::new(
             role.clone(),
@@ -281,7 +281,8 @@ impl Checks {
     }
 
     async fn perform(self: Rc<Self>, SiteAct { at, lasts, fault }: SiteAct) {
-        let (world, mut rng) = (&self.world, self.world.rng());
+        let world = &self.world;
+        let mut rng = self.world.rng();
         sleep(at).await;
         note!(world.history, "** {fault:?} for {lasts:?}");
         let both_ways = |one, other| vec![(one, other), (other, one)];

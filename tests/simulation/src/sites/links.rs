@@ -165,7 +165,8 @@ impl Uplink {
 
     /// Opens the port of a node. The returned task passes connections to the node.
     pub fn listen(&self, place: HostId, system: System) -> impl Future<Output = ()> + use<> {
-        let (network, host) = (self.links.network.clone(), self.host(place));
+        let network = self.links.network.clone();
+        let host = self.host(place);
         network.listen(host, Port::Sites);
         async move {
             loop {

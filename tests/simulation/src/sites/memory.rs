@@ -93,10 +93,8 @@ pub fn memory_growth_during_a_cut() -> f64 {
         ..Layout::default()
     };
     simulate(layout, async |world| {
-        let (romeo, juliet) = (
-            world.user(VERONA, "romeo").await,
-            world.user(MANTUA, "juliet").await,
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(MANTUA, "juliet").await;
         world.cut_off(MANTUA);
         sleep(Duration::from_secs(16)).await;
         write(&romeo, juliet.bare(), 0..FIRST_MESSAGES).await;

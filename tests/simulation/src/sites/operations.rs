@@ -110,7 +110,9 @@ impl World {
     /// The move does not end in time.
     pub async fn move_address(&self, address: &str, to: SiteId) -> Result<(), String> {
         let jid = BareJid::new(address).map_err(|error| error.to_string())?;
-        let (end, mut is_accepted, mut last) = (Instant::now() + MOVE_TIME_MAX, false, None);
+        let end = Instant::now() + MOVE_TIME_MAX;
+        let mut is_accepted = false;
+        let mut last = None;
         while Instant::now() < end {
             let jid = jid.clone();
             last = self

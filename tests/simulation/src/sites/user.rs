@@ -82,12 +82,11 @@ impl User {
         connection.expect("iq").await?;
         connection.send(enable).await?;
         connection.expect("enabled").await?;
-        let ((output, queue), input) = (mpsc::unbounded_channel(), Rc::new(Input::default()));
-        let (shared, history, label) = (
-            input.clone(),
-            site.history.clone(),
-            format!("{name}/{resource}"),
-        );
+        let (output, queue) = mpsc::unbounded_channel();
+        let input = Rc::new(Input::default());
+        let shared = input.clone();
+        let history = site.history.clone();
+        let label = format!("{name}/{resource}");
         tokio::task::spawn_local(async move {
             let result = exchange(connection, queue, &shared, &history, &label).await;
             shared.end.replace(result.err().map(|reason| reason.0));

@@ -96,7 +96,8 @@ pub fn simulate<T: 'static>(layout: Layout, script: impl AsyncFnOnce(World) -> T
         layout.seed,
         layout.loud || is_logged,
         |clusters, network, history, rng| async move {
-            let (links, rng) = (Links::new(network), Rc::new(RefCell::new(rng)));
+            let links = Links::new(network);
+            let rng = Rc::new(RefCell::new(rng));
             let world = World {
                 links,
                 history,
@@ -146,10 +147,8 @@ impl World {
     }
 
     fn new_cluster(&self, site: SiteId) -> FaultTargets {
-        let (count, mut options) = (
-            self.layout.nodes[usize::from(site.0)],
-            (self.layout.options)(),
-        );
+        let count = self.layout.nodes[usize::from(site.0)];
+        let mut options = (self.layout.options)();
         options.sasl_iterations = 1;
         (self.layout.configure)(site, &mut options);
         let config = NodeConfig {
@@ -163,7 +162,8 @@ impl World {
             clock_ahead: self.layout.clocks_ahead[usize::from(site.0)],
         };
         others(site).for_each(|other| self.links.set_delay(site, other, self.layout.delay));
-        let (network, store) = (Network::new(self.rng()), Store::default());
+        let network = Network::new(self.rng());
+        let store = Store::default();
         let history = self.history.of_site(name(site));
         let nodes = Nodes::new(
             count,

@@ -12,7 +12,8 @@ const SEEDS: u64 = 24;
 fn is_caught(broken: &'static str, by: &[Invariant], lasts: u64, fault: &Fault) {
     sabotage::enable(broken);
     let caught = (0..SEEDS).find(|seed| {
-        let (at, lasts) = (Duration::from_millis(1_000), Duration::from_millis(lasts));
+        let at = Duration::from_millis(1_000);
+        let lasts = Duration::from_millis(lasts);
         let acts = Some(vec![ScheduledFault {
             at,
             lasts,
@@ -100,7 +101,8 @@ fn a_new_owner_that_ignores_the_socket_copies_is_found() {
 fn a_stanza_that_a_connection_gets_twice_is_found() {
     sabotage::enable(sabotage::DEDUP_OFF);
     let is_caught = |seed: u64| {
-        let (at, lasts) = (Duration::from_millis(1_500), Duration::from_secs(3));
+        let at = Duration::from_millis(1_500);
+        let lasts = Duration::from_secs(3);
         let acts = Some(vec![ScheduledFault {
             at,
             lasts,
@@ -125,7 +127,8 @@ fn a_stanza_that_a_connection_gets_twice_is_found() {
 fn a_message_that_reaches_an_external_domain_twice_is_found() {
     sabotage::enable(sabotage::DEDUP_OFF);
     let is_caught = |seed: u64| {
-        let (at, lasts) = (Duration::from_secs(1), Duration::from_secs(3));
+        let at = Duration::from_secs(1);
+        let lasts = Duration::from_secs(3);
         let acts = Some(vec![ScheduledFault {
             at,
             lasts,

@@ -9,7 +9,8 @@ use crate::number;
 
 /// Plays the histories, and fails with the violations of all of them.
 fn hold(histories: impl Iterator<Item = (u64, Script)>) {
-    let (mut failures, loud) = (vec![], number("SEED").is_some());
+    let mut failures = vec![];
+    let loud = number("SEED").is_some();
     for (seed, script) in histories {
         let outcome = play_script(
             seed,

@@ -12,7 +12,8 @@ use crate::tasks::play_with_webhooks;
 
 /// Plays the histories, and fails with the first violation of each.
 fn hold(seeds: std::ops::Range<u64>, play: impl Fn(u64, bool) -> Outcome) {
-    let (only, first) = (number("SEED").inspect(|_| aloud()), number("FIRST"));
+    let only = number("SEED").inspect(|_| aloud());
+    let first = number("FIRST");
     let seeds = first.map_or(seeds, |first| first..first + number("SEEDS").unwrap_or(100));
     let failure = |seed| {
         Some(format!(

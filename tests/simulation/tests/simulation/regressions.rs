@@ -118,7 +118,8 @@ fn a_client_that_stays_connected_gets_nothing_twice() {
             Fault::Drain(node),
             Fault::Join,
         ];
-        let (at, lasts) = (Duration::from_millis(1_500), Duration::from_secs(6));
+        let at = Duration::from_millis(1_500);
+        let lasts = Duration::from_secs(6);
         let acts = Some(vec![ScheduledFault {
             at,
             lasts,
@@ -575,7 +576,8 @@ fn clients_of_a_node_without_slots_survive_the_death_of_an_owner() {
 /// Plays an outage that outlasts the time limits of the server. With a second fault, that one
 /// begins in the middle.
 fn outage(seed: u64, minutes: u64, fault: &Fault, second: Option<Fault>) {
-    let (at, lasts) = (Duration::from_secs(10), Duration::from_secs(60 * minutes));
+    let at = Duration::from_secs(10);
+    let lasts = Duration::from_secs(60 * minutes);
     let second = second.map(|fault| ScheduledFault {
         at: at + lasts / 2,
         lasts: Duration::from_secs(5),

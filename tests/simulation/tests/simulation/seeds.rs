@@ -108,13 +108,12 @@ fn every_history_keeps_the_promise() {
         return;
     }
     let default = if has_sites() { SEEDS_WITH_SITES } else { SEEDS };
-    let (first, count) = (
-        number("FIRST").unwrap_or(0),
-        number("SEEDS").unwrap_or(default),
-    );
+    let first = number("FIRST").unwrap_or(0);
+    let count = number("SEEDS").unwrap_or(default);
     let step = number("STEP").unwrap_or(1);
     let next = AtomicU64::new(first);
-    let (failures, totals) = (Mutex::new(vec![]), Mutex::default());
+    let failures = Mutex::new(vec![]);
+    let totals = Mutex::default();
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..threads {
@@ -175,7 +174,8 @@ fn the_same_seed_is_the_same_history_with_sites() {
 
 fn repeats(seeds: std::ops::Range<u64>, play: fn(u64, bool) -> Outcome) {
     for seed in seeds {
-        let (one, two) = (play(seed, false), play(seed, false));
+        let one = play(seed, false);
+        let two = play(seed, false);
         if one.sum != two.sum {
             let differs = one
                 .history

@@ -57,7 +57,9 @@ impl Canvas {
         fill: &str,
         meaning: &str,
     ) {
-        let (width, height, meaning) = (width.max(0.0), height.max(0.0), escaped(meaning));
+        let width = width.max(0.0);
+        let height = height.max(0.0);
+        let meaning = escaped(meaning);
         self.add(format_args!(
             "<rect x='{x:.1}' y='{y:.1}' width='{width:.1}' height='{height:.1}' fill='{fill}'><title>{meaning}</title></rect>"
         ));
@@ -65,7 +67,8 @@ impl Canvas {
 
     /// Draws a faint line.
     pub fn grid(&mut self, from: (f64, f64), to: (f64, f64)) {
-        let ((x1, y1), (x2, y2)) = (from, to);
+        let (x1, y1) = from;
+        let (x2, y2) = to;
         self.add(format_args!(
             "<line class='grid' x1='{x1:.1}' y1='{y1:.1}' x2='{x2:.1}' y2='{y2:.1}'/>"
         ));
@@ -106,7 +109,8 @@ pub fn stacked(canvases: &[Canvas]) -> String {
         .map(|canvas| canvas.width)
         .fold(0.0, f64::max);
     let height: f64 = canvases.iter().map(|canvas| canvas.height).sum();
-    let (mut body, mut y) = (String::new(), 0.0);
+    let mut body = String::new();
+    let mut y = 0.0;
     for canvas in canvases {
         let _ = writeln!(
             body,

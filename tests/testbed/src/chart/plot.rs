@@ -92,7 +92,8 @@ impl Plot {
 
     /// Adds values; an empty label stays out of the legend.
     pub fn add(&mut self, label: &str, colour: &str, mark: Mark, points: Vec<(f64, f64)>) {
-        let (label, colour) = (label.to_owned(), colour.to_owned());
+        let label = label.to_owned();
+        let colour = colour.to_owned();
         self.series.push(Series {
             label,
             colour,
@@ -130,8 +131,10 @@ impl Plot {
     fn draw_bands(&self, canvas: &mut Canvas) {
         let mut free_from = LEFT;
         for band in &self.bands {
-            let (from, to) = (self.x(band.from), self.x(band.to));
-            let (corner, size) = ((from, TOP), ((to - from).max(1.5), self.bottom() - TOP));
+            let from = self.x(band.from);
+            let to = self.x(band.to);
+            let corner = (from, TOP);
+            let size = ((to - from).max(1.5), self.bottom() - TOP);
             canvas.rectangle(corner, size, &format!("{}33", band.colour), &band.label);
             // A label that would overlap the previous one is shown only as a tooltip.
             if from >= free_from {

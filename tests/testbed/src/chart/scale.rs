@@ -63,17 +63,13 @@ impl Scale {
     #[must_use]
     pub fn ticks(&self) -> Vec<f64> {
         if self.logarithmic {
-            let (first, last) = (
-                self.from.log10().ceil() as i32,
-                self.to.log10().floor() as i32,
-            );
+            let first = self.from.log10().ceil() as i32;
+            let last = self.to.log10().floor() as i32;
             return (first..=last).map(|power| 10f64.powi(power)).collect();
         }
         let step = step(self.to - self.from);
-        let (first, last) = (
-            (self.from / step).ceil() as i64,
-            (self.to / step + 1e-9).floor() as i64,
-        );
+        let first = (self.from / step).ceil() as i64;
+        let last = (self.to / step + 1e-9).floor() as i64;
         (first..=last).map(|number| number as f64 * step).collect()
     }
 }

@@ -283,7 +283,8 @@ impl Login {
     }
 
     fn authenticate(&mut self, settings: &ClientSettings, out: &mut Vec<u8>) -> anyhow::Result<()> {
-        let (name, mechanism) = (&self.account.name, settings.mechanism);
+        let name = &self.account.name;
+        let mechanism = settings.mechanism;
         let (first, step) = match mechanism {
             Mechanism::Plain => (
                 plain(name, &settings.accounts.password),
@@ -425,7 +426,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_log_in_goes_through_tls_sasl_bind_and_stream_management() {
-        let (settings, mut salted) = (settings(), SaltedPasswords::default());
+        let settings = settings();
+        let mut salted = SaltedPasswords::default();
         let mut login = Login::new(settings.accounts.account(7), false, None);
         let mut take = |login: &mut Login, stanza: &str, says: &str| {
             let mut out = Vec::new();
@@ -471,7 +473,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_session_is_resumed_or_else_another_one_is_bound() {
-        let (settings, mut salted) = (settings(), SaltedPasswords::default());
+        let settings = settings();
+        let mut salted = SaltedPasswords::default();
         let mut begin = || {
             let ticket = ResumeState {
                 previd: "abc".into(),
@@ -487,7 +490,8 @@ pub(super) mod tests {
             assert!(out.ends_with(b"previd='abc' h='3'/>"));
             login
         };
-        let (mut first, mut second) = (begin(), begin());
+        let mut first = begin();
+        let mut second = begin();
         let mut take = |login: &mut Login, stanza: &str| {
             login
                 .handle_frame(
@@ -530,7 +534,8 @@ pub(super) mod tests {
 
     #[test]
     fn eager_clients_pipeline_their_requests() {
-        let (mut settings, mut salted) = (settings(), SaltedPasswords::default());
+        let mut settings = settings();
+        let mut salted = SaltedPasswords::default();
         settings.security = Security::Plain;
         settings.mechanism = Mechanism::ScramSha1;
         settings.pipelines = true;

@@ -77,7 +77,9 @@ impl Scram {
                 .find_map(|field| field.strip_prefix(name));
             found.with_context(|| format!("a challenge without {name}"))
         };
-        let (nonce, salt, rounds) = (field("r=")?, field("s=")?, field("i=")?.parse()?);
+        let nonce = field("r=")?;
+        let salt = field("s=")?;
+        let rounds = field("i=")?.parse()?;
         if !nonce.starts_with(&self.nonce) {
             bail!("the challenge answers somebody else");
         }
@@ -147,12 +149,10 @@ impl SaltedPasswords {
         salt: &str,
         rounds: u32,
     ) -> anyhow::Result<Keys> {
-        let (digest, known_by) = (
-            scram.digest,
-            (
-                scram.mechanism.name(),
-                format!("{salt} {rounds} {password}"),
-            ),
+        let digest = scram.digest;
+        let known_by = (
+            scram.mechanism.name(),
+            format!("{salt} {rounds} {password}"),
         );
         if let Some(keys) = self.0.get(&known_by) {
             return Ok(keys.clone());

@@ -140,7 +140,8 @@ impl Processes {
                 children.entry(parent).or_default().push(pid);
             }
         }
-        let (mut family, mut open) = (BTreeSet::new(), self.0.clone());
+        let mut family = BTreeSet::new();
+        let mut open = self.0.clone();
         while let Some(pid) = open.pop() {
             if family.insert(pid) {
                 open.extend(children.get(&pid).into_iter().flatten());
@@ -186,7 +187,8 @@ mod tests {
             memory.rss_kib > 0 && memory.pss_kib <= memory.rss_kib,
             "{memory:?}"
         );
-        let (begin, mut sum) = (own.cpu(), 0u64);
+        let begin = own.cpu();
+        let mut sum = 0u64;
         while own.cpu() < begin + Duration::from_millis(20) {
             sum = (0..100_000u64).fold(sum, |sum, n| sum.wrapping_mul(31).wrapping_add(n));
         }

@@ -48,7 +48,8 @@ impl GossipProxy {
                 continue;
             };
             let link_state = state.borrow().flow(from, to);
-            let (socket, real) = (self.sockets[from].clone(), self.real[to]);
+            let socket = self.sockets[from].clone();
+            let real = self.real[to];
             match link_state {
                 LinkState::Held => {}
                 // Lost datagrams are not repeated, because gossip tolerates losses.

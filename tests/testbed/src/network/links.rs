@@ -48,7 +48,9 @@ impl LinkProxy {
                 };
                 let Ok((near, from)) = accepted else { continue };
                 let pids = self.pids.lock().expect("the lock is not poisoned").clone();
-                let (node, ends, state) = (self.node, self.ends, state.clone());
+                let node = self.node;
+                let ends = self.ends;
+                let state = state.clone();
                 connections.spawn(async move {
                     // The lookup is slow on a machine with many connections, so it must not
                     // block the other links.

@@ -50,7 +50,8 @@ impl Population {
         } else {
             users
         };
-        let (mut order, mut rng): (Vec<_>, _) = ((0..group).collect(), StdRng::seed_from_u64(1));
+        let mut order: Vec<_> = (0..group).collect();
+        let mut rng = StdRng::seed_from_u64(1);
         let mut rooms: Vec<Vec<usize>> = Vec::new();
         for _ in 0..ROOMS {
             order.shuffle(&mut rng);
@@ -74,7 +75,8 @@ impl Population {
     /// The contacts of a user: the neighbours in a ring of the group, in turn a later
     /// and an earlier one.
     pub fn contacts(&self, user: usize) -> Vec<usize> {
-        let (first, group) = (user - user % self.group, self.group);
+        let first = user - user % self.group;
+        let group = self.group;
         let both_sides = |distance: usize| {
             [user + distance, user + group - distance].map(|it| first + it % group)
         };

@@ -169,7 +169,8 @@ fn capabilities(device: ClientId) -> String {
 }
 
 fn join(population: &Population, device: ClientId, room: usize, capabilities: &str) -> Action {
-    let (room, nick) = (population.room(room), population.account(device).name);
+    let room = population.room(room);
+    let nick = population.account(device).name;
     let presence = format!(
         "<presence to='{room}/{nick}'><x xmlns='{MUC}'><history maxstanzas='0'/></x>{capabilities}</presence>"
     );
@@ -201,7 +202,8 @@ fn catch_up(archive: &str) -> Action {
 
 /// Publishes OMEMO keys, an avatar, a nickname and bookmarks, and creates the user's own rooms.
 pub fn first_use(population: &Population, device: ClientId) -> Script {
-    let (user, name) = (device / 2, population.account(device).name);
+    let user = device / 2;
+    let name = population.account(device).name;
     let public = form(
         &format!("{PUBSUB}#publish-options"),
         &[("pubsub#access_model", "open")],
@@ -306,8 +308,10 @@ pub fn subscriptions(population: &Population, device: ClientId, round: usize) ->
 
 /// The requests of a client after it has bound its resource.
 pub fn login(population: &Population, device: ClientId) -> Script {
-    let (user, domain) = (device / 2, &population.accounts.domain);
-    let (rooms, capabilities) = (population.rooms_of(user), capabilities(device));
+    let user = device / 2;
+    let domain = &population.accounts.domain;
+    let rooms = population.rooms_of(user);
+    let capabilities = capabilities(device);
     let checked = |payload, expected| Action::Request {
         kind: "get",
         to: String::new(),
@@ -499,7 +503,8 @@ pub fn groupchat(room: &str, number: usize) -> String {
 pub fn confirmations(to: &str, number: usize) -> [String; 2] {
     [(Part::Receipt, "received", "urn:xmpp:receipts"), (Part::Marker, "displayed", MARKERS)].map(
         |(part, element, namespace)| {
-            let (id, body) = (part.id(number), Part::Body.id(number));
+            let id = part.id(number);
+            let body = Part::Body.id(number);
             format!("<message type='chat' to='{to}' id='{id}'><{element} xmlns='{namespace}' id='{body}'/>{STORE}</message>")
         },
     )

@@ -100,7 +100,8 @@ impl Homes {
         to: SiteId,
         mut position: Position,
     ) -> Result<Option<Position>, HomeError> {
-        let (parts, partition) = (Part::all(&entry.address), partition_of(&entry.address));
+        let parts = Part::all(&entry.address);
+        let partition = partition_of(&entry.address);
         if position.is_end {
             return Ok(None);
         }
@@ -120,7 +121,9 @@ impl Homes {
             )
             .await
         };
-        let (mut batch, mut batch_bytes, mut sent_bytes) = (vec![], 0, 0);
+        let mut batch = vec![];
+        let mut batch_bytes = 0;
+        let mut sent_bytes = 0;
         let known = parts
             .iter()
             .position(|part| part.table.name == position.table);
@@ -180,14 +183,13 @@ impl Homes {
             rows,
             is_last,
         } = notice;
-        let (address, version) = (&entry.address, entry.record.version);
-        let (found, begun) = (
-            self.read_home(address).await?,
-            IncomingCopy {
-                version,
-                is_complete: false,
-            },
-        );
+        let address = &entry.address;
+        let version = entry.record.version;
+        let found = self.read_home(address).await?;
+        let begun = IncomingCopy {
+            version,
+            is_complete: false,
+        };
         // A replayed log can bring a copy after a later change of the record. The copy is needed
         // only if this site is the home.
         let is_home = found
@@ -268,7 +270,8 @@ impl Homes {
         incoming: IncomingCopy,
         mut rows: Vec<Row>,
     ) -> Result<(), HomeError> {
-        let (parts, is_trusted) = (Part::all(address), self.options.load().trusts(from));
+        let parts = Part::all(address);
+        let is_trusted = self.options.load().trusts(from);
         let bytes: usize = rows.iter().map(Row::state_bytes).sum();
         let count = |found: &StoredHome| {
             let incoming_bytes = Some(
@@ -561,10 +564,8 @@ mod tests {
     fn a_branch_fills_only_moved_tables_and_only_up_to_the_limit() {
         actix_rt::System::new().block_on(async {
             let local = crate::testing::site().await;
-            let (homes, hall) = (
-                &local.homes,
-                BareJid::new("hall@conference.capulet.lit").unwrap(),
-            );
+            let homes = &local.homes;
+            let hall = BareJid::new("hall@conference.capulet.lit").unwrap();
             let row = |table: &str, id: u8| Row {
                 collection: table.into(),
                 name: id.to_string(),

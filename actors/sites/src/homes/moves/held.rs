@@ -150,7 +150,8 @@ impl SiteNotice for HeldEntries {
     }
 
     fn refuse(self, local: &Arc<LocalSite>, delivery: &DeliveryContext) {
-        let (options, refusal) = (&local.options.load(), Refusal::Expired);
+        let options = &local.options.load();
+        let refusal = Refusal::Expired;
         for HeldEntry { id, content, .. } in self.entries.into_iter().filter(|held| !held.is_replay)
         {
             let error = content.error(
@@ -271,12 +272,10 @@ impl Homes {
     /// Merges a stored record into the memory of this node. At the end of a move, the
     /// paused stanzas go first.
     pub(in crate::homes) fn learn_record(self: &Arc<Self>, entry: &HomeEntry) {
-        let (
-            registry,
-            HomeEntry {
-                address, record, ..
-            },
-        ) = (self.options.sites.homes(), entry);
+        let registry = self.options.sites.homes();
+        let HomeEntry {
+            address, record, ..
+        } = entry;
         if !matches!(record.state, HomeState::Active | HomeState::Removed) {
             let has_work =
                 record.state == HomeState::Releasing || record.home == self.options.sites.me();
@@ -313,7 +312,8 @@ impl Homes {
     /// Merges a new record after another thread has sent the paused stanzas.
     fn learn_later(self: &Arc<Self>, entry: &HomeEntry) {
         if self.options.sites.homes().get(entry.address.as_str()) < Some(entry.record) {
-            let (homes, entry) = (self.clone(), entry.clone());
+            let homes = self.clone();
+            let entry = entry.clone();
             self.spawn_home_task(move || async move {
                 sleep(WRITE_CHECK_INTERVAL).await;
                 homes.learn_record(&entry);
@@ -398,7 +398,8 @@ impl Homes {
                 return;
             }
             (gate.is_opening, is_opener) = (true, true);
-            let (paused, writing) = (std::mem::take(&mut gate.paused), gate.writing.clone());
+            let paused = std::mem::take(&mut gate.paused);
+            let writing = gate.writing.clone();
             drop(gates);
             for (content, delivery) in paused {
                 self.append_held(address, content, delivery, writing.clone());
@@ -510,8 +511,9 @@ impl Homes {
             },
         );
         let page = first.read(&*self.storage).await?;
-        let (mut groups, mut bytes, mut last) =
-            (BTreeMap::<Partition, Vec<HeldEntry>>::new(), 0, None);
+        let mut groups = BTreeMap::<Partition, Vec<HeldEntry>>::new();
+        let mut bytes = 0;
+        let mut last = None;
         for (id, json) in &page {
             if bytes > 0 && bytes + json.len() > PAGE_BYTES {
                 break;
@@ -538,7 +540,8 @@ impl Homes {
                 "The address has another home or another owner now.",
             ));
         }
-        let (me, home) = (self.options.sites.me(), self.options.load().home(address));
+        let me = self.options.sites.me();
+        let home = self.options.load().home(address);
         let pass = async |(partition, entries)| {
             let notice = HeldEntries {
                 address: address.clone(),
@@ -573,10 +576,8 @@ impl Homes {
             now: sent_at,
             entries,
         } = notice;
-        let (producer, partition) = (
-            entry.map_or(0, |it| it.record.version),
-            Partition(PARTITIONS + partition.0 % PARTITIONS),
-        );
+        let producer = entry.map_or(0, |it| it.record.version);
+        let partition = Partition(PARTITIONS + partition.0 % PARTITIONS);
         let (Some(first), Some(last)) = (
             entries.first().map(|it| it.id),
             entries.last().map(|it| it.id),
@@ -608,10 +609,8 @@ impl Homes {
                 };
                 if !stored.iter().any(|stored| stored.covers(cursor)) {
                     let age = sent_at.0.saturating_sub(at.0);
-                    let (written_at, is_backlog) = (
-                        Timestamp(now().0.saturating_sub(age)),
-                        Duration::from_millis(age) >= BACKLOG_AGE_MIN,
-                    );
+                    let written_at = Timestamp(now().0.saturating_sub(age));
+                    let is_backlog = Duration::from_millis(age) >= BACKLOG_AGE_MIN;
                     let delivery = DeliveryContext::new(
                         completion.clone(),
                         Some(IdempotencyKey::new(

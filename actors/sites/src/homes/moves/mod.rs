@@ -58,7 +58,8 @@ impl Request for ControlMove {
     type Response = MoveStatus;
 
     async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<MoveStatus, String> {
-        let (address, me) = (&self.address, homes.options.sites.me());
+        let address = &self.address;
+        let me = homes.options.sites.me();
         let table = homes.table_of_sites()?;
         let mut found = homes.decide(address, |_| None).await?;
         let record = found.record().filter(|record| record.is_in_use(&table));
@@ -75,7 +76,8 @@ impl Request for ControlMove {
 }
 
 fn status(found: &StoredHome, record: HomeRecord) -> MoveStatus {
-    let (home, moving) = (record.home, found.decision.moving.as_ref());
+    let home = record.home;
+    let moving = found.decision.moving.as_ref();
     let (to, step) = match (moving, record.state) {
         (
             Some(Move {
@@ -136,7 +138,8 @@ impl Homes {
         address: &BareJid,
         to: SiteId,
     ) -> Result<StoredHome, String> {
-        let (me, until) = (self.options.sites.me(), Instant::now() + PREVIOUS_TIME_MAX);
+        let me = self.options.sites.me();
+        let until = Instant::now() + PREVIOUS_TIME_MAX;
         let is_at_rest = |found: &StoredHome| {
             let is_active = found
                 .record()
@@ -203,7 +206,8 @@ impl Homes {
         )
         .await;
         let found = begun.map_err(|error| error.to_string())??;
-        let (moved, home) = (self.accounts.redacted(address), self.options.site_name(to));
+        let moved = self.accounts.redacted(address);
+        let home = self.options.site_name(to);
         audit!(self.options, from, audit::SITE_CERTIFICATE, address = %moved, to = home, "a move has begun");
         if is_begun(&found) || found.record().is_some_and(|it| it.home == to) {
             Ok(found)

@@ -74,7 +74,8 @@ impl Homes {
         {
             return;
         }
-        let (node, address) = (Arc::downgrade(self), address.clone());
+        let node = Arc::downgrade(self);
+        let address = address.clone();
         let work = async move || {
             let mut failures = 0;
             while let Some(homes) = running(&node) {
@@ -132,10 +133,8 @@ impl Homes {
         self: &Arc<Self>,
         address: &BareJid,
     ) -> Result<bool, HomeError> {
-        let (found, table) = (
-            self.decide(address, |_| None).await?,
-            self.table_of_sites()?,
-        );
+        let found = self.decide(address, |_| None).await?;
+        let table = self.table_of_sites()?;
         let entry = found.record().map(|record| HomeEntry {
             address: address.clone(),
             is_room: found.is_room(),
@@ -208,7 +207,8 @@ impl Homes {
         found: &StoredHome,
         moving: Move,
     ) -> Result<(), HomeError> {
-        let (address, record) = (&entry.address, entry.record);
+        let address = &entry.address;
+        let record = entry.record;
         let next = |step| {
             Some(Move {
                 step,
@@ -297,7 +297,8 @@ impl Homes {
         let replace = |found: &StoredHome| {
             let is_same =
                 (found.record(), &found.decision.moving) == (seen.record(), &seen.decision.moving);
-            let (record, is_room) = (record.or(found.decision.record), found.is_room());
+            let record = record.or(found.decision.record);
+            let is_room = found.is_room();
             is_same.then(|| Decision {
                 record,
                 is_room,
@@ -406,7 +407,8 @@ impl Homes {
         self: &Arc<Self>,
         entry: &HomeEntry,
     ) -> Result<Option<Vec<u8>>, HomeError> {
-        let ((registry, slot), address) = (self.registry_of(entry), &entry.address);
+        let (registry, slot) = self.registry_of(entry);
+        let address = &entry.address;
         let until = Instant::now() + REST_TIME_MAX;
         while self.holds_address(address) && Instant::now() < until {
             if !registry.is_running(slot, address) {

@@ -30,7 +30,8 @@ fn request(objects: usize) -> Vec<u8> {
 
 #[test]
 fn a_message_with_a_large_tree_is_refused_before_it_is_parsed() {
-    let (system, mut reader) = (actix_rt::System::new(), reader(frames(&request(150_000))));
+    let system = actix_rt::System::new();
+    let mut reader = reader(frames(&request(150_000)));
     let error = within(8 << 20, || system.block_on(reader.next()))
         .err()
         .unwrap();
@@ -43,7 +44,8 @@ fn a_request_needs_permits_for_its_memory() {
         let local = crate::testing::node().await;
         local.links.answers.lock().insert(SiteId(1), Arc::new(Semaphore::new(2)));
         for (peer, objects, is_busy) in [(1, 1, false), (1, 1_000, true), (2, 1_000, false)] {
-            let ((near, far), peer) = (tokio::io::duplex(4096), SiteId(peer));
+            let (near, far) = tokio::io::duplex(4096);
+            let peer = SiteId(peer);
             local.links.answer_site_requests(SiteConnection { peer, stream: Box::new(far) });
             let (mut reader, writer) = split(SiteConnection { peer, stream: Box::new(near) });
             writer.write(&request(objects)).await.unwrap();

@@ -28,7 +28,9 @@ pub(crate) async fn a_move_loses_no_write(config: &Config) {
     if !citus::is_distributed(&client).await.unwrap() {
         return;
     }
-    let (store, rounds, has_moved) = (open(config).await, Cell::new(0_u64), Cell::new(false));
+    let store = open(config).await;
+    let rounds = Cell::new(0_u64);
+    let has_moved = Cell::new(false);
     let reader = open(config).await;
     let write_round = async || {
         rounds.set(rounds.get() + 1);

@@ -48,7 +48,8 @@ fn a_group_of_writes_is_one_statement_and_so_is_a_group_of_queries() {
         client.batch_execute(prepare).await.unwrap();
         let first = store.write(put("first@x", "2"));
         until_blocked(&client, 1).await;
-        let (keys, mut writes) = (archives(200), Vec::new());
+        let keys = archives(200);
+        let mut writes = Vec::new();
         for (number, key) in (1..).zip(&keys) {
             let append = |id| Write::Append(key.clone(), id, b"<message/>".to_vec());
             let changes = vec![
@@ -98,7 +99,8 @@ fn collected_messages_share_a_transaction_and_pass_no_earlier_query() {
             1 << 20,
             Duration::from_secs(60),
         ));
-        let (client, keys) = (connect(&server).await, archives(40));
+        let client = connect(&server).await;
+        let keys = archives(40);
         // The query waits for the lock on the first connection. The last connection
         // is the shared one.
         let (blocked, free): (Vec<_>, Vec<_>) = keys
@@ -157,7 +159,8 @@ fn each_batch_of_a_group_has_its_own_outcome() {
             ..config(&server)
         })
         .await;
-        let (client, keys) = (connect(&server).await, archives(15));
+        let client = connect(&server).await;
+        let keys = archives(15);
         let write = |key: &Key, number, epoch, id| {
             let batch = Batch::fenced(
                 slots::slot(key),
@@ -204,11 +207,9 @@ fn a_write_that_waits_behind_a_newer_owner_is_stale() {
     let server = start_server();
     contract::run(async {
         let config = config(&server);
-        let (old, new, client) = (
-            open(&config).await,
-            open(&config).await,
-            connect(&server).await,
-        );
+        let old = open(&config).await;
+        let new = open(&config).await;
+        let client = connect(&server).await;
         let fenced = |epoch, value| {
             Batch::fenced(
                 slots::slot(&document("a@x")),
@@ -240,11 +241,9 @@ fn a_newer_owner_waits_for_a_write_that_has_passed_the_fence() {
     let server = start_server();
     contract::run(async {
         let config = config(&server);
-        let (old, new, client) = (
-            open(&config).await,
-            open(&config).await,
-            connect(&server).await,
-        );
+        let old = open(&config).await;
+        let new = open(&config).await;
+        let client = connect(&server).await;
         let slot = slots::slot(&document("a@x"));
         old.write(Batch::fenced(slot, Epoch(1), put("a@x", "first").writes))
             .await
@@ -267,10 +266,8 @@ fn a_batch_is_written_once_although_attempts_overlap_and_connections_are_lost() 
     let server = start_server();
     contract::run(async {
         let config = config(&server);
-        let (stores, client) = (
-            [open(&config).await, open(&config).await],
-            connect(&server).await,
-        );
+        let stores = [open(&config).await, open(&config).await];
+        let client = connect(&server).await;
         // The first execution leaves 1, and a second one would leave 2.
         let swap = |expected, value| Write::swap(document("a@x"), expected, vec![value]);
         let batch = Arc::new(Batch::unfenced(vec![swap(Some(vec![1]), 2), swap(None, 1)]));
@@ -323,11 +320,9 @@ fn a_removal_of_an_archive_waits_for_a_message_and_leaves_no_row() {
     let server = start_server();
     contract::run(async {
         let config = config(&server);
-        let (writer, remover, client) = (
-            open(&config).await,
-            open(&config).await,
-            connect(&server).await,
-        );
+        let writer = open(&config).await;
+        let remover = open(&config).await;
+        let client = connect(&server).await;
         let key = Key::new(collection::ARCHIVE, "a@x");
         let append = |id| Write::Append(key.clone(), id, vec![]);
         writer
@@ -372,7 +367,8 @@ fn nodes_that_write_the_same_records_in_opposite_orders_do_not_deadlock() {
             let store = open(&config).await;
             for round in 0..30 {
                 let change = |n: usize| {
-                    let (key, field) = (map(&format!("{}@x", n % 7)), n.to_string());
+                    let key = map(&format!("{}@x", n % 7));
+                    let field = n.to_string();
                     match (n + node + round) % 3 {
                         0 => Write::RemoveField(key, field),
                         1 => Write::SetField(key, field, vec![]),

@@ -16,7 +16,8 @@ use crate::{AsynchronousStandby, Batch, Config};
 /// connection when that server ends.
 async fn pool(mut client: TcpStream, servers: [SocketAddr; 2]) -> std::io::Result<()> {
     let length = client.read_u32().await?;
-    let (mut login, mut is_logged_in) = (vec![0; length as usize - 4], false);
+    let mut login = vec![0; length as usize - 4];
+    let mut is_logged_in = false;
     client.read_exact(&mut login).await?;
     for address in servers {
         let Ok(mut server) = TcpStream::connect(address).await else {
@@ -32,8 +33,8 @@ async fn pool(mut client: TcpStream, servers: [SocketAddr; 2]) -> std::io::Resul
             let mut body = vec![0; server.read_u32().await? as usize - 4];
             server.read_exact(&mut body).await?;
         }
-        let ((mut requests, mut to_client), (mut answers, mut to_server)) =
-            (client.split(), server.split());
+        let (mut requests, mut to_client) = client.split();
+        let (mut answers, mut to_server) = server.split();
         tokio::select! {
             biased;
             _ = copy(&mut answers, &mut to_client) => {}
@@ -45,7 +46,8 @@ async fn pool(mut client: TcpStream, servers: [SocketAddr; 2]) -> std::io::Resul
 
 #[test]
 fn writes_that_an_asynchronous_standby_lacks_are_repeated_or_reported() {
-    let (mut primary, mut standby) = (start_server(), Postgres::temporary().unwrap());
+    let mut primary = start_server();
+    let mut standby = Postgres::temporary().unwrap();
     let servers = [primary.address, standby.address];
     contract::run(async {
         crate::open(&config(&primary)).await.unwrap().close().await;
@@ -107,7 +109,8 @@ fn writes_that_an_asynchronous_standby_lacks_are_repeated_or_reported() {
 
 #[test]
 fn an_asynchronous_standby_is_named_and_gets_the_changes_of_access_of_all_nodes() {
-    let (mut primary, mut standby) = (start_server(), Postgres::temporary().unwrap());
+    let mut primary = start_server();
+    let mut standby = Postgres::temporary().unwrap();
     let url = format!(
         "postgres://muster@{},{}/postgres",
         primary.address, standby.address

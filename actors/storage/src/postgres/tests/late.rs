@@ -63,16 +63,15 @@ async fn until(client: &Client, count: usize, condition: &str) -> Vec<i32> {
 fn commits_that_wait_for_a_standby_keep_their_connections_and_are_never_confirmed_without_it() {
     let mut server = start_server();
     contract::run(async {
-        let (store, client) = (impatient(&server).await, connect(&server).await);
+        let store = impatient(&server).await;
+        let client = connect(&server).await;
         let store = RetryingStorage::new(store, 1 << 20, Duration::from_secs(60)).unwrap();
         server
             .configure("synchronous_standby_names = 'absent'")
             .unwrap();
         // Commits wait after the checkpointer has read the setting.
-        let (other, deadline) = (
-            connect(&server).await,
-            Instant::now() + muster_kit::WAIT_TIME_MAX,
-        );
+        let other = connect(&server).await;
+        let deadline = Instant::now() + muster_kit::WAIT_TIME_MAX;
         while number(
             &client,
             &format!("SELECT count(*) FROM pg_stat_activity WHERE {COMMITTING}"),
@@ -90,7 +89,8 @@ fn commits_that_wait_for_a_standby_keep_their_connections_and_are_never_confirme
         }
         let other_name = other.name.clone();
         let committing = format!("{COMMITTING} AND application_name <> '{other_name}'");
-        let (mut written, register) = (store.write(message()), store.register());
+        let mut written = store.write(message());
+        let register = store.register();
         assert!(
             register
                 .compare_and_set(Epoch(0), Epoch(1), vec![])
@@ -140,11 +140,9 @@ fn commits_that_wait_for_a_standby_keep_their_connections_and_are_never_confirme
 fn a_late_query_is_cancelled_and_its_connection_stays() {
     let server = start_server();
     contract::run(async {
-        let (store, client, locker) = (
-            impatient(&server).await,
-            connect(&server).await,
-            connect(&server).await,
-        );
+        let store = impatient(&server).await;
+        let client = connect(&server).await;
+        let locker = connect(&server).await;
         locker
             .batch_execute("BEGIN; LOCK TABLE documents")
             .await
@@ -164,7 +162,8 @@ fn a_late_query_is_cancelled_and_its_connection_stays() {
 fn a_connection_that_hangs_is_replaced() {
     let server = start_server();
     contract::run(async {
-        let (store, client) = (impatient(&server).await, connect(&server).await);
+        let store = impatient(&server).await;
+        let client = connect(&server).await;
         let store = RetryingStorage::new(store, 1 << 20, Duration::from_secs(60)).unwrap();
         for pid in until(
             &client,
@@ -182,7 +181,8 @@ fn a_connection_that_hangs_is_replaced() {
 
 #[test]
 fn a_write_leaves_a_primary_that_hangs_for_its_successor() {
-    let (mut primary, mut standby) = (start_server(), Postgres::temporary().unwrap());
+    let mut primary = start_server();
+    let mut standby = Postgres::temporary().unwrap();
     standby.start_as_standby(&mut primary).unwrap();
     contract::run(async {
         let url = format!(
@@ -212,7 +212,8 @@ fn a_write_leaves_a_primary_that_hangs_for_its_successor() {
 fn a_dropped_connection_cancels_its_statement() {
     let server = start_server();
     contract::run(async {
-        let (client, dropped) = (connect(&server).await, connect(&server).await);
+        let client = connect(&server).await;
+        let dropped = connect(&server).await;
         client
             .batch_execute("SELECT pg_advisory_lock(1)")
             .await
@@ -238,7 +239,8 @@ fn the_register_does_not_wait_behind_a_write() {
             ..config(&server)
         })
         .await;
-        let (client, locker) = (connect(&server).await, connect(&server).await);
+        let client = connect(&server).await;
+        let locker = connect(&server).await;
         locker
             .batch_execute("BEGIN; LOCK TABLE documents")
             .await

@@ -104,10 +104,8 @@ fn a_search_without_an_index_fails_alone() {
             ..config(&server)
         })
         .await;
-        let (archive, search) = (
-            contract::search::archive("a@x"),
-            contract::search::search("lark"),
-        );
+        let archive = contract::search::archive("a@x");
+        let search = contract::search::search("lark");
         let found = store.query(Query::Search(archive, all(), search));
         let written = store.write(put("a@x", "1"));
         assert!(matches!(found.await, Err(StoreError::Failed(_))));

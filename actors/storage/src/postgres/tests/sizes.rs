@@ -31,7 +31,8 @@ fn message(sender: u64, minute: u64) -> Vec<Write> {
     let keys = [0, 1, 2]
         .map(|device| format!("<key rid='{device}'>{}</key>", random_base64(98)))
         .concat();
-    let (iv, payload) = (random_base64(12), random_base64(60));
+    let iv = random_base64(12);
+    let payload = random_base64(60);
     let chat = format!(
         "to='{b}' from='{a}/desktop' id='{id}' type='chat'><body>#{id}# shall we meet at the station at eight?</body>\
         <origin-id xmlns='urn:xmpp:sid:0' id='{id}'/><markable xmlns='urn:xmpp:chat-markers:0'/>\

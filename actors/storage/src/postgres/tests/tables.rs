@@ -47,7 +47,8 @@ async fn old_partitions(client: &Client) -> Vec<String> {
 fn tables_with_an_older_layout_are_refused() {
     let server = start_server();
     contract::run(async {
-        let (config, client) = (config(&server), connect(&server).await);
+        let config = config(&server);
+        let client = connect(&server).await;
         let older = "CREATE TABLE register AS SELECT 'schema' AS key, 1::BIGINT AS epoch";
         client.batch_execute(older).await.unwrap();
         let opened = crate::open(&config).await.err().unwrap().to_string();
@@ -65,10 +66,8 @@ fn tables_with_an_older_layout_are_refused() {
 fn partitions_are_created_for_any_id_and_dropped_when_they_are_empty() {
     let server = start_server();
     contract::run(async {
-        let (store, client) = (
-            StoreUnderTest(open(&config(&server)).await),
-            connect(&server).await,
-        );
+        let store = StoreUnderTest(open(&config(&server)).await);
+        let client = connect(&server).await;
         let ahead =
             "SELECT count(to_regclass('archives_' || to_char(day AT TIME ZONE 'UTC', 'YYYY')))
             FROM unnest(ARRAY[now(), now() + interval '30 days']) AS day";
@@ -151,10 +150,8 @@ fn partitions_are_created_for_any_id_and_dropped_when_they_are_empty() {
 fn the_messages_of_this_year_are_spread_over_several_tables() {
     let server = start_server();
     contract::run(async {
-        let (store, client) = (
-            StoreUnderTest(open(&config(&server)).await),
-            connect(&server).await,
-        );
+        let store = StoreUnderTest(open(&config(&server)).await);
+        let client = connect(&server).await;
         let now = number(
             &client,
             "SELECT extract(epoch FROM now())::BIGINT * 1000000",
@@ -210,7 +207,8 @@ fn a_page_of_a_conversation_can_begin_and_end_within_a_period_of_the_index() {
 fn only_the_batch_ids_of_silent_writers_are_deleted() {
     let server = start_server();
     contract::run(async {
-        let (_store, client) = (open(&config(&server)).await, connect(&server).await);
+        let _store = open(&config(&server)).await;
+        let client = connect(&server).await;
         let marks = "INSERT INTO marks VALUES (1, 10, 1, now() - interval '61 minutes'), (1, 20, 1, now() - interval '59 minutes'),
             (2, 20, 1, now() - interval '61 minutes'), (1, 0, 7, now() - interval '61 minutes')";
         client.batch_execute(marks).await.unwrap();
@@ -231,7 +229,8 @@ fn only_the_batch_ids_of_silent_writers_are_deleted() {
 fn the_contract_refuses_a_database_that_is_in_use() {
     let server = start_server();
     contract::run(async {
-        let (config, client) = (config(&server), connect(&server).await);
+        let config = config(&server);
+        let client = connect(&server).await;
         client
             .batch_execute("CREATE TABLE documents (title TEXT)")
             .await

@@ -101,7 +101,8 @@ fn acknowledged_writes_survive_a_restart_of_redis() {
         server.redis.kill();
         // Requests that are made while Redis restarts are served afterwards, so no caller
         // notices a quick restart.
-        let (query, write) = (StoreUnderTest(store.clone()), store.write(put("b@x", "x")));
+        let query = StoreUnderTest(store.clone());
+        let write = store.write(put("b@x", "x"));
         server.resume();
         assert_eq!(write.await, Ok(()));
         assert_eq!(query.page("a@x", all()).await.len(), 100);
@@ -193,7 +194,8 @@ fn a_repeated_request_writes_so_that_it_waits_for_replicas() {
     contract::run(async {
         let store = open(&config(&server)).await;
         for _ in 0..2 {
-            let (before, id) = (changes(), crate::BatchId::new(1, 1));
+            let before = changes();
+            let id = crate::BatchId::new(1, 1);
             assert_eq!(
                 store.write_once(id, Arc::new(put("a@x", "1"))).await,
                 Ok(())

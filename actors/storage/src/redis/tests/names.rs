@@ -6,7 +6,8 @@ use super::*;
 
 #[test]
 fn a_page_of_names_reads_no_whole_hash_unless_the_set_is_incomplete() {
-    let (server, key) = (Fixture::start(&[]), Key::new("rooms", "x"));
+    let server = Fixture::start(&[]);
+    let key = Key::new("rooms", "x");
     let hash = format!("m:{{{}}}:rooms:x", slots::slot(&key));
     let has_read_all = || {
         let statistics = server.command(&["INFO", "commandstats"]).unwrap();

@@ -28,7 +28,8 @@ async fn load(store: &Arc<dyn Storage>, until: impl Future<Output = ()>) -> Vec<
     let writers = (0..ACCOUNTS).map(|n| {
         let stop = &stop;
         async move {
-            let (owner, mut id) = (account(n), 0);
+            let owner = account(n);
+            let mut id = 0;
             while !stop.get() {
                 id += 1;
                 // Three at once, so that some wait for others of their slot.

@@ -67,7 +67,9 @@ fn certificate(name: &str, key: &PKey<Private>, by: Option<(&X509, &PKey<Private
 fn only_the_configured_authority_is_trusted() {
     let directory = tempfile::tempdir().unwrap();
     let file = |name: &str| directory.path().join(name);
-    let (ca_key, server_key, other_key) = (key(), key(), key());
+    let ca_key = key();
+    let server_key = key();
+    let other_key = key();
     let ca = certificate("ours", &ca_key, None);
     let server = certificate("redis", &server_key, Some((&ca, &ca_key)));
     fs::write(file("ca"), ca.to_pem().unwrap()).unwrap();

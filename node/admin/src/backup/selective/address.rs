@@ -117,7 +117,8 @@ impl Rights {
 
 impl AddressRestore<'_> {
     pub(super) async fn run(mut self) -> Result<(), BackupError> {
-        let (restore, address) = (self.restore, self.address);
+        let restore = self.restore;
+        let address = self.address;
         self.erase_outdated().await?;
         let rights = self.missing_rights().await?;
 
@@ -195,7 +196,8 @@ impl AddressRestore<'_> {
     }
 
     async fn missing_rights(&self) -> Result<Rights, BackupError> {
-        let (saved, owner) = (&self.restore.saved, self.address.as_str());
+        let saved = &self.restore.saved;
+        let owner = self.address.as_str();
         let missing =
             async |table: &'static Table| self.missing(table, saved.all(owner, table)?).await;
 
@@ -333,7 +335,8 @@ impl AddressRestore<'_> {
         rights: &Rights,
         gone: &BTreeSet<BareJid>,
     ) -> Result<(), BackupError> {
-        let (restore, address) = (self.restore, self.address);
+        let restore = self.restore;
+        let address = self.address;
         // Two accounts that return together get the items of the same moment, so these agree.
         let returns_too = |contact: &BareJid| restore.returning.contains(contact);
         let record = |receiver: &BareJid, item: Item| {
@@ -346,7 +349,8 @@ impl AddressRestore<'_> {
             PendingOrder::RestoreContact(contact).record(receiver)
         };
 
-        let (mut items, mut has_request) = (vec![], false);
+        let mut items = vec![];
+        let mut has_request = false;
         for (contact, saved) in rights
             .roster
             .iter()
@@ -415,7 +419,8 @@ impl AddressRestore<'_> {
         rights: &Rights,
         gone: &BTreeSet<BareJid>,
     ) -> Result<(), BackupError> {
-        let (restore, address) = (self.restore, self.address);
+        let restore = self.restore;
+        let address = self.address;
         if rights.nodes.is_empty() {
             return Ok(());
         }
@@ -504,7 +509,8 @@ impl AddressRestore<'_> {
     }
 
     async fn create_account(&mut self) -> Result<(), BackupError> {
-        let (restore, address) = (self.restore, self.address);
+        let restore = self.restore;
+        let address = self.address;
         let access = restore.access(address, self.plan).await?;
         if restore.is_dry_run {
             return Ok(());
@@ -554,16 +560,15 @@ impl AddressRestore<'_> {
 
     /// Adds the address to the lists of its domain or its service.
     async fn write_listings(&mut self) -> Result<(), BackupError> {
-        let (restore, address) = (self.restore, self.address);
+        let restore = self.restore;
+        let address = self.address;
 
         for table in catalogue::all().filter(|table| tables::is_list_of_domain(table)) {
             if tables::is_consumed(table) && !self.is_new {
                 continue;
             }
-            let (list, saved) = (
-                address.domain().as_str(),
-                restore.saved.all(address.as_str(), table)?,
-            );
+            let list = address.domain().as_str();
+            let saved = restore.saved.all(address.as_str(), table)?;
             let missing = restore.missing(table, list, saved).await?;
             self.write_counted(
                 table,

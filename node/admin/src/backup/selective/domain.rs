@@ -270,7 +270,8 @@ impl Restore<'_> {
         accepted: &BTreeSet<BareJid>,
         plan: &mut Plan,
     ) -> Result<(), BackupError> {
-        let (host, owner) = (&self.target.host, id.to_string());
+        let host = &self.target.host;
+        let owner = id.to_string();
         let present = groups::get(host, id).await?;
         if !is_created && present.as_ref().is_none_or(|group| group.is_from_directory) {
             return Ok(());

@@ -150,7 +150,8 @@ impl Restore<'_> {
         self.check_quotas(&candidates).await?;
         self.note_returning(&candidates);
 
-        let (mut plan, mut incomplete) = (Plan::default(), BTreeSet::new());
+        let mut plan = Plan::default();
+        let mut incomplete = BTreeSet::new();
         self.domains(&mut plan).await?;
         for candidate in &candidates {
             let has_changes = self.address(candidate, &mut plan).await?;
@@ -303,14 +304,16 @@ impl Restore<'_> {
 
     /// Restores and counts one address. Returns whether it has lacked a record.
     async fn address(&self, candidate: &Candidate, plan: &mut Plan) -> Result<bool, BackupError> {
-        let (address, kind) = (&candidate.address, candidate.kind);
+        let address = &candidate.address;
+        let kind = candidate.kind;
         if let Holder::Refused(reason) = candidate.holder {
             plan.note(address, format!("It does not return. {reason}"));
             plan.counts(kind).refused += 1;
             return Ok(false);
         }
 
-        let (is_new, records_before) = (candidate.holder == Holder::None, plan.total());
+        let is_new = candidate.holder == Holder::None;
+        let records_before = plan.total();
         AddressRestore {
             restore: self,
             plan: &mut *plan,

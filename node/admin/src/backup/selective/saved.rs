@@ -262,7 +262,8 @@ impl SavedRecords {
 
     /// All such rows, for a table that a node also reads as a whole.
     pub(super) fn all(&self, owner: &str, table: &'static Table) -> Result<Vec<Row>, BackupError> {
-        let (mut rows, mut all) = (self.rows(owner, table), vec![]);
+        let mut rows = self.rows(owner, table);
+        let mut all = vec![];
 
         while let Some(batch) = rows.next_batch()? {
             all.extend(batch);
@@ -409,13 +410,16 @@ impl Rows<'_> {
 
     /// The next rows. `None`: the end.
     pub(super) fn next_batch(&mut self) -> io::Result<Option<Vec<Row>>> {
-        let (mut rows, mut bytes) = (vec![], 0);
+        let mut rows = vec![];
+        let mut bytes = 0;
 
         while rows.len() < Self::BATCH_ROWS_MAX
             && bytes < Self::BATCH_BYTES_MAX
             && !io::BufRead::fill_buf(&mut self.0)?.is_empty()
         {
-            let (id, field_bytes, value_bytes) = (self.number()?, self.number()?, self.number()?);
+            let id = self.number()?;
+            let field_bytes = self.number()?;
+            let value_bytes = self.number()?;
             let field = String::from_utf8(self.bytes(field_bytes)?).map_err(io::Error::other)?;
             let value = self.bytes(value_bytes)?;
             bytes += field.len() + value.len();

@@ -105,7 +105,8 @@ impl Restore<'_> {
                 .map_err(refused)?;
         }
 
-        let (backup, is_dry_run) = (self.backup.clone(), self.is_dry_run);
+        let backup = self.backup.clone();
+        let is_dry_run = self.is_dry_run;
         blocking(move || {
             let mut missing = BTreeSet::new();
             for location in locations {

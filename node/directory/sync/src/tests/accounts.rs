@@ -232,8 +232,10 @@ fn the_next_user_of_a_name_inherits_nothing_and_the_old_data_stays() {
 
 #[test]
 fn the_next_user_of_a_name_gets_no_login_and_no_role_of_the_previous_one() {
-    let (mut company, juliet) = (Company::of(0), address("juliet"));
-    let (name, admins) = ("verona.example".to_owned(), vec![juliet.clone()]);
+    let mut company = Company::of(0);
+    let juliet = address("juliet");
+    let name = "verona.example".to_owned();
+    let admins = vec![juliet.clone()];
     let hosted = Domain {
         name: name.clone(),
         admins,
@@ -330,10 +332,8 @@ fn bad_entries_are_reported_and_change_no_account() {
         company.hire(name, id);
     }
     company.set_group("Verona", &["romeo", "juliet", "admin", "twin"]);
-    let (juliet, other) = (
-        company.dismiss("juliet").remove(0),
-        company.dismiss("user0").remove(0),
-    );
+    let juliet = company.dismiss("juliet").remove(0);
+    let other = company.dismiss("user0").remove(0);
     let malformed = |dn, id| Malformed {
         dn,
         id,

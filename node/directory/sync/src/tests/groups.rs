@@ -46,11 +46,9 @@ fn nobody_leaves_a_group_that_reaches_a_malformed_group() {
     company.set_group("Europe", &["Italy"]);
     company.pass();
     company.server.groups.retain(|group| group.name != "Verona");
-    let (dn, id, problem) = (
-        "cn=Verona".into(),
-        Some("Verona".into()),
-        "has no name".into(),
-    );
+    let dn = "cn=Verona".into();
+    let id = Some("Verona".into());
+    let problem = "has no name".into();
     company
         .server
         .malformed_groups
@@ -254,7 +252,8 @@ fn groups_beyond_the_quota_change_nothing() {
 #[test]
 fn damaged_records_preserve_no_access_and_no_membership() {
     use crate::records::{SYNC_GROUPS, SYNC_USERS};
-    let (mut company, damaged) = (Company::of(30), b"{".to_vec());
+    let mut company = Company::of(30);
+    let damaged = b"{".to_vec();
     let user = SYNC_USERS.raw().set(DOMAIN, &address("user0"), &damaged);
     let group = SYNC_GROUPS.raw().set(DOMAIN, "Verona", &damaged);
     finish(company.world.host().write(vec![user, group])).unwrap();

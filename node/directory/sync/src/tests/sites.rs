@@ -175,10 +175,8 @@ fn the_primary_site_does_not_create_an_account_that_its_home_has_erased() {
 fn an_account_that_becomes_local_at_another_site_leaves_the_groups_of_the_directory() {
     let mut offices = Offices::new();
     offices.settle();
-    let (old, romeo) = (
-        offices.sites[MANTUA].account("romeo").unwrap(),
-        address("romeo"),
-    );
+    let old = offices.sites[MANTUA].account("romeo").unwrap();
+    let romeo = address("romeo");
     finish(mirror::set_source(
         &offices.sites[MANTUA].world.host(),
         &romeo,

@@ -114,7 +114,8 @@ impl Target<'_> {
         }
 
         self.check_run().await?;
-        let (previous, own) = (self.lock.previous.get(), rand::random());
+        let previous = self.lock.previous.get();
+        let own = rand::random();
         let take = |holder: Option<&u64>| {
             Ok::<_, StoreError>((holder.copied() == previous).then_some(own))
         };

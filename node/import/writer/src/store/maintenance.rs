@@ -451,7 +451,8 @@ impl Target<'_> {
 
         let mut open =
             BTreeMap::from_iter(requests.into_iter().map(|it| (it.to_string(), it.address)));
-        let (mut confirmed_at, mut probed_at) = (Instant::now(), Instant::now());
+        let mut confirmed_at = Instant::now();
+        let mut probed_at = Instant::now();
         let mut failure = None;
         while let Some(first) = open.values().next() {
             if confirmed_at.elapsed() >= WAIT_MAX {
@@ -540,7 +541,8 @@ impl Target<'_> {
     /// from the snapshots of their stop.
     pub(super) async fn look_for_nodes(&self) -> Result {
         let epoch = self.epoch().await?;
-        let (register, lock) = (self.storage.register(), self.installation.process_lock());
+        let register = self.storage.register();
+        let lock = self.installation.process_lock();
         let running = patiently(async || {
             admission::running(&*register, lock.as_ref())
                 .await

@@ -213,7 +213,8 @@ impl<'a> Target<'a> {
     /// The store has failed, another command has taken over, or the owner of some writes is
     /// not in maintenance.
     pub async fn flush(&self) -> Result {
-        let (indexes, batches) = (self.indexes.take(), self.batches.take());
+        let indexes = self.indexes.take();
+        let batches = self.batches.take();
         if indexes.is_empty() && batches.is_empty() {
             return Ok(());
         }

@@ -87,7 +87,8 @@ impl<T> Fetched<T> {
                 .map(|new| state.document = Some((Arc::new(new), Instant::now())))
                 .err();
         }
-        let (known, state) = (usable(), self.state.lock());
+        let known = usable();
+        let state = self.state.lock();
         let latest = state.document.clone().filter(|_| state.error.is_none());
         let (document, _) = known.or(latest).ok_or_else(|| {
             state
@@ -107,7 +108,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn fetches_are_limited_and_an_outage_affects_only_unknown_keys() {
-        let (fetched, count, published) = (Fetched::default(), Cell::new(0), Cell::new(Some(1)));
+        let fetched = Fetched::default();
+        let count = Cell::new(0);
+        let published = Cell::new(Some(1));
         let has = async |key: u32| {
             let fetch = async {
                 count.set(count.get() + 1);

@@ -213,11 +213,9 @@ impl Key {
         };
         let number = |name: &str| BigNum::from_slice(&bytes(name)?).ok();
         let point = |curve| {
-            let (group, x, y) = (
-                EcGroup::from_curve_name(curve).ok()?,
-                number("x")?,
-                number("y")?,
-            );
+            let group = EcGroup::from_curve_name(curve).ok()?;
+            let x = number("x")?;
+            let y = number("y")?;
             PKey::from_ec_key(EcKey::from_public_key_affine_coordinates(&group, &x, &y).ok()?).ok()
         };
         let may_verify = jwk["key_ops"]

@@ -78,7 +78,8 @@ impl OpenIdProvider {
 
     async fn metadata(&self) -> Result<Arc<Metadata>, BearerError> {
         let fetch = async {
-            let (url, issuer) = (self.discovery_url(), &self.settings.issuer);
+            let url = self.discovery_url();
+            let issuer = &self.settings.issuer;
             let found: Metadata = self
                 .client
                 .send(Request {

@@ -127,7 +127,8 @@ impl Provider {
     }
 
     fn source(&self, name_claim: &str) -> TokenSource {
-        let (issuer, client_secret_file) = (self.url.clone(), Some(self.secret.path().into()));
+        let issuer = self.url.clone();
+        let client_secret_file = Some(self.secret.path().into());
         let oidc = Oidc {
             issuer,
             client_id: "muster".into(),
@@ -163,7 +164,8 @@ fn text(result: Result<Identity, BearerError>) -> String {
 
 #[tokio::test]
 async fn a_discovery_document_cannot_name_another_private_host() {
-    let (provider, (key, jwk)) = (Provider::start(), ed25519("a"));
+    let provider = Provider::start();
+    let (key, jwk) = ed25519("a");
     let keys = format!("{}/keys", provider.url.replace("127.0.0.1", "localhost"));
     provider.publish(
         "/.well-known/openid-configuration",
@@ -188,12 +190,11 @@ async fn a_discovery_document_cannot_name_another_private_host() {
 
 #[tokio::test]
 async fn issuer_audience_type_times_and_name_of_an_access_token_are_checked() {
-    let (provider, (key, jwk)) = (Provider::start(), ed25519("a"));
+    let provider = Provider::start();
+    let (key, jwk) = ed25519("a");
     provider.publish("/keys", json!({"keys": [jwk]}));
-    let (by_name, by_email) = (
-        provider.source("preferred_username"),
-        provider.source("email"),
-    );
+    let by_name = provider.source("preferred_username");
+    let by_email = provider.source("email");
     for (source, media_type, changes, expected) in [
         (&by_name, "JWT", json!({}), "juliet@capulet.lit"),
         (
@@ -276,18 +277,18 @@ async fn issuer_audience_type_times_and_name_of_an_access_token_are_checked() {
 
 #[tokio::test]
 async fn only_current_signature_keys_with_their_own_algorithms_count() {
-    let (provider, rsa) = (Provider::start(), Rsa::generate(2048).unwrap());
+    let provider = Provider::start();
+    let rsa = Rsa::generate(2048).unwrap();
     let jwk = json!({"kty": "RSA", "kid": "rsa", "n": base64(rsa.n().to_vec()), "e": base64(rsa.e().to_vec())});
-    let ((encryption, for_encryption), (next, next_jwk)) = (ed25519("enc"), ed25519("next"));
+    let (encryption, for_encryption) = ed25519("enc");
+    let (next, next_jwk) = ed25519("next");
     provider.publish(
         "/keys",
         json!({"keys": [jwk, with(for_encryption, json!({"use": "enc"}))]}),
     );
-    let (source, rsa, claims) = (
-        provider.source("sub"),
-        PKey::from_rsa(rsa).unwrap(),
-        provider.claims(json!({})),
-    );
+    let source = provider.source("sub");
+    let rsa = PKey::from_rsa(rsa).unwrap();
+    let claims = provider.claims(json!({}));
     let verify = async |alg, kid, key| {
         source
             .verify(
@@ -326,7 +327,8 @@ async fn only_current_signature_keys_with_their_own_algorithms_count() {
 
 #[tokio::test]
 async fn an_opaque_token_is_introspected_and_an_id_token_belongs_to_its_login() {
-    let (provider, (key, jwk)) = (Provider::start(), ed25519("a"));
+    let provider = Provider::start();
+    let (key, jwk) = ed25519("a");
     let source = provider.source("preferred_username");
     assert!(text(source.verify("opaque", ShareKey::default()).await).starts_with("Unavailable"));
     for (changes, expected) in [

@@ -95,7 +95,8 @@ fn command_of(node: &Process) -> u32 {
 
 /// Sends a signal to the node that runs an import. Another node must complete the import.
 fn another_node_continues_after(signal: Signal) {
-    let (mut postgres, sources) = (Postgres::temporary().unwrap(), tempfile::tempdir().unwrap());
+    let mut postgres = Postgres::temporary().unwrap();
+    let sources = tempfile::tempdir().unwrap();
     postgres.start_empty("fsync = off").unwrap();
     let ids = ["node-a", "node-b", "node-c"];
     let servers = members(ids).map(Server::new);
@@ -120,7 +121,8 @@ fn another_node_continues_after(signal: Signal) {
     servers[0].begin_request("import start old.xml");
     let first = servers[1].request();
     let owner = ids.iter().position(|id| first["node"] == *id).unwrap();
-    let (command, other) = (command_of(&processes[owner]), &servers[(owner + 1) % 3]);
+    let command = command_of(&processes[owner]);
+    let other = &servers[(owner + 1) % 3];
 
     // The command of a paused node keeps running, until it finds that another run has begun.
     processes[owner].signal(signal).unwrap();

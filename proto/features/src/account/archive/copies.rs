@@ -42,10 +42,8 @@ pub(super) fn id_for(session: &mut Session, message: &Stanza, new: u64) -> u64 {
         return new;
     };
     let from = message.from.as_ref().map(|from| from.as_str());
-    let (content, receiver) = (
-        hash((from, &message.id, &message.inner[..])),
-        hash(resource.as_str()),
-    );
+    let content = hash((from, &message.id, &message.inner[..]));
+    let receiver = hash(resource.as_str());
     let Recent(recent) = session.transient().value();
     recent.retain(|arrival| arrival.id + COPIES_MICROS_MAX > new);
     // The same content for the same client is a new message.

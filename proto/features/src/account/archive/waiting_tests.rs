@@ -192,10 +192,8 @@ fn a_message_is_archived_once_however_many_clients_get_it() {
 #[test]
 fn private_messages_of_the_holder_of_a_refused_or_former_nickname_are_archived() {
     let mut world = new_world();
-    let (juliet, romeo) = (
-        world.enter("juliet@capulet.lit/a"),
-        world.enter("romeo@montague.lit/a"),
-    );
+    let juliet = world.enter("juliet@capulet.lit/a");
+    let romeo = world.enter("romeo@montague.lit/a");
     let join = |nick: &str| {
         format!(
             "<presence to='{HALL}/{nick}'><x xmlns='{}'/></presence>",
@@ -234,7 +232,8 @@ fn bind_2_in_place_of_a_disconnected_session_loses_no_unacknowledged_message() {
         chat(&mut world, "1", "");
         let phone = bind_2(&mut world);
         world.says(phone, "<presence/>");
-        let (heard, archive) = (bodies(&mut world, phone), archived(&world));
+        let heard = bodies(&mut world, phone);
+        let archive = archived(&world);
         assert!(heard == ["1"] || archive == ["1"], "{heard:?} {archive:?}");
         assert!(
             heard.len() <= 1 && archive.len() <= 1,

@@ -453,7 +453,8 @@ fn unblocking_a_domain_restores_the_presence_of_many_contacts() {
     let mut world = crate::testing::new_world();
     world.account(JULIET);
     for number in 0..=PROBES_MAX {
-        let (roster, item) = (ROSTER.key(JULIET), br#"{"to":true}"#.to_vec());
+        let roster = ROSTER.key(JULIET);
+        let item = br#"{"to":true}"#.to_vec();
         world
             .store
             .write(&[Write::SetField(roster, format!("{number}@far.lit"), item)])

@@ -70,10 +70,8 @@ pub(super) fn follow_groups(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
 /// not enter a room without one. The items stay without it, so that newer clients use the
 /// user's display name.
 pub(super) fn with_nicknames(cx: &Cx<'_, '_>, mut storage: Element) -> Element {
-    let (granted, name) = (
-        handled(cx),
-        cx.session.address.node().map_or("", |name| name.as_str()),
-    );
+    let granted = handled(cx);
+    let name = cx.session.address.node().map_or("", |name| name.as_str());
     for bookmark in storage
         .children_mut()
         .filter(|it| !it.has_child("nick", ns::STORAGE_BOOKMARKS))
@@ -86,7 +84,8 @@ pub(super) fn with_nicknames(cx: &Cx<'_, '_>, mut storage: Element) -> Element {
 }
 
 fn update(cx: &mut Cx<'_, '_>) {
-    let (before, mut after) = (handled(cx), GrantedRooms::default());
+    let before = handled(cx);
+    let mut after = GrantedRooms::default();
     let items: BTreeMap<Jid, &str> = rooms(cx).collect();
     let config = Config::default().for_node(ns::BOOKMARKS);
     let mut edit = Edit {

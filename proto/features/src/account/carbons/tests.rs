@@ -211,7 +211,8 @@ fn a_message_that_was_refused_is_not_copied() {
 #[test]
 fn the_rules_say_what_is_copied() {
     let options = options();
-    let (sent, received) = (true, true);
+    let sent = true;
+    let received = true;
     for (message, expected) in [
         ("<message type='chat'><body/></message>", (sent, received)),
         (

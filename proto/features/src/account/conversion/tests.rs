@@ -227,7 +227,8 @@ impl Fixture {
             "<query xmlns='{}' node='n#{ver}'>{identity}{features}</query>",
             ns::DISCO_INFO
         );
-        let (id, to) = (query.id.as_deref().unwrap(), query.from.as_ref().unwrap());
+        let id = query.id.as_deref().unwrap();
+        let to = query.from.as_ref().unwrap();
         self.says(
             role,
             &format!("<iq type='result' id='{id}' to='{to}'>{info}</iq>"),

@@ -79,7 +79,8 @@ struct Scan {
 
 impl Scan {
     fn start(requests: Vec<Stanza>, room: &mut Room, step: &mut Step<'_, Room>) {
-        let (end, summary) = (room.newest_message_id(), room.transient.value::<Summary>());
+        let end = room.newest_message_id();
+        let summary = room.transient.value::<Summary>();
         if summary.valid_until.is_none_or(|until| until <= step.now) {
             *summary = Summary {
                 valid_until: Some(step.now.after_millis(CACHED_MILLIS)),
@@ -177,7 +178,8 @@ fn answer(iq: Stanza, room: &mut Room, step: &mut Step<'_, Room>) {
         .attr("read")
         .and_then(|id| id.parse().ok())
         .unwrap_or_default();
-    let (mut conversation, user) = (Conversation::with_position(read), hash(from.as_bare_str()));
+    let mut conversation = Conversation::with_position(read);
+    let user = hash(from.as_bare_str());
     room.transient
         .value::<Summary>()
         .updates

@@ -274,8 +274,9 @@ impl Refresh {
             ROOM_POSITIONS.get(&cx.session.address),
             cx,
             |mut refresh, rooms, cx| {
-                let (mut rooms, mut updates, mut writes) =
-                    (rooms.unwrap_or_default(), vec![], vec![]);
+                let mut rooms = rooms.unwrap_or_default();
+                let mut updates = vec![];
+                let mut writes = vec![];
                 for (name, (peer, update)) in std::mem::take(&mut refresh.pending) {
                     writes.push(PENDING.remove(&cx.session.address, &name));
                     if is_room(&peer, cx.step) {
@@ -327,7 +328,8 @@ impl Refresh {
                 ORDER.names(&cx.session.address, range),
                 cx,
                 move |refresh, names, cx| {
-                    let (mut updates, mut writes) = (vec![], vec![]);
+                    let mut updates = vec![];
+                    let mut writes = vec![];
                     for name in &names {
                         let key = name.strip_prefix(ALL).and_then(split_key);
                         if let Some((id, peer)) =
@@ -372,8 +374,8 @@ impl Refresh {
             CHATS.get_many(&cx.session.address, by_peer.keys()),
             cx,
             move |mut refresh, chats, cx| {
-                let (totals, mut chats) =
-                    (&mut refresh.snapshot.totals, BTreeMap::from_iter(chats));
+                let totals = &mut refresh.snapshot.totals;
+                let mut chats = BTreeMap::from_iter(chats);
                 // A batch of the former owner has reached the store after this refresh
                 // has read the totals.
                 if chats.values().any(|chat| {
@@ -488,7 +490,8 @@ fn update_chat(
             .map(|prefix| prefix.to_owned() + &sort_key(conversation.last, peer))
             .collect()
     };
-    let (old, user) = (count(&conversation, -1), hash(account.as_str()));
+    let old = count(&conversation, -1);
+    let user = hash(account.as_str());
     updates
         .into_iter()
         .for_each(|update| conversation.apply(update, user));

@@ -137,10 +137,8 @@ impl ListQuery {
     }
 
     fn read_order(self, snapshot: Snapshot, cx: &mut Cx<'_, '_>) {
-        let (account, prefix) = (
-            cx.session.address.clone(),
-            if self.is_unread_only { UNREAD } else { ALL },
-        );
+        let account = cx.session.address.clone();
+        let prefix = if self.is_unread_only { UNREAD } else { ALL };
         let after = if self.cursor.is_empty() {
             String::new()
         } else {
@@ -170,12 +168,10 @@ impl ListQuery {
     }
 
     fn read_chats(mut self, names: &[String], snapshot: Snapshot, cx: &mut Cx<'_, '_>) {
-        let (peers, expected) = (
-            names
-                .iter()
-                .filter_map(|name| Some(name.split_once('-')?.1)),
-            names.len(),
-        );
+        let peers = names
+            .iter()
+            .filter_map(|name| Some(name.split_once('-')?.1));
+        let expected = names.len();
         query(
             CHATS.get_many(&cx.session.address, peers),
             cx,
@@ -265,7 +261,8 @@ impl ListQuery {
         if let Some(error) = self.error {
             return cx.step.refuse(&self.iq, error);
         }
-        let (found, mut bytes) = (self.entries.len(), 0);
+        let found = self.entries.len();
+        let mut bytes = 0;
         let fitting = self.entries.iter().take_while(|entry| {
             bytes += entry
                 .result

@@ -51,7 +51,8 @@ pub(in crate::account) fn on_member_copy(cx: &mut Cx<'_, '_>, message: &Stanza) 
 
 /// Tells all clients that an administrator has removed a message of the chat with `peer`.
 pub(super) fn on_removed(cx: &mut Cx<'_, '_>, peer: &str, id: u64, message: &Stanza) {
-    let (clients, account) = (clients_outside(cx, None), cx.session.address.clone());
+    let clients = clients_outside(cx, None);
+    let account = cx.session.address.clone();
     send(
         cx,
         clients,

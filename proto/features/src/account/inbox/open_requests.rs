@@ -62,14 +62,13 @@ impl OpenRequest {
 
 /// Refuses the requests whose time is over.
 pub(super) fn expire(cx: &mut Cx<'_, '_>) {
-    let (open, now) = (
-        cx.session
-            .features
-            .get::<OpenRequests>()
-            .cloned()
-            .unwrap_or_default(),
-        cx.step.now,
-    );
+    let open = cx
+        .session
+        .features
+        .get::<OpenRequests>()
+        .cloned()
+        .unwrap_or_default();
+    let now = cx.step.now;
     for ((sid, id, to), _) in open.0.into_iter().filter(|(_, until)| *until <= now) {
         if let Some(client) = cx.session.resource(sid) {
             let mut iq = Stanza::iq(IqType::Get, &id, None).with_from(client.jid.clone());

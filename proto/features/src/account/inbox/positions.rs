@@ -45,7 +45,8 @@ pub(super) fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
 
 /// In a room, a marker names the id of the room's archive (XEP-0333, "Group Chats").
 fn of_marker(cx: &Cx<'_, '_>, message: &Stanza) -> Option<(Jid, u64, UpdateKind)> {
-    let (peer, element) = (peer_of(cx, message)?, message.to_element());
+    let peer = peer_of(cx, message)?;
+    let element = message.to_element();
     let id = displayed_id(&element)?;
     Some(match is_room(&peer, cx.step) {
         true => (peer, id.parse().ok()?, UpdateKind::Read),
@@ -79,7 +80,8 @@ fn of_item(peer: &str, displayed: &Element) -> Option<(Jid, u64, UpdateKind)> {
 
 /// The writes that give a new index all positions that devices have published.
 pub(super) fn published(session: &Session) -> Select<Vec<Write>> {
-    let (account, prefix) = (session.address.clone(), content_field(ns::DISPLAYED, ""));
+    let account = session.address.clone();
+    let prefix = content_field(ns::DISPLAYED, "");
     let fields = item_ids(session, ns::DISPLAYED).map(|id| content_field(ns::DISPLAYED, id));
     PUBSUB.get_many(&session.address, fields).map(move |items| {
         let all = items

@@ -80,7 +80,8 @@ pub(in crate::account) fn has_cached_count(session: &Session, room: &BareJid) ->
 /// The rooms of this server that the user belongs to. Strangers can grant memberships,
 /// so these come last.
 fn candidates(cx: &Cx<'_, '_>, memberships: Vec<BareJid>) -> Vec<BareJid> {
-    let (session, mut seen) = (&*cx.session, BTreeSet::new());
+    let session = &*cx.session;
+    let mut seen = BTreeSet::new();
     let entered = session
         .resources
         .iter()
@@ -107,13 +108,11 @@ pub(super) fn ask_all(
         MEMBERSHIPS.all_names(&cx.session.address),
         cx,
         move |cx, memberships| {
-            let (mut rooms, now) = (
-                Rooms {
-                    has_failed: memberships.is_err(),
-                    ..Rooms::default()
-                },
-                cx.step.now,
-            );
+            let mut rooms = Rooms {
+                has_failed: memberships.is_err(),
+                ..Rooms::default()
+            };
+            let now = cx.step.now;
             let all = candidates(cx, memberships.unwrap_or_default());
             let cache = cx.session.transient().value::<Cache>();
             if !uses_cache || cache.until.is_none_or(|until| until <= now) {
@@ -135,7 +134,8 @@ pub(super) fn ask_all(
                     None => rooms.waiting.push_back((room, read)),
                 }
             }
-            let (join, until) = (Join::new(rooms, then), now.after_millis(ALL_ROOMS_MILLIS));
+            let join = Join::new(rooms, then);
+            let until = now.after_millis(ALL_ROOMS_MILLIS);
             (0..CONCURRENT_MAX).for_each(|_| ask_next(cx, join.clone(), uses_cache, until));
             join.finish(cx, |_| {});
         },
@@ -144,7 +144,8 @@ pub(super) fn ask_all(
 
 /// Asks the waiting rooms one after another, until none is left or the time is over.
 fn ask_next(cx: &mut Cx<'_, '_>, join: Arc<Join<Rooms>>, uses_cache: bool, until: ClusterTime) {
-    let (next, now) = (join.0.lock().0.waiting.pop_front(), cx.step.now);
+    let next = join.0.lock().0.waiting.pop_front();
+    let now = cx.step.now;
     let Some((room, read)) = next else {
         return join.finish(cx, |_| {});
     };

@@ -47,7 +47,8 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let ((sender, badges), mut features) = (mpsc::channel(), crate::all());
+        let (sender, badges) = mpsc::channel();
+        let mut features = crate::all();
         features.push(Box::new(Badge(sender)));
         let mut world = World::with_features(options(), features);
         world.options.inbox = true;
@@ -64,7 +65,8 @@ impl Fixture {
     /// A group makes Juliet, Romeo and these further users members of the hall.
     /// Only Romeo enters it.
     fn with_hall(others: usize) -> Self {
-        let (mut it, id) = (Self::new(), GroupId::new("capulet.lit", "House"));
+        let mut it = Self::new();
+        let id = GroupId::new("capulet.lit", "House");
         let rooms = [HALL.parse().unwrap()].into();
         let group = Group {
             rooms,
@@ -124,10 +126,8 @@ impl Fixture {
     }
 
     fn publish(&mut self, peer: &str, id: u64) {
-        let (node, id) = (
-            ns::DISPLAYED,
-            format!("<stanza-id xmlns='{}' id='{id}'/>", ns::SID),
-        );
+        let node = ns::DISPLAYED;
+        let id = format!("<stanza-id xmlns='{}' id='{id}'/>", ns::SID);
         let item = format!("<item id='{peer}'><displayed xmlns='{node}'>{id}</displayed></item>");
         self.set(&format!(
             "<pubsub xmlns='{}'><publish node='{node}'>{item}</publish></pubsub>",
@@ -162,10 +162,8 @@ impl Fixture {
             return (detail.name().into(), String::new());
         }
         let line = |message: &Stanza| {
-            let (entry, xml) = (
-                message.children().remove(0),
-                String::from_utf8(message.to_xml()).unwrap(),
-            );
+            let entry = message.children().remove(0);
+            let xml = String::from_utf8(message.to_xml()).unwrap();
             let body = xml
                 .split_once("<body>")
                 .and_then(|it| it.1.split('<').next())
@@ -456,7 +454,9 @@ fn each_device_of_a_member_is_notified_once_and_no_member_causes_a_write() {
         it.post(author, content);
         accept(&mut it.world).len()
     };
-    let (juliet, romeo, text) = (it.juliet, it.romeo, body("Hist"));
+    let juliet = it.juliet;
+    let romeo = it.romeo;
+    let text = body("Hist");
     assert_eq!(notifications(&mut it, romeo, &text), 1);
     it.world.hears(juliet);
     let batches = it.world.store.batches;

@@ -153,7 +153,8 @@ fn a_component_answers_in_place_of_the_server() {
         .find(Stanza::is_request)
         .expect("the request is handed over");
     let inner = "<iq xmlns='jabber:client' id='d' type='result' to='juliet@capulet.lit/balcony'><query xmlns='urn:example'>yes</query></iq>";
-    let (id, to) = (asked.id.clone().unwrap(), asked.from.clone().unwrap());
+    let id = asked.id.clone().unwrap();
+    let to = asked.from.clone().unwrap();
     let wrapped = format!(
         "<delegation xmlns='urn:xmpp:delegation:2'><forwarded xmlns='urn:xmpp:forward:0'>{inner}</forwarded></delegation>"
     );

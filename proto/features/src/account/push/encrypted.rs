@@ -172,7 +172,8 @@ pub(super) fn next_shown(shown: Option<Alert>, new: &Alert, now: ClusterTime) ->
 
 /// The JSON that the app reads.
 pub(super) fn content(alert: &Alert, unread: u32, now: ClusterTime) -> Option<Value> {
-    let (from, preview) = (alert.from.as_ref()?, alert.preview.as_ref()?);
+    let from = alert.from.as_ref()?;
+    let preview = alert.preview.as_ref()?;
     if let Some(Call { id, media, .. }) = alert.ringing_call(now) {
         return Some(
             json!({ "unread": unread, "sender": from, "type": "call", "sid": id, "media": media }),

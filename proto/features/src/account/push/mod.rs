@@ -304,17 +304,15 @@ pub fn emit_push_needed(cx: &mut Cx<'_, '_>, client: Option<&str>, reason: Reaso
         return;
     }
 
-    let (
-        Alert {
-            kind,
-            from,
-            id,
-            count,
-            author,
-            ..
-        },
-        options,
-    ) = (alert, cx.step.env.options);
+    let Alert {
+        kind,
+        from,
+        id,
+        count,
+        author,
+        ..
+    } = alert;
+    let options = cx.step.env.options;
     events::emit(cx, EventKind::PushNeeded, || {
         let mut details = json!({ "client": client, "reason": reason, "kind": kind, "from": from, "id": id, "count": count });
         // The event counts for the share of `sender`, so another server must not choose it.
@@ -419,7 +417,8 @@ fn notify_client(cx: &mut Cx<'_, '_>, sid: SessionId, new: Option<(&Alert, Budge
     else {
         return;
     };
-    let (jid, mut alerts) = (client.jid.clone(), vec![]);
+    let jid = client.jid.clone();
+    let mut alerts = vec![];
     let earlier = earlier.iter().map(|alert| (alert, Reason::Unacknowledged));
     for (alert, reason) in earlier.chain(new.map(|(alert, _)| (alert, Reason::Asleep))) {
         emit_push_needed(cx, Some(jid.resource().as_str()), reason, alert);

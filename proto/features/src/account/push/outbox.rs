@@ -202,14 +202,13 @@ pub(super) fn send(
     if alerts.is_empty() && !only_wakes {
         return;
     }
-    let (now, old) = (cx.step.now, find(cx.session, registration));
+    let now = cx.step.now;
+    let old = find(cx.session, registration);
     let old = old.filter(|old| !old.is_blocked(cx.session));
-    let (old, messages) = (
-        old.as_ref(),
-        alerts
-            .iter()
-            .fold(0_u32, |sum, it| sum.saturating_add(it.count)),
-    );
+    let old = old.as_ref();
+    let messages = alerts
+        .iter()
+        .fold(0_u32, |sum, it| sum.saturating_add(it.count));
     let new = alerts.iter().filter_map(|alert| alert.sender());
     let mut senders: BTreeSet<_> = new
         .chain(old.iter().flat_map(|old| &old.senders))

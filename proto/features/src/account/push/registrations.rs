@@ -214,7 +214,8 @@ fn parse(
     let seen = known
         .filter(|known| !known.is_outdated(cx.step.date))
         .map_or(cx.step.date, |known| known.seen);
-    let (encryption, filters) = (Encryption::parse(enable)?, Filters::parse(enable)?);
+    let encryption = Encryption::parse(enable)?;
+    let filters = Filters::parse(enable)?;
     let wants_priority = encryption.is_some() || enable.has_child("priority", PRIORITY);
     Ok(Registration {
         number,

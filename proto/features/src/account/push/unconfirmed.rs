@@ -84,7 +84,8 @@ pub(super) fn add(cx: &mut Cx<'_, '_>, sid: SessionId, alert: Alert, is_queued: 
         return;
     };
     let (acked, open) = entries(client);
-    let (acked, is_pinged) = (acked.len(), !open.is_empty());
+    let acked = acked.len();
+    let is_pinged = !open.is_empty();
     let number = match &client.managed {
         Some(managed) => {
             if alert.is_call() {
@@ -97,7 +98,8 @@ pub(super) fn add(cx: &mut Cx<'_, '_>, sid: SessionId, alert: Alert, is_queued: 
         }
         None if is_pinged => None,
         None => {
-            let (jid, id) = (client.jid.clone(), format!("confirm-{:x}", cx.step.random));
+            let jid = client.jid.clone();
+            let id = format!("confirm-{:x}", cx.step.random);
             let ping = Stanza::iq(IqType::Get, &id, Some(&el("ping", ns::PING)));
             cx.deliver(sid, ping.with_from(jid.to_domain()).with_to(jid));
             None
@@ -126,10 +128,8 @@ pub(super) fn take(cx: &mut Cx<'_, '_>, sid: SessionId) -> Vec<Alert> {
     let Some((acked, open)) = cx.session.resource(sid).map(entries) else {
         return vec![];
     };
-    let (count, alerts) = (
-        acked.len() + open.len(),
-        open.iter().map(|entry| entry.alert.clone()).collect(),
-    );
+    let count = acked.len() + open.len();
+    let alerts = open.iter().map(|entry| entry.alert.clone()).collect();
     if count > 0 {
         cx.change_client::<Unconfirmed>(sid, &(count, None));
     }
@@ -142,10 +142,8 @@ pub(super) fn is_overdue(cx: &mut Cx<'_, '_>, sid: SessionId) -> bool {
     let Some((acked, open)) = cx.session.resource(sid).map(entries) else {
         return false;
     };
-    let (acked, is_overdue) = (
-        acked.len(),
-        open.iter().any(|entry| entry.due <= cx.step.now),
-    );
+    let acked = acked.len();
+    let is_overdue = open.iter().any(|entry| entry.due <= cx.step.now);
     if acked > 0 {
         cx.change_client::<Unconfirmed>(sid, &(acked, None));
     }

@@ -101,10 +101,8 @@ fn a_failed_notification_is_not_repeated_if_all_its_senders_are_blocked() {
     let message = |from: &str, content: &str| {
         format!("<message from='{from}' to='{JULIET}'>{content}</message>")
     };
-    let (own, other) = (
-        message(ROMEO, "<body>Hist!</body>"),
-        message("nurse@far.lit", "<body>Madam!</body>"),
-    );
+    let own = message(ROMEO, "<body>Hist!</body>");
+    let other = message("nurse@far.lit", "<body>Madam!</body>");
     let group = format!(
         "<message from='{ROMEO}/orchard' to='{HALL}' type='groupchat'><body>Hist!</body></message>"
     );

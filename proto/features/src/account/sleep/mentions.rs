@@ -76,10 +76,8 @@ mod tests {
                 ns::REFERENCE
             )
         };
-        let (account, room) = (
-            "juliet@capulet.lit".parse().unwrap(),
-            "hall@muc.lit".parse().unwrap(),
-        );
+        let account = "juliet@capulet.lit".parse().unwrap();
+        let room = "hall@muc.lit".parse().unwrap();
         for (nick, content, expected) in [
             ("Jul", body("Jul"), true),
             ("Jul", body("jul: come down"), true),

@@ -358,7 +358,8 @@ fn on_presence(cx: &mut Cx<'_, '_>, presence: &Stanza, from: &Jid) {
     if occupancies.is_none() && !push::has_registrations(cx.session) {
         return;
     }
-    let (sid, room) = (client.sid, from.to_bare());
+    let sid = client.sid;
+    let room = from.to_bare();
     let known = occupancies.and_then(|occupancies| occupancies.get(&room));
     // A room can assign another nickname at the join (XEP-0045 §7.2.2).
     let is_requested =

@@ -250,7 +250,8 @@ fn a_phone_asks_a_persistent_room_once_to_keep_it() {
         }
     }
 
-    let (count, mut features) = (Arc::new(AtomicUsize::new(0)), crate::all());
+    let count = Arc::new(AtomicUsize::new(0));
+    let mut features = crate::all();
     features.insert(0, Box::new(KeepAnswers(count.clone())));
     let mut world = World::with_features(muster_proto::testing::options(), features);
     let mut scene = Scene {

@@ -83,7 +83,8 @@ impl Rooms {
             lines.lines().filter_map(move |line| {
                 let address = line.trim_start_matches([WANTS_ALL, STORED]);
                 let (room, nick) = address.split_once('/')?;
-                let (wants_all, is_stored) = (line.starts_with(WANTS_ALL), line.contains(STORED));
+                let wants_all = line.starts_with(WANTS_ALL);
+                let is_stored = line.contains(STORED);
                 Some(SleepingOccupant {
                     device,
                     address,

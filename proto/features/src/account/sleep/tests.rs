@@ -302,7 +302,8 @@ fn a_busy_room_neither_ends_the_sleep_nor_takes_memory() {
 #[test]
 fn a_sleeping_phone_is_offline_for_contacts_and_finds_all_messages() {
     let mut scene = Scene::new(PRIVATE);
-    let (romeo, phone) = (scene.romeo, scene.phone(PHONE));
+    let romeo = scene.romeo;
+    let phone = scene.phone(PHONE);
     scene.world.says(
         romeo,
         &format!("<presence to='{JULIET}' type='subscribe'/>"),
@@ -392,7 +393,8 @@ fn a_waking_phone_gets_the_whole_room_and_leaves_no_second_occupant() {
             ("Capulet", true),
             ("Capulet", false),
         ] {
-            let (mut scene, jid) = (Scene::asleep(PRIVATE), format!("{JULIET}/{resource}"));
+            let mut scene = Scene::asleep(PRIVATE);
+            let jid = format!("{JULIET}/{resource}");
             let phone = scene.world.enter(&jid);
             if registers_first {
                 scene.world.says(phone, ENABLE);
@@ -447,7 +449,8 @@ fn a_phone_with_bind_2_replaces_its_detached_session_without_a_gap() {
 #[test]
 fn a_phone_stays_in_a_room_after_a_brief_login_and_leaves_it_after_a_long_one() {
     for resource in ["phone", "other"] {
-        let (mut scene, jid) = (Scene::asleep(PRIVATE), format!("{JULIET}/{resource}"));
+        let mut scene = Scene::asleep(PRIVATE);
+        let jid = format!("{JULIET}/{resource}");
         for end in [World::closes, World::leaves, World::closes] {
             let phone = scene.phone(&jid);
             scene.world.wait(40);

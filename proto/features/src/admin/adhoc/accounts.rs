@@ -98,7 +98,8 @@ impl<M: Responder> Command<M> for AddUser {
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
-        let (address, password) = (account_in(&call, form)?, password_in(form)?);
+        let address = account_in(&call, form)?;
+        let password = password_in(form)?;
         // After a failover, only this query tells an older account from the one that the former
         // owner has created.
         cx.step.query(
@@ -160,7 +161,8 @@ impl<M: Responder> Command<M> for ChangePassword {
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
-        let (address, password) = (account_in(&call, form)?, password_in(form)?);
+        let address = account_in(&call, form)?;
+        let password = password_in(form)?;
         let sid = cx.sid;
         cx.step
             .derive_keys(password, move |session, credentials, step| {

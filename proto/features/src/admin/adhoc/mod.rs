@@ -271,7 +271,8 @@ pub fn commands_for<M: Responder>(
     cx: &Cx<'_, '_, M>,
     iq: &Stanza,
 ) -> impl Iterator<Item = ListedCommand<M>> {
-    let (asked, env) = (domain_and_requester(cx, iq), &cx.step.env);
+    let asked = domain_and_requester(cx, iq);
+    let env = &cx.step.env;
     let may = move |listed: &ListedCommand<M>| {
         asked
             .as_ref()
@@ -338,7 +339,8 @@ fn authorize(
         .into_iter()
         .flat_map(|var| form.jids(var).ok().flatten().unwrap_or_default());
     for account in named.filter_map(|jid| call.account(&jid).ok()) {
-        let (principal, target) = (Principal::Client(requester), Target::Address(&account));
+        let principal = Principal::Client(requester);
+        let target = Target::Address(&account);
         if !env.options.allows(principal, scope, target) {
             let text = env.options.site_limit(principal, scope, target).unwrap_or_else(|| {
                 format!("{account} has more rights than you. Please ask an administrator of the cluster.")

@@ -135,7 +135,8 @@ impl<M: Responder> Command<M> for ShowRoster {
         let [account] = &accounts[..] else {
             return Err(bad_request("bad-payload").text("One roster at a time."));
         };
-        let (roster, account) = (ROSTER.all(account), account.clone());
+        let roster = ROSTER.all(account);
+        let account = account.clone();
         call.require_reachable(&account, cx.step)?;
         let lists = cx.step.options.groups.visible(&account, cx.step.options);
         let form = roster.map(move |contacts| {

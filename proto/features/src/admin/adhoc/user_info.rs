@@ -34,7 +34,8 @@ pub(super) struct Statistics;
 /// comes from the session of a local administrator, or from the host on behalf of an
 /// administrator at another server.
 pub(super) fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
-    let (options, domain) = (cx.step.options, cx.session.address.domain().as_str());
+    let options = cx.step.options;
+    let domain = cx.session.address.domain().as_str();
     let may_ask = |from: &jid::Jid| {
         options.is_host_address(from)
             || (from.is_bare() && options.is_administrator(&from.to_bare(), domain))
@@ -190,7 +191,8 @@ impl<M: Responder> Command<M> for Statistics {
         let account = account
             .ok_or_else(|| bad_request("bad-payload").text("Please name exactly one account."))?;
         call.require_reachable(&account, cx.step)?;
-        let (contacts, waiting) = (ROSTER.count(&account), OFFLINE.count(&account));
+        let contacts = ROSTER.count(&account);
+        let waiting = OFFLINE.count(&account);
         query_account(
             &account.clone(),
             cx.session,

@@ -257,7 +257,8 @@ impl Search {
     /// For each message, the index of its first known version. The second value is that of
     /// the named message.
     fn originals(&self) -> (Vec<usize>, usize) {
-        let (mut by_name, mut originals) = (BTreeMap::new(), Vec::new());
+        let mut by_name = BTreeMap::new();
+        let mut originals = Vec::new();
         for (index, message) in self.messages.iter().enumerate() {
             let original = message
                 .corrects

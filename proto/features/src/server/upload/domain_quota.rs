@@ -47,12 +47,11 @@ pub(super) fn charge(
     bytes: u64,
     grant: impl FnOnce(&mut Session, &Stanza, &mut Step<'_, Session>) -> bool + Send + 'static,
 ) {
-    let (domain, request) = (cx.session.address.to_domain(), el(REQUEST, ns::INSPECTION));
+    let domain = cx.session.address.to_domain();
+    let request = el(REQUEST, ns::INSPECTION);
     let request = request.with("bytes", bytes.to_string());
-    let (to, refund) = (
-        domain.clone().into(),
-        request.clone().with("refund", "true"),
-    );
+    let to = domain.clone().into();
+    let refund = request.clone().with("refund", "true");
     cx.session.request(
         IqType::Set,
         to,
@@ -96,7 +95,8 @@ pub(super) fn count(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, 
         .as_ref()
         .ok_or(Condition::ServiceUnavailable)?
         .days_max;
-    let (is_refund, iq) = (request.attr("refund").is_some(), iq.clone());
+    let is_refund = request.attr("refund").is_some();
+    let iq = iq.clone();
     cx.step
         .query(stored_usage(&name), move |host, reply, step| {
             let Unwritten(usage, writes) = host.transient.value::<Unwritten>();

@@ -157,10 +157,8 @@ fn all_addresses_of_a_component_share_one_quota() {
         .options
         .components
         .extend([GATEWAY, other].map(component));
-    let (gateway, second) = (
-        world.connect_component(GATEWAY),
-        world.connect_component(other),
-    );
+    let gateway = world.connect_component(GATEWAY);
+    let second = world.connect_component(other);
     let zoe = format!("zoe@{GATEWAY}/phone");
     let mut asks = |client, from: &str, size| {
         world.says(client, &request(from, size));
@@ -211,10 +209,8 @@ fn a_privileged_component_uses_the_quota_of_the_user_that_it_acts_for() {
         .requests
         .insert("urn:xmpp:http:upload:0".into(), Access::Get);
     world.options.components.push(component);
-    let (gateway, juliet) = (
-        world.connect_component(GATEWAY),
-        world.enter("juliet@capulet.lit/balcony"),
-    );
+    let gateway = world.connect_component(GATEWAY);
+    let juliet = world.enter("juliet@capulet.lit/balcony");
     let inner = request("juliet@capulet.lit", 1_000);
     let privileged = format!(
         "<iq id='p' type='get' from='{GATEWAY}' to='juliet@capulet.lit'>\

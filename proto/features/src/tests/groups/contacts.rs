@@ -33,7 +33,8 @@ fn get(version: &str) -> String {
 #[test]
 fn members_get_each_other_at_once_and_lose_each_other_at_once() {
     let mut world = house(&["juliet"]);
-    let (juliet, nurse) = (online(&mut world, "juliet"), online(&mut world, "nurse"));
+    let juliet = online(&mut world, "juliet");
+    let nurse = online(&mut world, "nurse");
     add(&mut world, "House", &["nurse"]);
     let news = heard(&mut world, juliet);
     assert_has(
@@ -72,7 +73,8 @@ fn members_get_each_other_at_once_and_lose_each_other_at_once() {
 #[test]
 fn a_personal_contact_survives_joining_and_leaving() {
     let mut world = house(&["juliet"]);
-    let (juliet, nurse) = (online(&mut world, "juliet"), online(&mut world, "nurse"));
+    let juliet = online(&mut world, "juliet");
+    let nurse = online(&mut world, "nurse");
     world.says(
         juliet,
         &set("<item jid='nurse@capulet.lit' name='Angelica'><group>Dear</group></item>"),
@@ -103,7 +105,8 @@ fn a_personal_contact_survives_joining_and_leaving() {
 #[test]
 fn changes_of_a_shared_contact_do_not_make_its_subscription_permanent() {
     let mut world = house(&["juliet", "nurse", "peter"]);
-    let (juliet, nurse) = (online(&mut world, "juliet"), online(&mut world, "nurse"));
+    let juliet = online(&mut world, "juliet");
+    let nurse = online(&mut world, "nurse");
     heard(&mut world, juliet);
     let moved = answer(
         &mut world,
@@ -194,7 +197,8 @@ fn a_new_member_gets_and_reads_the_device_list_of_an_offline_member() {
 #[test]
 fn a_blocked_member_gets_no_presence() {
     let mut world = house(&["juliet"]);
-    let (juliet, tybalt) = (online(&mut world, "juliet"), online(&mut world, "tybalt"));
+    let juliet = online(&mut world, "juliet");
+    let tybalt = online(&mut world, "tybalt");
     let block = "<block xmlns='urn:xmpp:blocking'><item jid='tybalt@capulet.lit'/></block>";
     answer(
         &mut world,
@@ -236,7 +240,8 @@ fn the_limit_of_the_roster_applies_to_shared_contacts_separately() {
     world.options.limits.roster_items_max = 3;
     put(&mut world, &Group::named("Town"));
     add(&mut world, "Town", &["juliet", "a", "b"]);
-    let (juliet, a) = (online(&mut world, "juliet"), online(&mut world, "a"));
+    let juliet = online(&mut world, "juliet");
+    let a = online(&mut world, "a");
     assert_eq!(
         roster(&mut world, juliet),
         ["nurse both NURSE House"],

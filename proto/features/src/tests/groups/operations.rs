@@ -152,7 +152,8 @@ fn a_node_finds_a_change_that_was_made_without_a_cluster() {
 
 #[test]
 fn a_role_lasts_as_long_as_the_membership() {
-    let (juliet, admin) = (bare("juliet"), bare("admin"));
+    let juliet = bare("juliet");
+    let admin = bare("admin");
     let targets = [
         Target::Domain("capulet.lit"),
         Target::Domain("montague.lit"),
@@ -202,7 +203,8 @@ fn a_role_lasts_as_long_as_the_membership() {
 
 #[test]
 fn nobody_gains_a_right_by_changing_a_group() {
-    let (options, admin) = (muster_proto::testing::options(), bare("admin"));
+    let options = muster_proto::testing::options();
+    let admin = bare("admin");
     let principals = [
         Principal::Token(&[Scope::Accounts], SiteId::PRIMARY),
         Principal::Account(&admin, SiteId::PRIMARY),

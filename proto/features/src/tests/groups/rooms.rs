@@ -68,7 +68,8 @@ fn bookmarks(world: &mut World, client: Client) -> String {
 fn a_missing_room_is_created_for_the_members_only() {
     let mut world = house(&["juliet", "nurse"]);
     grant(&mut world, &[HALL]);
-    let (romeo, juliet) = (online(&mut world, "romeo"), online(&mut world, "juliet"));
+    let romeo = online(&mut world, "romeo");
+    let juliet = online(&mut world, "juliet");
     assert_has(&join(&mut world, romeo), &["<registration-required"]);
     assert_has(
         &join(&mut world, juliet),

@@ -10,7 +10,8 @@ const WHOIS: &str = "muc#roomconfig_whois";
 
 #[test]
 fn real_addresses_depend_on_the_anonymity_then_and_now() {
-    let (hidden, open) = ("moderators", "anyone");
+    let hidden = "moderators";
+    let open = "anyone";
     for (then, now, is_public) in [
         (hidden, hidden, false),
         (hidden, open, false),

@@ -45,7 +45,8 @@ fn a_hidden_occupant_exchanges_messages_and_gets_only_its_own_presence() {
 #[test]
 fn a_second_device_is_as_visible_as_the_first() {
     let mut scene = crowded();
-    let (witch, hag) = (format!("{WITCH}2"), format!("{HAG}2"));
+    let witch = format!("{WITCH}2");
+    let hag = format!("{HAG}2");
     scene.says(&witch, &join("second"));
     scene.says(&hag, &join("third"));
     assert_eq!(heads(&mut scene, &witch), ["+first", "+second", "room"]);

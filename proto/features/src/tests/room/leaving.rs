@@ -206,7 +206,8 @@ fn a_new_owner_expects_refusals_of_private_messages_for_a_minute() {
     let mut scene = Scene::open(&[]);
     scene.enter(HAG, "third");
     let mut room = scene.world.room(ROOM).unwrap().clone();
-    let (options, features) = (&scene.world.options, &Features::new(vec![]));
+    let options = &scene.world.options;
+    let features = &Features::new(vec![]);
     let env = |now| Env {
         now,
         date: scene.world.now,

@@ -96,7 +96,8 @@ fn answers_to_outsiders_do_not_depend_on_the_content() {
             ("muc#roomconfig_whois", "anyone"),
             ("muc#roomconfig_forwardmentions", "1"),
         ];
-        let (mut empty, mut used) = (Scene::open(&config), Scene::open(&config));
+        let mut empty = Scene::open(&config);
+        let mut used = Scene::open(&config);
         used.sets(
             CRONE,
             "<item affiliation='member' jid='hag66@shakespeare.lit' nick='third'/>",
@@ -292,7 +293,8 @@ fn hashes_of_addresses_need_the_secret_of_the_room() {
         );
         (version, scene.hears_one(HAG).attr("id").unwrap().to_owned())
     };
-    let (one, other) = (hashes(1), hashes(2));
+    let one = hashes(1);
+    let other = hashes(2);
     assert!(one.0 != other.0 && one.1 != other.1, "{one:?}");
 }
 
@@ -375,10 +377,8 @@ fn guesses_of_the_password_are_limited() {
         scene.says(who, &format!("<presence to='{ROOM}/third'>{x}</presence>"));
         scene.hears(who).remove(0)
     };
-    let (wrong, limited) = (
-        "presence error not-authorized",
-        "presence error resource-constraint",
-    );
+    let wrong = "presence error not-authorized";
+    let limited = "presence error resource-constraint";
     // The room is empty, and would leave the memory after each attempt.
     let mut scene = Scene::open(&[PERSISTENT, PASSWORD]);
     scene.says(CRONE, "<presence to='{room}/first' type='unavailable'/>");

@@ -8,7 +8,8 @@ const TEMPORARY: (&str, &str) = ("muc#roomconfig_persistentroom", "0");
 /// Crone makes another room with this configuration, and gets this answer.
 fn makes(scene: &mut Scene, name: &str, field: (&str, &str)) -> String {
     let room = format!("{name}@conference.montague.lit");
-    let (muc, owner) = (ns::MUC, ns::MUC_OWNER);
+    let muc = ns::MUC;
+    let owner = ns::MUC_OWNER;
     scene.says(
         CRONE,
         &format!("<presence to='{room}/first'><x xmlns='{muc}'/></presence>"),

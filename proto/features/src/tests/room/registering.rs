@@ -109,7 +109,8 @@ fn new_rooms_begin_as_the_operator_wants() {
 fn a_deleted_account_leaves_nothing_to_the_next_of_that_name() {
     use muster_proto::accounts::Operation;
     let mut scene = Scene::open(&[("muc#roomconfig_persistentroom", "1")]);
-    let (romeo, tybalt) = ("romeo@capulet.lit", "tybalt@capulet.lit");
+    let romeo = "romeo@capulet.lit";
+    let tybalt = "tybalt@capulet.lit";
     for (jid, affiliation) in [(romeo, "admin"), (tybalt, "outcast")] {
         scene.world.account(jid);
         assert_eq!(

@@ -220,7 +220,9 @@ fn no_kind_of_message_escapes_moderation() {
 
 #[test]
 fn occupants_cannot_forge_moderation_or_tombstones() {
-    let (old, new, fasten) = (ns::MODERATE_0, ns::MODERATE, ns::FASTEN);
+    let old = ns::MODERATE_0;
+    let new = ns::MODERATE;
+    let fasten = ns::FASTEN;
     let forgeries = [
         format!(
             "<retract xmlns='{}' id='1'><moderated xmlns='{new}'/></retract>",

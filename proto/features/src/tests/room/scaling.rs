@@ -245,7 +245,8 @@ fn strangers_leave_at_once_and_the_others_are_told_in_steps() {
     );
     steps(&mut room, &members);
     let told = steps(&mut room, &configuration("membersonly", "1"));
-    let (strangers, rest) = (CROWD / 2 - 1, CROWD / 2 + 1);
+    let strangers = CROWD / 2 - 1;
+    let rest = CROWD / 2 + 1;
     assert_eq!(room.occupant_count(), rest);
     assert!(
         told.len() > 2 && told.iter().all(|sent| *sent <= 10_000 + CROWD),
@@ -338,10 +339,8 @@ fn large_presences_cannot_fill_a_room() {
     let before = serde_json::to_vec(&room).unwrap().len();
     // The last ones exceed the rate limit, and wait.
     for _ in 0..40 {
-        let (head, text) = (
-            format!("from='u7@shakespeare.lit/r' to='{ROOM}/n7'"),
-            "x".repeat(7_000),
-        );
+        let head = format!("from='u7@shakespeare.lit/r' to='{ROOM}/n7'");
+        let text = "x".repeat(7_000);
         let x = format!("<x xmlns='{}'>{}</x>", ns::MUC, text.repeat(10));
         step(
             &mut room,

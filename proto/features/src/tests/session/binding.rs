@@ -14,10 +14,8 @@ fn romeo() -> BareJid {
 #[test]
 fn the_server_makes_up_a_name_if_the_client_does_not_care() {
     let mut world = crate::testing::new_world();
-    let (one, two) = (
-        world.bind("romeo@montague.lit"),
-        world.bind("romeo@montague.lit"),
-    );
+    let one = world.bind("romeo@montague.lit");
+    let two = world.bind("romeo@montague.lit");
     assert_ne!(world.jid(one), world.jid(two));
     assert!(world.jid(one).resource().as_str().len() >= 16);
 }

@@ -64,10 +64,8 @@ fn the_failure_of_a_server_or_a_component_waits_offline_and_in_the_archive() {
             name: "gateway.capulet.lit".into(),
             ..Component::default()
         });
-        let (juliet, gateway) = (
-            world.enter(JULIET),
-            world.connect_component("gateway.capulet.lit"),
-        );
+        let juliet = world.enter(JULIET);
+        let gateway = world.connect_component("gateway.capulet.lit");
         world.says(
             juliet,
             &format!(

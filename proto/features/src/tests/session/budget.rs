@@ -14,7 +14,8 @@ const SEARCH: &str = "<iq type='set' id='1'><query xmlns='urn:xmpp:mam:2'/></iq>
 /// So many requests were answered, and the connection was told to pause for so
 /// long, in milliseconds.
 fn asks(world: &mut World, who: Client, what: &str, times: usize) -> (usize, u32) {
-    let (mut answered, mut pause) = (0, 0);
+    let mut answered = 0;
+    let mut pause = 0;
     for _ in 0..times {
         world.says(who, what);
         for told in world.takes(who) {
@@ -34,7 +35,8 @@ fn asks(world: &mut World, who: Client, what: &str, times: usize) -> (usize, u32
 fn searches_wait_for_the_budget() {
     let mut world = crate::testing::new_world();
     world.options.limits.work_per_minute_max = 6_000;
-    let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.enter(JULIET);
     // Five seconds of work are there at once: 500 points are ten searches.
     assert_eq!(asks(&mut world, romeo, SEARCH, 9), (9, 0));
     let (answered, pause) = asks(&mut world, romeo, SEARCH, 50);
@@ -59,7 +61,8 @@ fn an_exempt_account_has_no_budgets_and_more_directed_presence() {
         limits.sent_bytes_per_day_max,
     ) = (100, 100);
     limits.exempt_accounts = vec!["romeo@montague.lit".parse().unwrap()];
-    let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.enter(JULIET);
     assert_eq!(asks(&mut world, romeo, SEARCH, 50), (50, 0));
     (0..30).for_each(|_| {
         world.says(
@@ -97,8 +100,10 @@ fn a_client_is_disconnected_after_thousands_of_refusals() {
 #[test]
 fn a_long_id_and_a_large_presence_are_refused_briefly() {
     let mut world = crate::testing::new_world();
-    let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
-    let (id, long) = ("x".repeat(2_000), "x".repeat(20_000));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.enter(JULIET);
+    let id = "x".repeat(2_000);
+    let long = "x".repeat(20_000);
     world.says(
         romeo,
         &format!("<message to='{JULIET}' id='{id}'><body>Hist!</body></message>"),
@@ -123,7 +128,8 @@ fn a_long_id_and_a_large_presence_are_refused_briefly() {
 fn messages_of_every_type_count() {
     let mut world = crate::testing::new_world();
     world.options.limits.sent_bytes_per_minute_max = 10_000;
-    let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.enter(JULIET);
     let message = format!(
         "<message to='{JULIET}' type='headline'><x xmlns='urn:x'>{}</x></message>",
         "x".repeat(1_000)
@@ -186,7 +192,8 @@ fn a_new_log_in_gives_no_new_budget_for_the_day() {
 fn answers_that_nobody_asked_for_count_like_messages() {
     let mut world = crate::testing::new_world();
     world.options.limits.sent_bytes_per_minute_max = 1_000;
-    let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.enter(JULIET);
     (0..200).for_each(|_| world.says(romeo, &format!("<iq type='result' id='1' to='{JULIET}'/>")));
     assert!((30..60).contains(&world.hears(juliet).len()));
     assert!(world.hears(romeo).is_empty(), "an answer is not answered");
@@ -270,7 +277,8 @@ fn crowd(world: &mut World, account: &str) -> Client {
 fn an_account_pays_for_the_copies_of_its_many_clients() {
     let mut world = crate::testing::new_world();
     world.options.limits.work_per_minute_max = 6_000;
-    let (romeo, juliet) = (crowd(&mut world, "romeo@montague.lit"), world.enter(JULIET));
+    let romeo = crowd(&mut world, "romeo@montague.lit");
+    let juliet = world.enter(JULIET);
     let message = format!("<message to='{JULIET}' type='chat'><body>x</body></message>");
     (0..200).for_each(|_| world.says(romeo, &message));
     let heard = world.hears(juliet).len();
@@ -294,7 +302,8 @@ fn an_account_pays_for_the_copies_of_its_many_clients() {
 fn a_flood_of_messages_for_many_clients_is_refused_and_one_for_few_is_not() {
     let mut world = crate::testing::new_world();
     world.options.limits.work_per_minute_max = 6_000;
-    let (romeo, juliet) = (world.enter(ROMEO), crowd(&mut world, "juliet@capulet.lit"));
+    let romeo = world.enter(ROMEO);
+    let juliet = crowd(&mut world, "juliet@capulet.lit");
     let nurse = world.enter("nurse@capulet.lit/hall");
     for (to, who, passing) in [
         ("juliet@capulet.lit", juliet, 17),
@@ -314,7 +323,8 @@ fn a_flood_of_messages_for_many_clients_is_refused_and_one_for_few_is_not() {
 #[test]
 fn a_client_cannot_resume_a_large_session_all_the_time() {
     let mut world = crate::testing::new_world();
-    let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.enter(JULIET);
     let (id, _) = world.enables(juliet, true, None);
     let large = "x".repeat(200_000);
     for _ in 0..19 {

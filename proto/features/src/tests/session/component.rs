@@ -38,7 +38,8 @@ fn ids(heard: Vec<Stanza>) -> Vec<String> {
 #[test]
 fn a_component_speaks_for_every_address_of_its_domain_and_no_other() {
     let mut world = world();
-    let (juliet, gateway) = (world.enter(JULIET), component(&mut world));
+    let juliet = world.enter(JULIET);
+    let gateway = component(&mut world);
     calls(&mut world, juliet, 1);
     assert_eq!(
         short(world.hears(gateway)),
@@ -64,7 +65,8 @@ fn a_component_speaks_for_every_address_of_its_domain_and_no_other() {
 #[test]
 fn a_component_can_subscribe_to_presence_as_any_stranger_can() {
     let mut world = world();
-    let (juliet, gateway) = (world.enter(JULIET), component(&mut world));
+    let juliet = world.enter(JULIET);
+    let gateway = component(&mut world);
     world.says(
         gateway,
         &format!("<presence type='probe' from='{GATEWAY}' to='juliet@capulet.lit'/>"),
@@ -95,15 +97,14 @@ fn a_component_can_subscribe_to_presence_as_any_stranger_can() {
 fn a_flood_for_a_slow_component_is_refused_and_ends_no_connection() {
     for (count_max, bytes_max) in [(2, 1 << 20), (1_000, 8_000)] {
         let mut world = world();
-        let (flooder, juliet, gateway) = (
-            world.enter(ROMEO),
-            world.enter(JULIET),
-            component(&mut world),
-        );
+        let flooder = world.enter(ROMEO);
+        let juliet = world.enter(JULIET);
+        let gateway = component(&mut world);
         let limits = &mut world.options.limits;
         (limits.resume_queue_max, limits.resume_queue_bytes_max) = (count_max, bytes_max);
         (100..300).for_each(|id| calls(&mut world, flooder, id));
-        let (delivered, refused) = (world.hears(gateway).len(), world.hears(flooder).len());
+        let delivered = world.hears(gateway).len();
+        let refused = world.hears(flooder).len();
         assert!(
             delivered > 0 && refused > 0 && delivered + refused == 200,
             "{delivered} and {refused}"
@@ -116,7 +117,8 @@ fn a_flood_for_a_slow_component_is_refused_and_ends_no_connection() {
 #[test]
 fn stanzas_wait_for_a_disconnected_component() {
     let mut world = world();
-    let (juliet, gateway) = (world.enter(JULIET), component(&mut world));
+    let juliet = world.enter(JULIET);
+    let gateway = component(&mut world);
     calls(&mut world, juliet, 1);
     calls(&mut world, juliet, 2);
     world.acks(gateway, 1);
@@ -152,13 +154,15 @@ fn several_components_share_a_domain_and_cover_for_each_other() {
     let people: Vec<_> = (0..20)
         .map(|number| world.enter(&format!("guest{number}@capulet.lit/feast")))
         .collect();
-    let (one, other) = (component(&mut world), component(&mut world));
+    let one = component(&mut world);
+    let other = component(&mut world);
     for id in 0..3 {
         people
             .iter()
             .for_each(|guest| calls(&mut world, *guest, id));
     }
-    let (to_one, to_other) = (world.hears(one), world.hears(other));
+    let to_one = world.hears(one);
+    let to_other = world.hears(other);
     assert_eq!(to_one.len() + to_other.len(), 60);
     assert!(
         !to_one.is_empty() && !to_other.is_empty(),
@@ -206,7 +210,8 @@ fn asks(world: &mut World, client: Client, id: u32) {
 #[test]
 fn who_waits_for_a_lost_component_is_told_if_it_has_read_the_request() {
     let mut world = world();
-    let (juliet, gateway) = (world.enter(JULIET), component(&mut world));
+    let juliet = world.enter(JULIET);
+    let gateway = component(&mut world);
     (1..=3).for_each(|id| asks(&mut world, juliet, id));
     world.acks(gateway, 2);
     world.says(
@@ -233,7 +238,8 @@ fn nothing_comes_twice_if_the_configuration_says_so() {
     for is_covered in [false, true] {
         let mut world = world();
         world.options.components[0].unconfirmed = Unconfirmed::Refuse;
-        let (juliet, gateway) = (world.enter(JULIET), component(&mut world));
+        let juliet = world.enter(JULIET);
+        let gateway = component(&mut world);
         (1..=3).for_each(|id| calls(&mut world, juliet, id));
         world.acks(gateway, 1);
         let other = is_covered.then(|| component(&mut world));
@@ -250,7 +256,8 @@ fn nothing_comes_twice_if_the_configuration_says_so() {
 fn stanzas_that_waited_during_a_planned_close_are_not_refused() {
     let mut world = world();
     world.options.components[0].unconfirmed = Unconfirmed::Refuse;
-    let (juliet, gateway) = (world.enter(JULIET), component(&mut world));
+    let juliet = world.enter(JULIET);
+    let gateway = component(&mut world);
     calls(&mut world, juliet, 1);
     world.closes(gateway);
     let back = component(&mut world);
@@ -271,7 +278,8 @@ fn a_new_connection_does_not_overtake_another_one() {
     assert_eq!((world.hears(one).len(), world.hears(other).len()), (40, 0));
     world.acks(one, 40);
     people.iter().for_each(|guest| calls(&mut world, *guest, 3));
-    let (to_one, to_other) = (world.hears(one).len(), world.hears(other).len());
+    let to_one = world.hears(one).len();
+    let to_other = world.hears(other).len();
     assert!(
         to_one > 0 && to_other > 0 && to_one + to_other == 20,
         "{to_one} {to_other}"

@@ -67,10 +67,8 @@ fn damaged_messages_are_counted_and_block_no_other_message() {
 #[test]
 fn a_damaged_block_list_of_a_domain_stops_local_senders_until_its_repair() {
     let mut world = crate::testing::new_world();
-    let (juliet, tybalt) = (
-        world.enter(JULIET),
-        world.enter("tybalt@capulet.lit/street"),
-    );
+    let juliet = world.enter(JULIET);
+    let tybalt = world.enter("tybalt@capulet.lit/street");
     for (list, arrives) in [
         ("[", false),
         (r#"["tybalt@@apulet.lit"]"#, false),

@@ -146,7 +146,8 @@ fn a_repeated_creation_keeps_a_later_item_and_reports_no_conflict() {
 fn a_repeated_publication_is_announced_unless_a_later_one_has_replaced_its_item() {
     for (id, is_announced) in [("i", false), ("other", true)] {
         let mut world = crate::testing::new_world();
-        let (romeo, juliet) = (world.bind(ROMEO), world.bind("juliet@capulet.lit/balcony"));
+        let romeo = world.bind(ROMEO);
+        let juliet = world.bind("juliet@capulet.lit/balcony");
         let fields = [("max_items", "5"), ("access_model", "open")].map(|(name, value)| {
             format!("<field var='pubsub#{name}'><value>{value}</value></field>")
         });

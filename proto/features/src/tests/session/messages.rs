@@ -193,7 +193,8 @@ fn requests_and_presence_to_a_resource_that_is_not_there_follow_8_5_3_2() {
 #[test]
 fn a_message_says_which_client_sent_it_whatever_the_client_says() {
     let mut world = crate::testing::new_world();
-    let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.enter(JULIET);
     world.says(
         romeo,
         "<message from='tybalt@capulet.lit' to='juliet@capulet.lit' type='chat'><body>Hist!</body></message>",
@@ -208,11 +209,9 @@ fn a_message_says_which_client_sent_it_whatever_the_client_says() {
 fn a_message_to_the_account_reaches_every_client_that_wants_messages() {
     let mut world = crate::testing::new_world();
     let romeo = world.enter(ROMEO);
-    let (balcony, phone, bot) = (
-        world.enter(JULIET),
-        world.enter("juliet@capulet.lit/phone"),
-        world.bind("juliet@capulet.lit/bot"),
-    );
+    let balcony = world.enter(JULIET);
+    let phone = world.enter("juliet@capulet.lit/phone");
+    let bot = world.bind("juliet@capulet.lit/bot");
     world.says(bot, "<presence><priority>-5</priority></presence>");
     for client in [balcony, phone, bot] {
         world.hears(client);
@@ -268,7 +267,8 @@ fn messages_to_missing_accounts_are_refused() {
 #[test]
 fn requests_go_between_clients_and_so_do_their_answers() {
     let mut world = crate::testing::new_world();
-    let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.enter(JULIET);
     world.says(
         romeo,
         &format!("<iq to='{JULIET}' type='get' id='1'><q xmlns='urn:x'/></iq>"),
@@ -334,7 +334,8 @@ fn stanzas_to_other_domains_contain_their_sender() {
 fn an_account_may_send_so_much_in_a_minute() {
     let mut world = crate::testing::new_world();
     world.options.limits.sent_bytes_per_minute_max = 10_000;
-    let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.enter(JULIET);
     let body = "x".repeat(1_000);
     let message =
         format!("<message to='juliet@capulet.lit' type='chat'><body>{body}</body></message>");

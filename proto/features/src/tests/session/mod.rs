@@ -32,7 +32,8 @@ const JULIET: &str = "juliet@capulet.lit/balcony";
 
 /// Romeo and Juliet, each subscribed to the other, both present.
 fn lovers(world: &mut World) -> (Client, Client) {
-    let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.enter(JULIET);
     befriend(
         world,
         romeo,

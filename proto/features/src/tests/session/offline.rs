@@ -62,7 +62,8 @@ fn messages_wait_in_order_and_are_heard_once_with_their_time() {
 #[test]
 fn they_wait_until_somebody_wants_messages() {
     let mut world = crate::testing::new_world();
-    let (romeo, juliet) = (world.enter(ROMEO), world.bind(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.bind(JULIET);
     write(&mut world, romeo, "one");
     world.says(juliet, "<presence><priority>-1</priority></presence>");
     write(&mut world, romeo, "two");
@@ -150,7 +151,8 @@ fn many_pages_are_handed_over_in_order() {
 #[test]
 fn a_message_that_comes_meanwhile_does_not_overtake() {
     let mut world = crate::testing::new_world();
-    let (romeo, juliet) = (world.enter(ROMEO), world.bind(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.bind(JULIET);
     write(&mut world, romeo, "one");
     world.store_waits();
     world.says(juliet, "<presence/>");
@@ -190,7 +192,8 @@ fn a_client_that_reads_the_archive_gets_what_was_stored_later() {
 #[test]
 fn messages_that_are_being_stored_reach_a_new_client_in_order() {
     let mut world = crate::testing::new_world();
-    let (romeo, juliet) = (world.enter(ROMEO), world.bind(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.bind(JULIET);
     world.store_is_full();
     write(&mut world, romeo, "one");
     world.says(juliet, "<presence/>");
@@ -206,7 +209,8 @@ fn messages_that_are_being_stored_reach_a_new_client_in_order() {
 fn available_clients_get_messages_when_the_store_is_full() {
     let mut world = crate::testing::new_world();
     world.options.limits.offline_messages_max = 1;
-    let (romeo, juliet) = (world.enter(ROMEO), world.bind(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.bind(JULIET);
     write(&mut world, romeo, "one");
     world.store_waits();
     world.says(juliet, "<presence/>");
@@ -219,7 +223,8 @@ fn available_clients_get_messages_when_the_store_is_full() {
 #[test]
 fn senders_are_told_if_a_message_cannot_be_stored() {
     let mut world = crate::testing::new_world();
-    let (romeo, juliet) = (world.enter(ROMEO), world.bind(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.bind(JULIET);
     (world.store.is_unavailable, world.queue) = (true, muster_proto::write_queue::QueueState::Full);
     write(&mut world, romeo, "one");
     assert_eq!(refusal(&mut world, romeo), Condition::ResourceConstraint);
@@ -240,7 +245,8 @@ fn stored_messages_go_to_the_first_available_client() {
         let romeo = world.enter(ROMEO);
         let all: Vec<String> = (0..150).map(|number| number.to_string()).collect();
         all.iter().for_each(|body| write(&mut world, romeo, body));
-        let (first, second) = (world.bind(JULIET), world.bind("juliet@capulet.lit/chamber"));
+        let first = world.bind(JULIET);
+        let second = world.bind("juliet@capulet.lit/chamber");
         world.store_waits();
         world.says(first, "<presence/>");
         world.says(second, "<presence/>");
@@ -266,7 +272,8 @@ fn stored_messages_go_to_the_first_available_client() {
 #[test]
 fn while_the_store_is_away_nothing_that_waits_is_lost() {
     let mut world = crate::testing::new_world();
-    let (romeo, juliet) = (world.enter(ROMEO), world.bind(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.bind(JULIET);
     write(&mut world, romeo, "one");
     world.store.is_unavailable = true;
     world.says(juliet, "<presence/>");

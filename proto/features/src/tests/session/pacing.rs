@@ -132,8 +132,10 @@ fn joins_wait_until_the_client_has_read_the_earlier_rooms() {
 
 #[test]
 fn no_stanza_overtakes_the_join_of_its_room() {
-    let (room, seat) = ("r13@chat.denmark.lit", "r13@chat.denmark.lit/R");
-    let (earlier, other) = ("r12@chat.denmark.lit/R", "hamlet@denmark.lit");
+    let room = "r13@chat.denmark.lit";
+    let seat = "r13@chat.denmark.lit/R";
+    let earlier = "r12@chat.denmark.lit/R";
+    let other = "hamlet@denmark.lit";
     let ping = |to| {
         format!(
             "<iq type='get' id='p' to='{to}'><ping xmlns='{}'/></iq>",
@@ -217,7 +219,8 @@ fn requests_far_over_the_rate_limit_are_answered_later_and_in_order() {
     for is_search in [true, false] {
         let mut world = crate::testing::new_world();
         world.options.limits.work_per_minute_max = 600;
-        let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
+        let romeo = world.enter(ROMEO);
+        let juliet = world.enter(JULIET);
         for number in 0..40 {
             let payload = if is_search {
                 search.clone()
@@ -359,7 +362,8 @@ fn closing_sessions_again_and_again_does_not_exceed_the_rate_limit() {
     let mut world = crate::testing::new_world();
     // A request costs ten points, so the limit allows one in a second.
     world.options.limits.work_per_minute_max = 600;
-    let (mut done, mut refused) = (0, 0);
+    let mut done = 0;
+    let mut refused = 0;
     for _ in 0..10 {
         let romeo = world.bind(ROMEO);
         for _ in 0..100 {

@@ -55,7 +55,8 @@ fn a_new_resource_learns_of_unavailable_contacts() {
 #[test]
 fn the_users_own_clients_hear_of_each_other() {
     let mut world = crate::testing::new_world();
-    let (orchard, phone) = (world.enter(ROMEO), world.bind("romeo@montague.lit/phone"));
+    let orchard = world.enter(ROMEO);
+    let phone = world.bind("romeo@montague.lit/phone");
     world.says(phone, "<presence><priority>3</priority></presence>");
     assert_eq!(
         hears(&mut world, orchard),
@@ -127,7 +128,8 @@ fn a_stranger_who_asks_is_told_that_there_is_nothing_to_see() {
 #[test]
 fn a_client_may_ask_for_its_own_accounts_presence() {
     let mut world = crate::testing::new_world();
-    let (orchard, _phone) = (world.enter(ROMEO), world.enter("romeo@montague.lit/phone"));
+    let orchard = world.enter(ROMEO);
+    let _phone = world.enter("romeo@montague.lit/phone");
     world.hears(orchard);
     world.says(
         orchard,
@@ -142,7 +144,8 @@ fn a_client_may_ask_for_its_own_accounts_presence() {
 #[test]
 fn directed_presence_goes_where_it_is_sent_and_is_taken_back_at_the_end() {
     let mut world = crate::testing::new_world();
-    let (romeo, juliet) = (world.bind(ROMEO), world.enter(JULIET));
+    let romeo = world.bind(ROMEO);
+    let juliet = world.enter(JULIET);
     world.says(
         romeo,
         &format!("<presence to='{JULIET}'><status>Psst</status></presence>"),
@@ -158,7 +161,8 @@ fn directed_presence_goes_where_it_is_sent_and_is_taken_back_at_the_end() {
 #[test]
 fn directed_presence_that_was_taken_back_is_not_taken_back_again() {
     let mut world = crate::testing::new_world();
-    let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.enter(JULIET);
     world.says(romeo, &format!("<presence to='{JULIET}'/>"));
     world.says(
         romeo,

@@ -49,7 +49,8 @@ fn connects_to(world: &mut World, direction: Direction) -> Client {
 #[test]
 fn the_first_stanza_makes_a_connection_and_all_wait_for_it_in_order() {
     let mut world = world();
-    let (juliet, romeo) = (world.enter(JULIET), world.enter(ROMEO));
+    let juliet = world.enter(JULIET);
+    let romeo = world.enter(ROMEO);
     writes(&mut world, juliet, 1);
     writes(&mut world, juliet, 2);
     writes(&mut world, romeo, 3);
@@ -122,7 +123,8 @@ fn senders_learn_that_a_server_cannot_be_reached() {
 #[test]
 fn a_sender_with_a_full_share_of_attempts_stops_no_other_sender() {
     let mut world = world();
-    let (flooder, juliet) = (world.enter("tybalt@capulet.lit/a"), world.enter(JULIET));
+    let flooder = world.enter("tybalt@capulet.lit/a");
+    let juliet = world.enter(JULIET);
     [flooder, juliet, flooder]
         .into_iter()
         .zip(1..)
@@ -143,7 +145,8 @@ fn a_sender_with_a_full_share_of_attempts_stops_no_other_sender() {
 #[test]
 fn the_other_server_speaks_for_its_domain_and_hears_nothing_on_that_connection() {
     let mut world = world();
-    let (juliet, inbound) = (world.enter(JULIET), connects_to(&mut world, Inbound));
+    let juliet = world.enter(JULIET);
+    let inbound = connects_to(&mut world, Inbound);
     world.says(
         inbound,
         &format!(
@@ -278,7 +281,8 @@ fn a_domain_that_sends_too_much_is_slowed_down_then_refused_and_at_last_disconne
         default_rule: rule,
         ..Rules::default()
     });
-    let (juliet, link) = (world.enter(JULIET), connects_to(&mut world, Inbound));
+    let juliet = world.enter(JULIET);
+    let link = connects_to(&mut world, Inbound);
     assert_eq!(floods(&mut world, link, juliet, 600), (600, 0));
     let (delivered, pause) = floods(&mut world, link, juliet, 300);
     assert!(
@@ -335,10 +339,8 @@ fn a_domain_has_a_limited_number_of_connections() {
 #[test]
 fn a_domain_that_is_refused_from_now_on_is_disconnected_when_it_speaks() {
     let mut world = world();
-    let (juliet, link) = (
-        world.enter(JULIET),
-        connects_to(&mut world, Bidirectional("capulet.lit".into())),
-    );
+    let juliet = world.enter(JULIET);
+    let link = connects_to(&mut world, Bidirectional("capulet.lit".into()));
     world.options.federation.replace(Rules {
         dns: true,
         deny: vec![OTHER.into()],
@@ -356,7 +358,8 @@ fn too_much_for_a_server_causes_one_attempt_to_connect() {
     let mut world = world();
     world.options.limits.resume_queue_max = 10;
     // With a connection the session stays in memory, as it does for some seconds in a node.
-    let (juliet, _inbound) = (world.enter(JULIET), connects_to(&mut world, Inbound));
+    let juliet = world.enter(JULIET);
+    let _inbound = connects_to(&mut world, Inbound);
     (0..100).for_each(|id| writes(&mut world, juliet, id));
     assert_eq!(connects(&mut world).len(), 1);
     assert_eq!(world.hears(juliet).len(), 100, "every sender is told");
@@ -366,7 +369,8 @@ fn too_much_for_a_server_causes_one_attempt_to_connect() {
 fn a_sender_that_fills_the_queue_for_a_server_stops_no_other_sender() {
     let mut world = world();
     world.options.limits.resume_queue_max = 40;
-    let (flooder, juliet) = (world.enter("tybalt@capulet.lit/a"), world.enter(JULIET));
+    let flooder = world.enter("tybalt@capulet.lit/a");
+    let juliet = world.enter(JULIET);
     writes(&mut world, juliet, 1);
     (100..200).for_each(|id| writes(&mut world, flooder, id));
     writes(&mut world, juliet, 2);
@@ -493,7 +497,8 @@ fn our_requests_permit_small_answers_beyond_the_rate_limit() {
             default_rule: rule,
             ..Rules::default()
         });
-        let (juliet, link) = (world.enter(JULIET), connects_to(&mut world, Inbound));
+        let juliet = world.enter(JULIET);
+        let link = connects_to(&mut world, Inbound);
         let child = format!("<x xmlns='urn:example'>{}</x>", "x".repeat(bytes));
         for user in 0..400 {
             world.arrives(&format!(

@@ -49,11 +49,9 @@ fn version(iq: &Stanza) -> String {
 #[test]
 fn interested_clients_get_roster_pushes() {
     let mut world = crate::testing::new_world();
-    let (one, two, deaf) = (
-        world.bind("romeo@montague.lit/1"),
-        world.bind("romeo@montague.lit/2"),
-        world.bind("romeo@montague.lit/3"),
-    );
+    let one = world.bind("romeo@montague.lit/1");
+    let two = world.bind("romeo@montague.lit/2");
+    let deaf = world.bind("romeo@montague.lit/3");
     assert_eq!(items(&get(&mut world, one, "")), [""; 0]);
     get(&mut world, two, "ver=''");
     let item = "<item jid='Juliet@capulet.lit/x' name='Juliet' subscription='both' ask='subscribe'><group>Love</group><group>Capulets</group></item>";

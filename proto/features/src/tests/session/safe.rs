@@ -22,7 +22,8 @@ fn step(session: &mut Session, input: Input) -> Out<Session> {
 }
 
 fn with_env(run: impl FnOnce(&mut Step<'_, Session>)) -> Out<Session> {
-    let (options, features) = (options(), Features::new(vec![]));
+    let options = options();
+    let features = Features::new(vec![]);
     let env = Env {
         now: ClusterTime::from_millis(1),
         date: Timestamp(1),
@@ -63,7 +64,8 @@ fn juliet() -> Session {
 #[test]
 fn a_stanza_is_counted_when_all_that_it_led_to_is_safe() {
     let mut session = juliet();
-    let (sid, socket) = (session.resources[0].sid, session.resources[0].socket);
+    let sid = session.resources[0].sid;
+    let socket = session.resources[0].socket;
     let event = |event| Input::SmEvent { sid, socket, event };
     step(
         &mut session,
@@ -104,7 +106,8 @@ fn a_socket_that_outlives_its_owner_gets_what_it_did_not_write() {
     world.acks(juliet, 1);
     let told = world.takes(juliet);
     let mut session = world.session("juliet@capulet.lit").unwrap().clone();
-    let (sid, socket) = (session.resources[0].sid, session.resources[0].socket);
+    let sid = session.resources[0].sid;
+    let socket = session.resources[0].socket;
     let mut reattach = |socket, last_written| -> Vec<ToSocket> {
         let effects = step(
             &mut session,
@@ -147,17 +150,16 @@ fn a_socket_that_outlives_its_owner_gets_what_it_did_not_write() {
 #[test]
 fn a_repeated_resumption_does_not_number_stanzas_again() {
     let mut session = juliet();
-    let (sid, old) = (session.resources[0].sid, session.resources[0].socket);
-    let (socket, event) = (
-        SocketId {
-            node: Incarnation(2),
-            number: 7,
-        },
-        SmEvent::Enable {
-            resume: true,
-            max: None,
-        },
-    );
+    let sid = session.resources[0].sid;
+    let old = session.resources[0].socket;
+    let socket = SocketId {
+        node: Incarnation(2),
+        number: 7,
+    };
+    let event = SmEvent::Enable {
+        resume: true,
+        max: None,
+    };
     step(
         &mut session,
         Input::SmEvent {
@@ -191,16 +193,14 @@ fn a_repeated_resumption_does_not_number_stanzas_again() {
 #[test]
 fn delayed_requests_do_not_affect_newer_sessions() {
     let mut session = Session::new(BareJid::new("juliet@capulet.lit").unwrap());
-    let (late, socket) = (
-        SocketId {
-            node: Incarnation(1),
-            number: 1,
-        },
-        SocketId {
-            node: Incarnation(2),
-            number: 7,
-        },
-    );
+    let late = SocketId {
+        node: Incarnation(1),
+        number: 1,
+    };
+    let socket = SocketId {
+        node: Incarnation(2),
+        number: 7,
+    };
     let bind = || SessionRequest::Bind {
         resource: Some("balcony".into()),
         anonymous: true,

@@ -88,10 +88,8 @@ fn a_join_does_not_wait_behind_the_joins_of_a_site_that_is_cut_off() {
 #[test]
 fn an_error_of_a_link_does_not_remove_an_occupant() {
     let (mut world, _) = world_with(std::iter::empty());
-    let (romeo, hall) = (
-        world.enter(&format!("{EXILE}/desk")),
-        "hall@conference.capulet.lit",
-    );
+    let romeo = world.enter(&format!("{EXILE}/desk"));
+    let hall = "hall@conference.capulet.lit";
     world.says(
         romeo,
         &format!(

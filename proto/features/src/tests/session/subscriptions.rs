@@ -42,7 +42,8 @@ fn story(world: &mut World, client: Client) -> Vec<String> {
 #[test]
 fn a_request_is_made_and_granted() {
     let mut world = crate::testing::new_world();
-    let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.enter(JULIET);
     roster(&mut world, romeo);
     roster(&mut world, juliet);
     world.says(
@@ -131,7 +132,8 @@ fn a_request_waits_for_whoever_comes_until_it_is_answered() {
 #[test]
 fn an_answer_reaches_who_was_not_there() {
     let mut world = crate::testing::new_world();
-    let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.enter(JULIET);
     world.says(
         romeo,
         "<presence type='subscribe' to='juliet@capulet.lit'/>",
@@ -196,7 +198,8 @@ fn a_user_no_longer_wants_to_see_a_contact() {
 #[test]
 fn a_contact_approved_before_is_answered_by_the_server() {
     let mut world = crate::testing::new_world();
-    let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.enter(JULIET);
     roster(&mut world, romeo);
     roster(&mut world, juliet);
     world.says(
@@ -266,7 +269,8 @@ fn a_subscription_to_oneself_or_to_nobody_is_refused() {
 #[test]
 fn a_request_that_was_sent_during_an_outage_stays_in_force() {
     let mut world = crate::testing::new_world();
-    let (romeo, _juliet) = (world.enter(ROMEO), world.enter(JULIET));
+    let romeo = world.enter(ROMEO);
+    let _juliet = world.enter(JULIET);
     roster(&mut world, romeo);
     world.store.is_unavailable = true;
     world.says(
@@ -283,7 +287,8 @@ fn a_request_that_was_sent_during_an_outage_stays_in_force() {
 #[test]
 fn subscriptions_stay_in_order_with_a_slow_store() {
     let mut world = crate::testing::new_world();
-    let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
+    let romeo = world.enter(ROMEO);
+    let juliet = world.enter(JULIET);
     roster(&mut world, romeo);
     world.says(
         romeo,
@@ -391,10 +396,8 @@ fn subscriptions_to_services_are_refused() {
 
 /// How two accounts stand to each other: each as it sees itself.
 fn states(world: &mut World) -> (State, State) {
-    let (romeo, juliet) = (
-        BareJid::new("romeo@montague.lit").unwrap(),
-        BareJid::new("juliet@capulet.lit").unwrap(),
-    );
+    let romeo = BareJid::new("romeo@montague.lit").unwrap();
+    let juliet = BareJid::new("juliet@capulet.lit").unwrap();
     let ours = world
         .session(romeo.as_str())
         .unwrap()

@@ -66,9 +66,11 @@ pub(super) fn start(
         None => archive(kind, directory)?,
     };
     let [distribution] = free_ports()?;
-    let (mut children, mut addresses) = (Vec::new(), Vec::<[SocketAddr; 3]>::new());
+    let mut children = Vec::new();
+    let mut addresses = Vec::<[SocketAddr; 3]>::new();
     for number in 1..=kind.nodes() {
-        let (node, ports) = (directory.join(format!("node-{number}")), free_ports()?);
+        let node = directory.join(format!("node-{number}"));
+        let ports = free_ports()?;
         // With PostgreSQL, Mnesia has no lasting data. So each start forms a new cluster.
         if database.is_some() && node.exists() {
             std::fs::remove_dir_all(&node)?;
@@ -239,7 +241,8 @@ pub(super) fn add_contacts(
     population: &Population,
     directory: &Path,
 ) -> anyhow::Result<()> {
-    let (accounts, file) = (&population.accounts, directory.join("contacts.sql"));
+    let accounts = &population.accounts;
+    let file = directory.join("contacts.sql");
     let row = |user, contact| {
         format!(
             "('{}', '{}', '', 'B', false, 'N', '', 'N', '', 'item')",

@@ -125,10 +125,8 @@ pub(super) fn start_domains(
         (DOMAIN, OTHER_DOMAIN, first.0, first.1),
         (OTHER_DOMAIN, DOMAIN, first.1, first.0),
     ] {
-        let (directory, peer) = (
-            directory.join(domain),
-            format!("{other}=127.0.0.1:{}", other_port + SERVER),
-        );
+        let directory = directory.join(domain);
+        let peer = format!("{other}=127.0.0.1:{}", other_port + SERVER);
         std::fs::create_dir_all(&directory)?;
         let more = ["--port", &port.to_string(), "--peers", &peer];
         clusters.push(Nodes::start_with(

@@ -64,7 +64,8 @@ impl RealUse<'_> {
             load.saturate(&mut per_second)
         })?;
         // A login reads the same messages again from the archives.
-        let (faults, latency) = (self.devices.ledger.faults(), self.devices.ledger.latency());
+        let faults = self.devices.ledger.faults();
+        let latency = self.devices.ledger.latency();
         let mut phases = vec![Report {
             per_second,
             latency_ms: Some(latency),
@@ -118,7 +119,8 @@ impl RealUse<'_> {
             nodes,
             ..
         } = self;
-        let (began, mut completed) = (Instant::now(), [0; 2]);
+        let began = Instant::now();
+        let mut completed = [0; 2];
         drive(engine, devices, |devices, clients, _| {
             for (count, until) in completed.iter_mut().zip([WARM_UP, PHASE_TIME]) {
                 if began.elapsed() < until {
@@ -146,7 +148,8 @@ impl RealUse<'_> {
             concurrency,
             ..
         } = self;
-        let (end, users) = (Instant::now() + PHASE_TIME, devices.population.users);
+        let end = Instant::now() + PHASE_TIME;
+        let users = devices.population.users;
         let mut begun = 0;
         drive(engine, devices, |devices, clients, _| {
             while devices.running < *concurrency && begun < users && Instant::now() < end {

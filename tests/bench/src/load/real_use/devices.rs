@@ -129,7 +129,8 @@ impl<'a> Devices<'a> {
     }
 
     pub(super) fn ready(&mut self, id: ClientId, clients: &mut Clients) {
-        let (device, login) = (&mut self.devices[id], clients.take_login_result(id));
+        let device = &mut self.devices[id];
+        let login = clients.take_login_result(id);
         self.retrying -= usize::from(std::mem::take(&mut device.attempts) > 0);
         self.status.connected += 1;
         device.is_online = true;
@@ -228,7 +229,8 @@ impl<'a> Devices<'a> {
 
     pub(super) fn receive(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
         self.status.stanzas += 1;
-        let (text, kind) = (String::from_utf8_lossy(stanza), attribute(stanza, "type"));
+        let text = String::from_utf8_lossy(stanza);
+        let kind = attribute(stanza, "type");
         let is_error = kind.as_deref() == Some("error");
         if is_error {
             self.fail(&text);

@@ -112,10 +112,8 @@ impl Ledger {
         device: ClientId,
         now: Duration,
     ) -> Option<usize> {
-        let (arrivals, message) = (
-            self.arrivals.get_mut(&(number, part, device))?,
-            self.messages.get_mut(&number)?,
-        );
+        let arrivals = self.arrivals.get_mut(&(number, part, device))?;
+        let message = self.messages.get_mut(&number)?;
         *arrivals += 1;
         if *arrivals > 1 {
             return None;
@@ -190,7 +188,8 @@ mod tests {
 
     #[test]
     fn missing_repeated_and_reordered_deliveries_are_counted() {
-        let (mut ledger, now) = (Ledger::default(), Duration::ZERO);
+        let mut ledger = Ledger::default();
+        let now = Duration::ZERO;
         (1..=2).for_each(|number| ledger.expect_chat(number, 5, 6, now));
         assert_eq!(ledger.faults().lost, 20);
         assert_eq!(

@@ -202,7 +202,8 @@ impl<'a> RealUse<'a> {
             resume_latency,
             ..
         } = self.devices;
-        let (latency, away) = (ledger.latency.recorded(), resume_latency.recorded());
+        let latency = ledger.latency.recorded();
+        let away = resume_latency.recorded();
         Ok((
             status,
             FinalFigures {
@@ -227,10 +228,8 @@ impl<'a> RealUse<'a> {
     /// The store cannot be read, or the run was interrupted. Failures of the server
     /// are in the report.
     pub fn run(mut self, meters: &Meters<'_>) -> anyhow::Result<Report> {
-        let (users, rooms) = (
-            self.devices.population.users,
-            self.devices.population.rooms.len(),
-        );
+        let users = self.devices.population.users;
+        let rooms = self.devices.population.rooms.len();
         let before = meters.server.memory();
         self.concurrency = CONCURRENCY;
         let mut latency_ms = None;
@@ -266,7 +265,8 @@ impl<'a> RealUse<'a> {
             let phase = self.measure(name, meters, |load| {
                 load.send(count, schedule, send).map(|()| count)
             })?;
-            let (found, latency) = (self.devices.ledger.faults(), self.devices.ledger.latency());
+            let found = self.devices.ledger.faults();
+            let latency = self.devices.ledger.latency();
             faults.lost += found.lost;
             faults.doubled += found.doubled;
             faults.reordered += found.reordered;
@@ -315,15 +315,17 @@ impl<'a> RealUse<'a> {
         let cpu = || [meters.server.cpu(), meters.database.cpu(), own_cpu()];
         // Reading the counters costs CPU time, so it happens outside of the measurement.
         let links_before = (meters.link_bytes)();
-        let (store_before, cpu_before, received) =
-            ((meters.store)()?, cpu(), self.devices.status.stanzas);
+        let store_before = (meters.store)()?;
+        let cpu_before = cpu();
+        let received = self.devices.status.stanzas;
         let started_at = std::time::Instant::now();
         let units = work(self)?;
         let seconds = started_at.elapsed().as_secs_f64();
         self.play_on_phones(stanzas::wake)?;
         self.wait_until_quiet()?;
-        let (cpu_after, all_seconds, store) =
-            (cpu(), started_at.elapsed().as_secs_f64(), (meters.store)()?);
+        let cpu_after = cpu();
+        let all_seconds = started_at.elapsed().as_secs_f64();
+        let store = (meters.store)()?;
         let [server, database, own] =
             [0, 1, 2].map(|at| cpu_after[at].saturating_sub(cpu_before[at]).as_secs_f64());
         let each = |total: f64| total / units as f64;
@@ -359,7 +361,8 @@ impl<'a> RealUse<'a> {
             sent,
             ..
         } = self;
-        let (first, mut started_at) = (*sent, None);
+        let first = *sent;
+        let mut started_at = None;
         drive(engine, devices, |devices, clients, _| {
             let now = clients.now();
             let started_at = *started_at.get_or_insert(now);

@@ -196,7 +196,8 @@ fn both_sites_report_a_refusal_with_its_reason() {
 #[test]
 fn the_closing_tag_of_a_relayed_stream_waits_until_the_home_has_stored_the_message() {
     simulate(Layout::default(), async |world| {
-        let (romeo, store) = (world.user(VERONA, "romeo").await, world.site(VERONA).store);
+        let romeo = world.user(VERONA, "romeo").await;
+        let store = world.site(VERONA).store;
         assert!(world.wait_home(romeo.bare(), VERONA, seconds(10)).await);
         let script = world.connect(MANTUA, 0, "romeo", "script").await.unwrap();
         store.fail_writes(Some(muster_proto::store::StoreError::Unavailable(

@@ -10,10 +10,8 @@ const PING: &str = "<ping xmlns='urn:xmpp:ping'/>";
 
 /// Romeo at the primary site and Juliet at the site with one node, as contacts.
 async fn friends(world: &World) -> (User, User) {
-    let (romeo, juliet) = (
-        world.user(VERONA, "romeo").await,
-        world.user(PADUA, "padua-juliet").await,
-    );
+    let romeo = world.user(VERONA, "romeo").await;
+    let juliet = world.user(PADUA, "padua-juliet").await;
     romeo.befriend(&juliet).await;
     settle(&[&romeo, &juliet]).await;
     (romeo, juliet)
@@ -74,10 +72,8 @@ fn contacts_are_hidden_during_a_cut_and_have_their_new_state_afterwards() {
 #[test]
 fn directed_presence_returns_after_a_cut() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet) = (
-            world.user(VERONA, "romeo").await,
-            world.user(PADUA, "padua-juliet").await,
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(PADUA, "padua-juliet").await;
         romeo.send(&format!(
             "<presence to='{}'><status>in the orchard</status></presence>",
             juliet.bare()
@@ -199,11 +195,9 @@ fn a_client_gets_the_last_items_however_late_its_next_node_notices_the_cut() {
 #[test]
 fn occupants_stay_through_a_cut_and_slow_mode_accepts_their_backlog() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet, hall) = (
-            world.user(VERONA, "romeo").await,
-            world.user(PADUA, "padua-juliet").await,
-            room("hall"),
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(PADUA, "padua-juliet").await;
+        let hall = room("hall");
         romeo.enter(&hall, "R").await;
         let field = "<field var='muc#roomconfig_slow_mode_duration'><value>10</value></field>";
         let form = format!("<x xmlns='jabber:x:data' type='submit'>{field}</x>");
@@ -243,7 +237,8 @@ fn a_restarted_site_leaves_no_ghosts_and_its_rooms_ask_clients_to_enter_again() 
     for is_cut_off in [false, true] {
         simulate(Layout::default(), async move |world| {
             let (romeo, juliet) = friends(&world).await;
-            let (hall, tomb) = (room("hall"), room("padua-tomb"));
+            let hall = room("hall");
+            let tomb = room("padua-tomb");
             romeo.enter(&hall, "R").await;
             juliet.enter(&tomb, "J").await;
             settle(&[]).await;
@@ -506,7 +501,8 @@ fn lost_nodes_of_one_site_do_not_affect_the_users_of_another() {
             ..Layout::default()
         },
         async |world| {
-            let (juliet, hall) = (world.user(PADUA, "padua-juliet").await, room("padua-hall"));
+            let juliet = world.user(PADUA, "padua-juliet").await;
+            let hall = room("padua-hall");
             juliet.enter(&hall, "J").await;
             let mut locals = vec![];
             for number in 0..12 {
@@ -589,7 +585,8 @@ fn contacts_and_rooms_are_told_when_an_owner_and_its_backup_leave_in_separate_vi
                 "each node leaves in its own view"
             );
             let seen: Vec<_> = users.iter().map(User::take).collect();
-            let (mut lost_occupants, mut lost_rooms) = (0, 0);
+            let mut lost_occupants = 0;
+            let mut lost_rooms = 0;
             let both_ways = pairs()
                 .flat_map(|(one, other, hall)| [(one, other, hall.clone()), (other, one, hall)]);
             for (me, other, hall) in both_ways.filter(|(me, ..)| users[*me].end().is_none()) {
@@ -638,11 +635,9 @@ fn occupants_enter_again_after_stanzas_of_their_room_have_expired() {
         ..Layout::default()
     };
     simulate(layout, async |world| {
-        let (romeo, juliet, hall) = (
-            world.user(VERONA, "romeo").await,
-            world.user(PADUA, "padua-juliet").await,
-            room("hall"),
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(PADUA, "padua-juliet").await;
+        let hall = room("hall");
         let nurse = world.user(VERONA, "nurse").await;
         romeo.enter(&hall, "R").await;
         nurse.enter(&hall, "N").await;
@@ -807,11 +802,9 @@ fn occupants_leave_if_the_backlog_of_a_third_site_fills_their_link() {
 #[test]
 fn a_client_whose_confirmation_has_expired_leaves_no_ghost() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet, hall) = (
-            world.user(VERONA, "romeo").await,
-            world.user(PADUA, "padua-juliet").await,
-            room("hall"),
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(PADUA, "padua-juliet").await;
+        let hall = room("hall");
         romeo.enter(&hall, "R").await;
         settle(&[]).await;
         world.cut_one_way(VERONA, PADUA);
@@ -833,11 +826,9 @@ fn a_client_whose_confirmation_has_expired_leaves_no_ghost() {
 #[test]
 fn a_replayed_request_to_enter_does_not_hide_the_loss_of_a_room() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet, tomb) = (
-            world.user(VERONA, "romeo").await,
-            world.user(PADUA, "padua-juliet").await,
-            room("padua-tomb"),
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(PADUA, "padua-juliet").await;
+        let tomb = room("padua-tomb");
         juliet.enter(&tomb, "J").await;
         sleep(seconds(2)).await;
         let standby = world.site(PADUA).store.snapshot();
@@ -854,11 +845,9 @@ fn a_replayed_request_to_enter_does_not_hide_the_loss_of_a_room() {
 #[test]
 fn a_message_for_an_occupant_that_has_left_does_not_cross_back() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet, hall) = (
-            world.user(VERONA, "romeo").await,
-            world.user(PADUA, "padua-juliet").await,
-            room("hall"),
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(PADUA, "padua-juliet").await;
+        let hall = room("hall");
         romeo.enter(&hall, "R").await;
         sleep(seconds(2)).await;
         juliet.enter(&hall, "J").await;

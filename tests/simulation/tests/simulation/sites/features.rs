@@ -15,11 +15,9 @@ const SERVICE: &str = "pubsub.verona.lit";
 #[test]
 fn a_member_hears_of_activity_in_a_room_of_another_site() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet, hall) = (
-            world.user(VERONA, "romeo").await,
-            world.user(PADUA, "padua-juliet").await,
-            room("hall"),
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(PADUA, "padua-juliet").await;
+        let hall = room("hall");
         romeo.enter(&hall, "R").await;
         romeo
             .ask(
@@ -43,16 +41,12 @@ fn a_member_hears_of_activity_in_a_room_of_another_site() {
 #[test]
 fn a_removed_account_loses_its_rights_at_other_sites_also_after_a_cut() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet, hall) = (
-            world.user(VERONA, "romeo").await,
-            world.user(PADUA, "padua-juliet").await,
-            room("hall"),
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(PADUA, "padua-juliet").await;
+        let hall = room("hall");
         let nurse = world.user(MANTUA, "mantua-nurse").await;
-        let (name, contact) = (
-            juliet.bare().to_owned(),
-            format!("<item jid='{}'/>", juliet.bare()),
-        );
+        let name = juliet.bare().to_owned();
+        let contact = format!("<item jid='{}'/>", juliet.bare());
         romeo.enter(&hall, "R").await;
         romeo
             .ask(
@@ -121,10 +115,8 @@ fn a_removed_account_loses_its_rights_at_other_sites_also_after_a_cut() {
 #[test]
 fn a_node_of_the_service_passes_to_an_owner_of_another_site() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet) = (
-            world.user(VERONA, "romeo").await,
-            world.user(PADUA, "padua-juliet").await,
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(PADUA, "padua-juliet").await;
         romeo
             .ask(
                 "set",
@@ -174,11 +166,9 @@ fn the_answer_to_a_request_of_the_server_returns_to_the_asking_site() {
 #[test]
 fn a_new_account_gets_nothing_that_a_cut_has_delayed_for_the_previous_one() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet, hall) = (
-            world.user(VERONA, "romeo").await,
-            world.user(MANTUA, "juliet").await,
-            room("hall"),
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(MANTUA, "juliet").await;
+        let hall = room("hall");
         juliet.enter(&hall, "J").await;
         romeo.enter(&hall, "R").await;
         world.cut_off(MANTUA);
@@ -213,11 +203,9 @@ fn a_new_account_gets_nothing_that_a_cut_has_delayed_for_the_previous_one() {
 #[test]
 fn accounts_and_rooms_are_reloaded_after_the_store_has_lost_writes() {
     simulate(Layout::default(), async |world| {
-        let (romeo, hall, store) = (
-            world.user(VERONA, "romeo").await,
-            room("hall"),
-            world.site(VERONA).store,
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let hall = room("hall");
+        let store = world.site(VERONA).store;
         let juliet = world.user(PADUA, "padua-juliet").await;
         romeo.enter(&hall, "R").await;
         juliet.enter(&hall, "J").await;
@@ -266,15 +254,11 @@ fn accounts_and_rooms_are_reloaded_after_the_store_has_lost_writes() {
 #[test]
 fn a_removed_account_loses_its_rights_at_addresses_that_have_left_a_removed_site() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet) = (
-            world.user(VERONA, "romeo").await,
-            world.user(PADUA, "juliet").await,
-        );
-        let (nurse, brief, name) = (
-            world.user(VERONA, "nurse").await,
-            room("brief"),
-            account("romeo"),
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(PADUA, "juliet").await;
+        let nurse = world.user(VERONA, "nurse").await;
+        let brief = room("brief");
+        let name = account("romeo");
         super::homes::open_room(&juliet, &brief, "J").await;
         nurse.enter(&brief, "N").await;
         juliet
@@ -427,7 +411,8 @@ fn the_notifications_of_a_block_list_reach_all_sites() {
             .ask("set", SERVICE, &format!("{PUBSUB}{publish}</pubsub>"))
             .await;
         sleep(seconds(5)).await;
-        let (names, sender) = ([list.name], "tybalt@spam.lit".parse().unwrap());
+        let names = [list.name];
+        let sender = "tybalt@spam.lit".parse().unwrap();
         for site in SITES {
             let is_listed = world.site(site).nodes.ask(0, |it| {
                 it.options().listed_senders.contains(&names, &sender)

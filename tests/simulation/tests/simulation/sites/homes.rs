@@ -84,11 +84,10 @@ fn of_concurrent_creations_one_succeeds_and_a_removed_name_is_free_for_every_sit
 fn a_site_that_is_cut_off_creates_only_names_with_its_prefix_and_enters_its_temporary_rooms_again()
 {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet) = (
-            world.user(VERONA, "romeo").await,
-            world.user(MANTUA, "juliet").await,
-        );
-        let (lunch, outage) = (room("lunch"), room("mantua-outage"));
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(MANTUA, "juliet").await;
+        let lunch = room("lunch");
+        let outage = room("mantua-outage");
         open_room(&juliet, &lunch, "j").await;
         leave(&juliet, &lunch, "j").await;
         open_room(&romeo, &lunch, "r").await;
@@ -126,10 +125,8 @@ fn a_site_that_is_cut_off_creates_only_names_with_its_prefix_and_enters_its_temp
 #[test]
 fn two_sites_that_create_one_room_at_once_share_it_and_its_record_ends_after_it() {
     simulate(Layout::default(), async |world| {
-        let (juliet, kate) = (
-            world.user(MANTUA, "juliet").await,
-            world.user(PADUA, "kate").await,
-        );
+        let juliet = world.user(MANTUA, "juliet").await;
+        let kate = world.user(PADUA, "kate").await;
         let ball = room("ball");
         let info = kate
             .ask(
@@ -263,7 +260,8 @@ fn a_running_cluster_becomes_the_primary_site_with_its_accounts_and_temporary_ro
             ..Layout::default()
         },
         async |world| {
-            let (romeo, hall) = (world.user(VERONA, "romeo").await, room("mantua-hall"));
+            let romeo = world.user(VERONA, "romeo").await;
+            let hall = room("mantua-hall");
             world.create_account(VERONA, "mantua-paris").await.unwrap();
             open_room(&romeo, &hall, "r").await;
             for site in [MANTUA, PADUA, VERONA] {

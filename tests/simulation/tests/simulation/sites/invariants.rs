@@ -45,10 +45,8 @@ fn memory_does_not_grow_during_a_cut_of_two_days() {
 #[test]
 fn a_new_session_does_not_enter_a_room_that_its_predecessor_asked_for_during_a_cut() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet) = (
-            world.user(VERONA, "romeo").await,
-            world.user(MANTUA, "juliet").await,
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(MANTUA, "juliet").await;
         romeo.enter(&room("hall"), "romeo").await;
         assert!(world.wait_home(&room("hall"), VERONA, seconds(5)).await);
         world.cut_off(MANTUA);
@@ -76,10 +74,8 @@ fn a_new_session_does_not_enter_a_room_that_its_predecessor_asked_for_during_a_c
 #[test]
 fn a_client_that_gets_the_occupants_for_its_predecessor_also_learns_of_its_departure() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet) = (
-            world.user(VERONA, "romeo").await,
-            world.user(MANTUA, "juliet").await,
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(MANTUA, "juliet").await;
         romeo.enter(&room("hall"), "romeo").await;
         assert!(world.wait_home(&room("hall"), VERONA, seconds(5)).await);
         world.cut_off(MANTUA);

@@ -77,10 +77,8 @@ fn a_message_takes_one_delay_and_crosses_once() {
             ..Layout::default()
         },
         async |world| {
-            let (romeo, juliet) = (
-                world.user(VERONA, "romeo").await,
-                world.user(MANTUA, "mantua-juliet").await,
-            );
+            let romeo = world.user(VERONA, "romeo").await;
+            let juliet = world.user(MANTUA, "mantua-juliet").await;
             let nurse = world.user(MANTUA, "mantua-nurse").await;
             for (user, nick) in [(&romeo, "romeo"), (&juliet, "juliet"), (&nurse, "nurse")] {
                 user.enter(&room("ball"), nick).await;
@@ -115,10 +113,8 @@ fn a_link_carries_5000_messages_a_second_at_a_round_trip_of_150_ms() {
             ..Layout::default()
         },
         async |world| {
-            let (romeo, juliet) = (
-                world.user(VERONA, "romeo").await,
-                world.user(MANTUA, "mantua-juliet").await,
-            );
+            let romeo = world.user(VERONA, "romeo").await;
+            let juliet = world.user(MANTUA, "mantua-juliet").await;
             sleep(seconds(5)).await;
             let began = Instant::now();
             // One sender uses one partition.
@@ -178,12 +174,11 @@ fn messages_arrive_once_and_in_order_whichever_node_dies() {
 fn a_restarted_site_stores_no_message_twice() {
     for site in [PADUA, MANTUA] {
         simulate(Layout::default(), async move |world| {
-            let (romeo, juliet) = (
-                world.user(VERONA, "romeo").await,
-                format!("{}-juliet", name(site)),
-            );
+            let romeo = world.user(VERONA, "romeo").await;
+            let juliet = format!("{}-juliet", name(site));
             world.create_account(site, &juliet).await.unwrap();
-            let (juliet, ball) = (account(&juliet), room(&format!("{}-ball", name(site))));
+            let juliet = account(&juliet);
+            let ball = room(&format!("{}-ball", name(site)));
             let host = world.user(site, &format!("{}-host", name(site))).await;
             host.enter(&ball, "host").await;
             romeo.enter(&ball, "romeo").await;
@@ -322,11 +317,10 @@ fn a_site_that_stops_in_order_stores_the_cursor_of_all_routed_entries() {
             ..Layout::default()
         },
         async |world| {
-            let (romeo, juliet) = (
-                world.user(VERONA, "romeo").await,
-                world.user(MANTUA, "mantua-juliet").await,
-            );
-            let (nodes, to) = (world.site(MANTUA).nodes, juliet.bare().to_owned());
+            let romeo = world.user(VERONA, "romeo").await;
+            let juliet = world.user(MANTUA, "mantua-juliet").await;
+            let nodes = world.site(MANTUA).nodes;
+            let to = juliet.bare().to_owned();
             sleep(seconds(5)).await;
             let send = async {
                 for number in 0..100 {
@@ -362,10 +356,8 @@ fn a_site_that_stops_in_order_stores_the_cursor_of_all_routed_entries() {
 #[test]
 fn a_backlog_survives_restarts_and_handovers_and_needs_no_new_input() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet) = (
-            world.user(VERONA, "romeo").await,
-            world.user(PADUA, "padua-juliet").await,
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(PADUA, "padua-juliet").await;
         world.cut_off(PADUA);
         chat(&romeo, juliet.bare(), 0..10, millis(1)).await;
         assert_eq!(
@@ -405,10 +397,8 @@ fn requests_fail_during_a_cut_and_messages_are_refused_or_expire() {
             ..Layout::default()
         },
         async |world| {
-            let (romeo, juliet) = (
-                world.user(VERONA, "romeo").await,
-                world.user(MANTUA, "mantua-juliet").await,
-            );
+            let romeo = world.user(VERONA, "romeo").await;
+            let juliet = world.user(MANTUA, "mantua-juliet").await;
             world.cut_off(MANTUA);
             for time in [seconds(29)..seconds(32), seconds(0)..seconds(1)] {
                 let began = Instant::now();
@@ -453,10 +443,8 @@ fn requests_fail_during_a_cut_and_messages_are_refused_or_expire() {
 #[test]
 fn an_expired_message_is_not_sent_from_memory_after_the_cut() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet) = (
-            world.user(VERONA, "romeo").await,
-            world.user(MANTUA, "mantua-juliet").await,
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(MANTUA, "mantua-juliet").await;
         await_empty(&world, VERONA, MANTUA).await;
         world.cut_off(MANTUA);
         sleep(seconds(20)).await;
@@ -474,10 +462,8 @@ fn an_expired_message_is_not_sent_from_memory_after_the_cut() {
 #[test]
 fn a_damaged_entry_is_set_aside_and_blocks_nothing() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet) = (
-            world.user(PADUA, "padua-romeo").await,
-            world.user(VERONA, "juliet").await,
-        );
+        let romeo = world.user(PADUA, "padua-romeo").await;
+        let juliet = world.user(VERONA, "juliet").await;
         world.cut_off(PADUA);
         chat(&romeo, juliet.bare(), 0..5, millis(100)).await;
         world.kill(PADUA, false);
@@ -522,10 +508,8 @@ fn a_damaged_entry_is_set_aside_and_blocks_nothing() {
 #[test]
 fn an_inbox_pauses_while_its_store_is_unavailable() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet) = (
-            world.user(VERONA, "romeo").await,
-            world.user(MANTUA, "mantua-juliet").await,
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(MANTUA, "mantua-juliet").await;
         world.create_account(MANTUA, "mantua-nurse").await.unwrap();
         world.site(MANTUA).store.set_unavailable(true);
         chat(&romeo, juliet.bare(), 0..10, seconds(1)).await;
@@ -544,7 +528,8 @@ fn an_inbox_pauses_while_its_store_is_unavailable() {
 #[test]
 fn a_site_with_an_older_store_gets_the_confirmed_messages_again() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet) = (world.user(VERONA, "romeo").await, account("padua-juliet"));
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = account("padua-juliet");
         world.create_account(PADUA, "padua-juliet").await.unwrap();
         chat(&romeo, &juliet, 0..5, millis(100)).await;
         let snapshot = world.site(PADUA).store.snapshot();
@@ -576,10 +561,8 @@ fn a_backlog_larger_than_the_queue_of_a_client_does_not_end_its_session() {
             ..Layout::default()
         },
         async |world| {
-            let (romeo, juliet) = (
-                world.user(VERONA, "romeo").await,
-                world.user(MANTUA, "mantua-juliet").await,
-            );
+            let romeo = world.user(VERONA, "romeo").await;
+            let juliet = world.user(MANTUA, "mantua-juliet").await;
             romeo.enter(&room("ball"), "romeo").await;
             juliet.enter(&room("ball"), "juliet").await;
             world.cut_off(MANTUA);

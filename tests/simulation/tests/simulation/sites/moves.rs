@@ -104,7 +104,8 @@ async fn write(senders: &[User], to: &str, numbers: std::ops::Range<u32>, pause:
 #[test]
 fn an_account_moves_there_and_back_while_all_sites_write_to_it() {
     simulate(Layout::default(), async |world| {
-        let (senders, juliet) = (senders(&world).await, world.user(VERONA, "juliet").await);
+        let senders = senders(&world).await;
+        let juliet = world.user(VERONA, "juliet").await;
         let address = account("juliet");
         juliet.befriend(&senders[2]).await;
         write(&senders, &address, 0..50, Duration::from_millis(20)).await;
@@ -153,7 +154,8 @@ fn an_account_moves_there_and_back_while_all_sites_write_to_it() {
 #[test]
 fn a_connected_client_gets_each_message_once_across_a_move() {
     simulate(Layout::default(), async |world| {
-        let (senders, juliet) = (senders(&world).await, world.user(VERONA, "juliet").await);
+        let senders = senders(&world).await;
+        let juliet = world.user(VERONA, "juliet").await;
         let address = account("juliet");
         settle(&world, &address, VERONA).await;
         let moves = async {
@@ -181,7 +183,9 @@ fn a_connected_client_gets_each_message_once_across_a_move() {
 #[test]
 fn a_room_keeps_its_occupants_and_the_order_of_its_messages() {
     simulate(Layout::default(), async |world| {
-        let (users, kept, brief) = (senders(&world).await, room("kept"), room("brief"));
+        let users = senders(&world).await;
+        let kept = room("kept");
+        let brief = room("brief");
         open_room(&users[0], &brief, "s0").await;
         for (at, user) in users.iter().enumerate() {
             user.enter(&kept, &format!("s{at}")).await;
@@ -296,10 +300,8 @@ fn crash_during_moves(site: SiteId, is_whole: bool) {
         let senders = senders(&world).await;
         let rounds = (0..8).step_by(if runs_all_steps() { 1 } else { 3 });
         for (round, delay) in rounds.map(|round| (round, Duration::from_millis(10 + 130 * round))) {
-            let (name, place) = (
-                format!("juliet{round}"),
-                1 + round as usize % (world.site(site).nodes.count() - 1).max(1),
-            );
+            let name = format!("juliet{round}");
+            let place = 1 + round as usize % (world.site(site).nodes.count() - 1).max(1);
             let address = account(&name);
             world.create_account(VERONA, &name).await.unwrap();
             settle(&world, &address, VERONA).await;
@@ -356,7 +358,8 @@ fn a_move_survives_the_crash_of_one_node() {
 #[test]
 fn a_move_needs_all_sites_waits_during_a_cut_and_can_be_cancelled() {
     simulate(Layout::default(), async |world| {
-        let (senders, address) = (senders(&world).await, account("juliet"));
+        let senders = senders(&world).await;
+        let address = account("juliet");
         world.create_account(VERONA, "juliet").await.unwrap();
         assert!(
             begin(&world, VERONA, &account("nobody"), PADUA)
@@ -421,7 +424,8 @@ fn a_move_needs_all_sites_waits_during_a_cut_and_can_be_cancelled() {
 fn sites_that_are_recovered_from_before_a_move_agree_on_its_result() {
     for lost in [VERONA, MANTUA] {
         simulate(Layout::default(), async move |world| {
-            let (senders, address) = (senders(&world).await, account("juliet"));
+            let senders = senders(&world).await;
+            let address = account("juliet");
             world.create_account(VERONA, "juliet").await.unwrap();
             write(&senders, &address, 0..5, seconds(1)).await;
             let snapshot = world.site(lost).store.snapshot();
@@ -458,14 +462,16 @@ fn sites_that_are_recovered_from_before_a_move_agree_on_its_result() {
 #[test]
 fn an_invitation_with_a_reserved_name_works_once_after_its_owner_has_moved() {
     simulate(Layout::default(), async |world| {
-        let (owner, nurse) = (account("juliet"), BareJid::new(&account("nurse")).unwrap());
+        let owner = account("juliet");
+        let nurse = BareJid::new(&account("nurse")).unwrap();
         world.create_account(VERONA, "juliet").await.unwrap();
         let name = nurse.clone();
         let claim =
             async move |system: System| Operation::ClaimName.run(&system.accounts(), &name).await;
         world.on_site(VERONA, claim).await.unwrap().unwrap();
         let token = Token::new(BareJid::new(&owner).unwrap(), [7; 12]);
-        let (name, expires) = (Some(nurse.to_string()), Timestamp(u64::MAX / 2));
+        let name = Some(nurse.to_string());
+        let expires = Timestamp(u64::MAX / 2);
         let invitation = Invitation {
             account: true,
             name,

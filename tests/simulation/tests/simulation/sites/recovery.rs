@@ -29,10 +29,8 @@ fn the_error_for_an_expired_message_waits_for_its_sender() {
         ..Layout::default()
     };
     simulate(layout, async |world| {
-        let (romeo, juliet) = (
-            world.user(VERONA, "romeo").await,
-            world.user(PADUA, "juliet").await,
-        );
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(PADUA, "juliet").await;
         let hall = room("hall");
         romeo.enter(&hall, "R").await;
         sleep(seconds(2)).await;
@@ -65,7 +63,8 @@ fn the_error_for_an_expired_message_waits_for_its_sender() {
 #[test]
 fn a_restarted_room_accepts_only_what_its_occupants_have_written() {
     simulate(Layout::default(), async |world| {
-        let (juliet, tomb) = (world.user(PADUA, "juliet").await, room("padua-tomb"));
+        let juliet = world.user(PADUA, "juliet").await;
+        let tomb = room("padua-tomb");
         juliet.enter(&tomb, "J").await;
         let mut users = vec![];
         for name in ["stays", "leaves", "kicked", "muted"] {
@@ -110,15 +109,12 @@ fn a_restarted_room_accepts_only_what_its_occupants_have_written() {
 #[test]
 fn a_replay_restores_archives_and_shows_nothing_at_other_sites() {
     simulate(Layout::default(), async |world| {
-        let (romeo, nurse) = (
-            world.user(VERONA, "romeo").await,
-            world.user(VERONA, "nurse").await,
-        );
-        let (juliet, moved) = (
-            world.user(PADUA, "juliet").await,
-            world.user(PADUA, "moved").await,
-        );
-        let (tomb, new_room) = (room("padua-tomb"), room("padua-new"));
+        let romeo = world.user(VERONA, "romeo").await;
+        let nurse = world.user(VERONA, "nurse").await;
+        let juliet = world.user(PADUA, "juliet").await;
+        let moved = world.user(PADUA, "moved").await;
+        let tomb = room("padua-tomb");
+        let new_room = room("padua-new");
         juliet.enter(&tomb, "J").await;
         nurse.enter(&tomb, "N").await;
         sleep(seconds(2)).await;
@@ -159,10 +155,8 @@ fn a_replay_restores_archives_and_shows_nothing_at_other_sites() {
 
 /// The stored `to` and `from` of an account for a contact. No request may be open.
 async fn subscription(world: &World, user: &User, contact: &User) -> (bool, bool) {
-    let (store, contact) = (
-        world.site(world.home(user.bare()).unwrap()).store,
-        BareJid::new(contact.bare()).unwrap(),
-    );
+    let store = world.site(world.home(user.bare()).unwrap()).store;
+    let contact = BareJid::new(contact.bare()).unwrap();
     let item = store
         .select(ROSTER.get(user.bare(), &contact))
         .await
@@ -180,14 +174,10 @@ async fn subscription(world: &World, user: &User, contact: &User) -> (bool, bool
 #[test]
 fn subscriptions_agree_after_a_recovery_and_only_the_primary_site_restores_them() {
     simulate(Layout::default(), async |world| {
-        let (juliet, romeo) = (
-            world.user(PADUA, "juliet").await,
-            world.user(VERONA, "romeo").await,
-        );
-        let (paris, friar) = (
-            world.user(VERONA, "paris").await,
-            world.user(MANTUA, "friar").await,
-        );
+        let juliet = world.user(PADUA, "juliet").await;
+        let romeo = world.user(VERONA, "romeo").await;
+        let paris = world.user(VERONA, "paris").await;
+        let friar = world.user(MANTUA, "friar").await;
         let nurse = world.user(MANTUA, "nurse").await;
         juliet.befriend(&paris).await;
         juliet.befriend(&nurse).await;

@@ -33,7 +33,8 @@ fn address(name: &str) -> BareJid {
 /// Makes these users the members of the group of viewers.
 async fn set_members(world: &World, names: &'static [&'static str]) {
     let set = async move |system: System| {
-        let (host, id) = (system.accounts(), GroupId::new(DOMAIN, "house"));
+        let host = system.accounts();
+        let id = GroupId::new(DOMAIN, "house");
         groups::put(
             &host,
             &id,
@@ -72,10 +73,8 @@ fn is_member(world: &World, site: SiteId, name: &str) -> bool {
 #[test]
 fn members_of_a_group_see_each_other_across_sites_and_cuts() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet) = (
-            world.user(MANTUA, "romeo").await,
-            world.user(VERONA, "juliet").await,
-        );
+        let romeo = world.user(MANTUA, "romeo").await;
+        let juliet = world.user(VERONA, "juliet").await;
         let nurse = world.user(PADUA, "nurse").await;
         set_members(&world, &["romeo", "juliet"]).await;
         for (user, other) in [(&romeo, &juliet), (&juliet, &romeo)] {
@@ -108,10 +107,8 @@ fn members_of_a_group_see_each_other_across_sites_and_cuts() {
 #[test]
 fn rules_reach_all_sites_and_stop_the_backlog_of_a_site_that_was_cut_off() {
     simulate(Layout::default(), async |world| {
-        let (romeo, juliet) = (
-            world.user(MANTUA, "romeo").await,
-            world.user(VERONA, "juliet").await,
-        );
+        let romeo = world.user(MANTUA, "romeo").await;
+        let juliet = world.user(VERONA, "juliet").await;
         set_members(&world, &["romeo", "juliet"]).await;
         sleep(seconds(10)).await;
         world.cut_off(MANTUA);
@@ -206,10 +203,8 @@ fn an_account_that_is_removed_during_a_cut_leaves_its_groups_afterwards() {
 #[test]
 fn settings_change_at_the_primary_site_and_reach_all_sites() {
     simulate(Layout::default(), async |world| {
-        let (admin, nurse) = (
-            world.user(VERONA, "u0").await,
-            world.user(PADUA, "nurse").await,
-        );
+        let admin = world.user(VERONA, "u0").await;
+        let nurse = world.user(PADUA, "nurse").await;
         assert!(
             command(&admin, "announce", &[("announcement", "Feast")])
                 .await
@@ -276,10 +271,8 @@ fn commands_run_at_the_home_and_lists_name_the_missing_site() {
         },
         async |world| {
             let admin = world.user(VERONA, "u0").await;
-            let (romeo, nurse) = (
-                world.user(MANTUA, "romeo").await,
-                world.user(PADUA, "nurse").await,
-            );
+            let romeo = world.user(MANTUA, "romeo").await;
+            let nurse = world.user(PADUA, "nurse").await;
             for (user, name) in [(&romeo, "Romeo"), (&nurse, "Angelica")] {
                 user.ask(
                     "set",

@@ -17,10 +17,8 @@ fn start_checks(world: &World, site: SiteId) {
 /// Returns the app server, and the owner of the room.
 async fn fall_asleep(world: &World) -> (User, User) {
     start_checks(world, MANTUA);
-    let (app, owner) = (
-        world.user(VERONA, "app").await,
-        world.user(PADUA, "owner").await,
-    );
+    let app = world.user(VERONA, "app").await;
+    let owner = world.user(PADUA, "owner").await;
     let phone = world.user(MANTUA, "phone").await;
     app.befriend(&phone).await;
     owner.enter(ROOM, "owner").await;

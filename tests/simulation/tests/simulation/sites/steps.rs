@@ -42,7 +42,9 @@ impl Run {
     /// Runs the operation beside the death and the restart of the victim. Returns when
     /// all sites are quiet.
     async fn interrupt<T: 'static>(&self, operation: impl Future<Output = T> + 'static) -> T {
-        let (world, start, task) = (&self.world, Instant::now(), spawn_local(operation));
+        let world = &self.world;
+        let start = Instant::now();
+        let task = spawn_local(operation);
         if let Some(((site, node), at)) = self.death {
             sleep(at).await;
             let silently = at.as_millis() % 3 == 0;
@@ -54,7 +56,8 @@ impl Run {
             world.start(site);
             world.wait_ready(site).await;
         } else {
-            let (mut activity, mut steps) = (world.activity(), vec![]);
+            let mut activity = world.activity();
+            let mut steps = vec![];
             while !task.is_finished() {
                 sleep(Duration::from_millis(1)).await;
                 if std::mem::replace(&mut activity, world.activity()) != activity {
@@ -99,13 +102,11 @@ impl Run {
 fn at_every_step(script: impl AsyncFn(Run) + Copy + 'static) {
     let steps = Rc::new(Cell::new(vec![]));
     let play = |death| {
-        let (layout, steps) = (
-            Layout {
-                delay: Duration::from_millis(5),
-                ..Layout::default()
-            },
-            steps.clone(),
-        );
+        let layout = Layout {
+            delay: Duration::from_millis(5),
+            ..Layout::default()
+        };
+        let steps = steps.clone();
         simulate(layout, async move |world| {
             script(Run {
                 world,
@@ -201,14 +202,16 @@ fn a_delivery_survives_a_death_at_every_step() {
 #[test]
 fn a_grant_survives_a_death_at_every_step() {
     at_every_step(async |run| {
-        let (world, address) = (run.world.clone(), account("tybalt"));
+        let world = run.world.clone();
+        let address = account("tybalt");
         let create = move |site| {
             let world = world.clone();
             spawn_local(async move { world.create_account(site, "tybalt").await.is_ok() })
         };
         let again = create.clone();
         let both = async move {
-            let (one, other) = (create(MANTUA), create(PADUA));
+            let one = create(MANTUA);
+            let other = create(PADUA);
             [one.await.unwrap(), other.await.unwrap()]
         };
         let first = run.interrupt(both).await;
@@ -241,8 +244,10 @@ fn a_grant_survives_a_death_at_every_step() {
 
 /// Moves an address from Verona to Mantua, while a user of Padua writes to it.
 async fn moves(run: Run, sender: User, address: String, collection: &'static str) {
-    let (world, before) = (run.world.clone(), sender.acknowledged().await);
-    let (to, moved) = (address.clone(), address.clone());
+    let world = run.world.clone();
+    let before = sender.acknowledged().await;
+    let to = address.clone();
+    let moved = address.clone();
     let operation = async move {
         let letters = spawn_local(write_letters(sender, to, 12, Duration::from_millis(30)));
         world.move_address(&moved, MANTUA).await.unwrap();
@@ -269,7 +274,8 @@ async fn moves(run: Run, sender: User, address: String, collection: &'static str
 #[test]
 fn the_move_of_an_account_survives_a_death_at_every_step() {
     at_every_step(async |run| {
-        let (world, romeo) = (run.world.clone(), run.world.user(VERONA, "romeo").await);
+        let world = run.world.clone();
+        let romeo = run.world.user(VERONA, "romeo").await;
         let friar = world.user(PADUA, "friar").await;
         romeo.befriend(&friar).await;
         moves(run, friar, account("romeo"), ARCHIVE.name).await;
@@ -286,7 +292,8 @@ fn the_move_of_an_account_survives_a_death_at_every_step() {
 #[test]
 fn the_move_of_a_room_survives_a_death_at_every_step() {
     at_every_step(async |run| {
-        let (world, romeo) = (run.world.clone(), run.world.user(VERONA, "romeo").await);
+        let world = run.world.clone();
+        let romeo = run.world.user(VERONA, "romeo").await;
         let friar = world.user(PADUA, "friar").await;
         romeo.enter(&room("hall"), "romeo").await;
         assert!(world.wait_home(&room("hall"), VERONA, seconds(5)).await);

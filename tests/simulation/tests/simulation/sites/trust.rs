@@ -35,10 +35,8 @@ fn a_branch_neither_changes_nor_impersonates_the_addresses_of_other_sites() {
                 .unwrap_err()
                 .contains("primary site verona")
         );
-        let (admin, nurse) = (
-            world.user(VERONA, ADMIN).await,
-            world.user(PADUA, "nurse").await,
-        );
+        let admin = world.user(VERONA, ADMIN).await;
+        let nurse = world.user(PADUA, "nurse").await;
         open_room(&nurse, HALL, "owner").await;
         let attack = async |system: System| {
             let host = system.accounts();
@@ -179,10 +177,8 @@ fn the_traveller_of_a_history_resumes_a_session_from_its_home_at_a_branch() {
 #[test]
 fn an_administrator_at_a_branch_has_no_rights_at_other_sites() {
     simulate(Layout::default(), async |world| {
-        let (admin, juliet) = (
-            world.user(VERONA, ADMIN).await,
-            world.user(VERONA, "juliet").await,
-        );
+        let admin = world.user(VERONA, ADMIN).await;
+        let juliet = world.user(VERONA, "juliet").await;
         open_room(&juliet, HALL, "owner").await;
         let traveller = world.connect(MANTUA, 0, ADMIN, "inn").await.unwrap();
         assert!(owns_hall(&admin).await && !owns_hall(&traveller).await);

@@ -78,17 +78,16 @@ fn messages(events: &[Value]) -> BTreeMap<String, Vec<String>> {
 
 #[test]
 fn a_cluster_without_faults_repeats_only_unconfirmed_events() {
-    let (script, webhooks) = (
-        Script {
-            nodes: Some(3),
-            acts: Some(vec![]),
-            ..Script::default()
-        },
-        Webhooks::default(),
-    );
+    let script = Script {
+        nodes: Some(3),
+        acts: Some(vec![]),
+        ..Script::default()
+    };
+    let webhooks = Webhooks::default();
     assert_eq!(play(0, script, false, &webhooks).violations, []);
     for name in NAMES {
-        let (attempts, mut confirmed) = (webhooks.attempts(name), BTreeSet::new());
+        let attempts = webhooks.attempts(name);
+        let mut confirmed = BTreeSet::new();
         for attempt in &attempts {
             let id = attempt.event["event_id"].to_string();
             assert!(!confirmed.contains(&id), "{attempt:?}");
@@ -107,10 +106,8 @@ async fn store(
     body: &str,
 ) {
     let write = |(address, id): (String, u64)| {
-        let (domain, at) = (
-            address.split_once('@').unwrap().1,
-            muster_actors::now().0 * 1_000 + id,
-        );
+        let domain = address.split_once('@').unwrap().1;
+        let at = muster_actors::now().0 * 1_000 + id;
         let json = json!({ "event_id": id, "body": body }).to_string();
         EVENTS.set(
             queue(name, 0),
@@ -284,8 +281,8 @@ fn pauses_double_up_to_five_minutes_and_only_a_journal_keeps_an_event_after_a_da
                     } else {
                         ANSWER_TIME
                     };
-                    let (limit, pause) =
-                        (Duration::from_secs(pause), two[1].at - two[0].at - answer);
+                    let limit = Duration::from_secs(pause);
+                    let pause = two[1].at - two[0].at - answer;
                     assert!(
                         (limit / 2..limit + DELAY_MAX).contains(&pause),
                         "{limit:?}: {two:?}"

@@ -71,7 +71,8 @@ impl NodeTasks for Runtime {
     }
 
     fn start(&self, place: usize, system: System) {
-        let (mut config, webhooks) = (self.config(place), self.webhooks.clone());
+        let mut config = self.config(place);
+        let webhooks = self.webhooks.clone();
         config.options.registries = system.options().registries.clone();
         let settings = Arc::new(StoredSettings::new(
             &config,

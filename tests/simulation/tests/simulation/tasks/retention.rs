@@ -30,11 +30,9 @@ fn entry(days: u64) -> Vec<u8> {
 
 /// Stores five entries in each archive, and enough accounts for four pages.
 async fn fill(scene: &FaultTargets) {
-    let (now, day, mut writes) = (
-        muster_actors::now().0 * 1_000,
-        DAY.as_micros() as u64,
-        vec![],
-    );
+    let now = muster_actors::now().0 * 1_000;
+    let day = DAY.as_micros() as u64;
+    let mut writes = vec![];
     for number in 0..ARCHIVES {
         let append = |days| Write::Append(archive(number), now - days * day - day / 2, entry(days));
         writes.extend((0..5).rev().map(append));

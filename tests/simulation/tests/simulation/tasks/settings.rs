@@ -95,9 +95,11 @@ fn concurrent_changes_under_random_faults_are_kept_and_reach_all_nodes() {
             3,
             Arc::<Runtime>::clone(&runtime),
             async move |scene, mut rng| {
-                let (confirmed, start) = (Rc::new(RefCell::new(vec![])), Instant::now());
+                let confirmed = Rc::new(RefCell::new(vec![]));
+                let start = Instant::now();
                 for (place, key) in KEYS.into_iter().enumerate() {
-                    let (config, confirmed) = (runtime.config(place), confirmed.clone());
+                    let config = runtime.config(place);
+                    let confirmed = confirmed.clone();
                     scene.nodes.spawn(place, async move |system| {
                         for round in 0..8 {
                             sleep_until(start + Duration::from_secs(round)).await;

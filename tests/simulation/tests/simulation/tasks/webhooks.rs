@@ -66,7 +66,8 @@ impl Webhooks {
     /// The accepted events in the order of their first acceptance. A repetition must equal the
     /// first event with its id.
     pub fn accepted(&self, name: &str) -> Vec<Value> {
-        let (mut by_id, mut events) = (BTreeMap::new(), vec![]);
+        let mut by_id = BTreeMap::new();
+        let mut events = vec![];
         for Attempt {
             event, reaction, ..
         } in self.attempts(name)
@@ -94,10 +95,8 @@ impl Webhooks {
     fn receive(&self, name: &str, body: &[u8]) -> Reaction {
         let mut all = self.0.lock();
         let webhook = all.entry(name.into()).or_default();
-        let (at, reaction) = (
-            Instant::now(),
-            webhook.reactions.pop().unwrap_or(Reaction::Accepts),
-        );
+        let at = Instant::now();
+        let reaction = webhook.reactions.pop().unwrap_or(Reaction::Accepts);
         let events = match serde_json::from_slice(body).unwrap() {
             Value::Array(batch) => batch,
             event => vec![event],

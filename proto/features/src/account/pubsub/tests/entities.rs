@@ -155,7 +155,8 @@ fn a_failed_change_that_a_later_one_keeps_is_indexed() {
 #[test]
 fn lists_follow_the_nodes_and_hide_closed_ones() {
     let mut world = new_world();
-    let (juliet, romeo) = (world.enter(JULIET), world.enter(ROMEO));
+    let juliet = world.enter(JULIET);
+    let romeo = world.enter(ROMEO);
     assert!(succeeds(
         &mut world,
         juliet,

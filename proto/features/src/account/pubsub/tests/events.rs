@@ -231,7 +231,8 @@ fn a_resumption_repeats_an_open_query_whose_answer_may_be_lost() {
     let mut romeo = world.bind(ROMEO);
     let id = world.enables(romeo, true, None).0.unwrap();
     world.says(romeo, &presence(&["a"]));
-    let (mut count, mut queries) = (0, vec![]);
+    let mut count = 0;
+    let mut queries = vec![];
     for _ in 0..5 {
         let heard = world.hears(romeo);
         count += heard.len() as u32;
@@ -277,7 +278,8 @@ fn a_late_answer_repeats_the_query() {
     ));
     world.wait(31);
     for expected in ["", "a/1*"] {
-        let (asked, remote) = (query(&mut world, romeo), world.outside.pop().unwrap());
+        let asked = query(&mut world, romeo);
+        let remote = world.outside.pop().unwrap();
         world.outside.clear();
         world.says_stanza(romeo, answer(&asked, &["a"]));
         world.arrives_stanza(answer(&remote, &["a"]));
@@ -393,7 +395,8 @@ fn each_client_gets_the_last_items_that_it_may_read_once() {
         );
     }
     assert_eq!(remote_announces(&mut world, "x", &all), public);
-    let (juliet, (romeo, _)) = (world.enter(JULIET), logs_in(&mut world, ROMEO, &all));
+    let juliet = world.enter(JULIET);
+    let (romeo, _) = logs_in(&mut world, ROMEO, &all);
     let item = format!("<item jid='{ROMEO}'><group>Friends</group></item>");
     world.says(
         juliet,

@@ -23,7 +23,8 @@ fn subscribe(jid: &str) -> String {
 /// Juliet has created the open node `n`, and Romeo has subscribed.
 fn scene(place: &str, fields: &[(&str, &str)]) -> (World, Client, Client) {
     let mut world = new_world();
-    let (juliet, romeo) = (world.enter(JULIET), world.enter(ROMEO));
+    let juliet = world.enter(JULIET);
+    let romeo = world.enter(ROMEO);
     let fields = [
         &[("access_model", "open"), ("publish_model", "open")],
         fields,
@@ -295,7 +296,8 @@ fn items_and_subscriptions_end_with_the_last_client() {
             place,
             &[("purge_offline", "1"), ("tempsub", "1"), ("max_items", "9")],
         );
-        let (phone, nurse) = (world.enter(ROMEO), world.enter("nurse@capulet.lit"));
+        let phone = world.enter(ROMEO);
+        let nurse = world.enter("nurse@capulet.lit");
         asks(
             &mut world,
             nurse,

@@ -10,7 +10,8 @@ const DEVICE: &str = "AbCdEfGhIjKl";
 
 #[test]
 fn a_registration_follows_its_device_across_logins() {
-    let (first, renamed) = (format!("App/{DEVICE}"), format!("App.2/{DEVICE}"));
+    let first = format!("App/{DEVICE}");
+    let renamed = format!("App.2/{DEVICE}");
     for (first, second, is_same) in [
         ("phone", "phone", true),
         (&first, &renamed, true),

@@ -266,7 +266,8 @@ fn a_program_is_told_although_the_user_has_no_registration() {
         ),
     ];
     for (before, after, address, expected) in cases {
-        let (kinds, addresses) = (vec![EventKind::PushNeeded], vec![address.to_owned()]);
+        let kinds = vec![EventKind::PushNeeded];
+        let addresses = vec![address.to_owned()];
         let mut features = crate::all();
         features.push(Box::new(Events));
         let mut options = crate::testing::options();

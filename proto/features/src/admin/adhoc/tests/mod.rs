@@ -430,7 +430,8 @@ fn a_session_is_used_once_and_each_command_has_its_own() {
         let asked = command(&office.says(admin, &format!("node='{node}'"), ""));
         asked.attr("sessionid").expect("a session id").to_owned()
     };
-    let (first, second) = (ask(ADD), ask(ADD));
+    let first = ask(ADD);
+    let second = ask(ADD);
     assert_ne!(first, second, "asked for at the same time");
     let form = |name: &str| submit(&[("accountjid", &[name]), ("password", &["secret"])]);
     let mut complete = |session: &str, name: &str| {
