@@ -422,9 +422,10 @@ impl NodeContext {
         let Some(message) = self.link(to).merge(message) else {
             return Ok(());
         };
-        let sent = match message.is_new_work() {
-            true => cluster.offer(to, message),
-            false => cluster.send(to, message),
+        let sent = if message.is_new_work() {
+            cluster.offer(to, message)
+        } else {
+            cluster.send(to, message)
         };
         sent.map_err(with_condition)
     }

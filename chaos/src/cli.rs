@@ -208,9 +208,12 @@ impl Run {
             .fault
             .iter()
             .any(|fault| fault.starts_with(faults::OVERLOAD_PREFIX));
-        let all = traffic::ALL.iter().filter(|kind| match has_overload {
-            true => traffic::OF_OVERLOAD.contains(&kind.name),
-            false => !kind.by_name || self.sites > 1 && traffic::OF_SITES.contains(&kind.name),
+        let all = traffic::ALL.iter().filter(|kind| {
+            if has_overload {
+                traffic::OF_OVERLOAD.contains(&kind.name)
+            } else {
+                !kind.by_name || self.sites > 1 && traffic::OF_SITES.contains(&kind.name)
+            }
         });
         let has_usage = self
             .fault

@@ -51,15 +51,14 @@ pub async fn admit(config: &Config, register: &dyn ViewRegister) -> Result<(), S
 async fn try_admit(config: &Config, register: &dyn ViewRegister) -> Result<bool, StartError> {
     let view = checked_view(config, register, load(register).await?).await?;
     let is_obsolete = |member: &Member| member.link.is_none() || config.network.is_none();
-    let members = view
-        .members
-        .iter()
-        .cloned()
-        .filter_map(|member| match is_obsolete(&member) {
+    let members = view.members.iter().cloned().filter_map(|member| {
+        if is_obsolete(&member) {
             // The node's own entry stays, because the next incarnation must be higher.
-            true => (member.node == config.node).then(|| member.in_state(State::Down)),
-            false => Some(member),
-        });
+            (member.node == config.node).then(|| member.in_state(State::Down))
+        } else {
+            Some(member)
+        }
+    });
     let next = view.next(members.collect());
     Ok(next.members == view.members || replace(register, &view, &next).await?)
 }

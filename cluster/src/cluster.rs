@@ -386,12 +386,11 @@ impl<M: Message> Cluster<M> {
             return Err(SendError::Unknown(message));
         }
         remote.flush_draft(false);
-        match remote.outbox.push(&message.frames, message.count) {
-            true => Ok(()),
-            false => {
-                metrics::muster_link_full_total().increment(1);
-                Err(SendError::Full(message))
-            }
+        if remote.outbox.push(&message.frames, message.count) {
+            Ok(())
+        } else {
+            metrics::muster_link_full_total().increment(1);
+            Err(SendError::Full(message))
         }
     }
 
@@ -533,11 +532,9 @@ impl<M: Message> Cluster<M> {
 
     async fn leave_as(&self, gone: DesiredState) -> Result<(), TransitionError> {
         let mut liveness = self.liveness();
-        self.shared
-            .remotes
-            .load()
-            .values()
-            .for_each(|remote| remote.flush_draft(true));
+        for remote in self.shared.remotes.load().values() {
+            remote.flush_draft(true);
+        }
         self.send_command(Command::DesiredState(gone))?;
         let mut views = self.watch();
         let until = Instant::now() + Self::LEAVING_TIME_MAX;

@@ -709,6 +709,8 @@ impl<'a> MembershipDriver<'a> {
         let mut effects = Vec::new();
         self.membership
             .handle(signs, self.context.now(), &mut effects);
-        effects.into_iter().for_each(|effect| self.perform(effect));
+        for effect in effects {
+            self.perform(effect);
+        }
     }
 }

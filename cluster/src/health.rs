@@ -259,9 +259,10 @@ impl Health {
         if let Some(start) = &mut self.slow_start {
             // A node that is up gets its full part of the new clients, however few slots it has.
             let is_able = !is_impaired && !peers.have_too_much_work_for(load);
-            start.ready_for = match is_able && load.arriving == 0 && peers.permit_growth(load) {
-                true => start.ready_for + passed,
-                false => start.ready_for.saturating_sub(4 * passed),
+            start.ready_for = if is_able && load.arriving == 0 && peers.permit_growth(load) {
+                start.ready_for + passed
+            } else {
+                start.ready_for.saturating_sub(4 * passed)
             };
         }
         let state = peers.own().map_or(State::Down, |own| own.member.state);

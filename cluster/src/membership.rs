@@ -515,9 +515,10 @@ impl Membership {
             if mine.replaces(&self.me) {
                 return Some(Effect::Replaced);
             }
-            let is_out = match mine.incarnation == self.me.incarnation {
-                true => mine.state == State::Down,
-                false => mine.incarnation > self.me.incarnation,
+            let is_out = if mine.incarnation == self.me.incarnation {
+                mine.state == State::Down
+            } else {
+                mine.incarnation > self.me.incarnation
             };
             is_out.then_some(Effect::Evicted)
         });

@@ -271,9 +271,9 @@ impl MemberSeed {
             })
             .collect();
         let mut zone_weights = vec![0.0_f64; zones.len()];
-        seeds
-            .iter()
-            .for_each(|seed| zone_weights[usize::from(seed.zone)] += seed.weight);
+        for seed in seeds.iter() {
+            zone_weights[usize::from(seed.zone)] += seed.weight;
+        }
         let total: f64 = zone_weights.iter().sum();
         for seed in &mut seeds {
             let weight = if zones.len() > 1 {

@@ -157,10 +157,9 @@ impl State for LastEvent {
 /// The states that remain after the removal of an account or a room.
 pub(crate) fn surviving(states: &States) -> States {
     let mut kept = States::default();
-    states
-        .get()
-        .into_iter()
-        .for_each(|last| kept.apply(FeatureChange::new::<LastEvent>(last)));
+    if let Some(last) = states.get() {
+        kept.apply(FeatureChange::new::<LastEvent>(last));
+    }
     kept
 }
 

@@ -279,9 +279,9 @@ fn settings(name: &str, node: &Node) -> impl Iterator<Item = Element> + use<> {
     let mut form = node.config.form();
     // Labels and options take most of the form, and an empty value is no value.
     form.fields.retain(|field| !field.is_empty());
-    form.fields
-        .iter_mut()
-        .for_each(|field| (field.label, field.options) = (None, vec![]));
+    for field in form.fields.iter_mut() {
+        (field.label, field.options) = (None, vec![]);
+    }
     let members = node
         .members
         .iter()

@@ -73,9 +73,9 @@ pub(crate) fn session(session: &mut Session, step: &mut Step<'_, Session>) {
         .iter()
         .map(|resource| resource.socket)
         .collect();
-    sockets
-        .into_iter()
-        .for_each(|socket| step.socket(socket, ToSocket::Steps(steps)));
+    for socket in sockets {
+        step.socket(socket, ToSocket::Steps(steps));
+    }
 }
 
 /// After a step of a room.

@@ -412,9 +412,10 @@ impl Options {
     /// The name under which quotas count a sender. Another server can invent users and subdomains,
     /// so they all count together.
     pub fn quota_key<'a>(&self, jid: &'a Jid) -> &'a str {
-        match self.is_foreign(jid) {
-            true => parent_domain(jid.domain().as_str()),
-            false => jid.as_str().split('/').next().unwrap_or_default(),
+        if self.is_foreign(jid) {
+            parent_domain(jid.domain().as_str())
+        } else {
+            jid.as_str().split('/').next().unwrap_or_default()
         }
     }
 

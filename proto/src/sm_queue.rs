@@ -408,9 +408,10 @@ impl SmQueue {
         };
         let oldest = self.queue.front().map_or(env.now, |queued| queued.at);
         let is_moving = self.is_attached() && env.now.0.saturating_sub(oldest.0) < PROGRESS_MILLIS;
-        let bytes_max = match is_moving {
-            true => bytes_max.saturating_mul(ATTACHED_BYTES_FACTOR),
-            false => bytes_max.saturating_add(bytes),
+        let bytes_max = if is_moving {
+            bytes_max.saturating_mul(ATTACHED_BYTES_FACTOR)
+        } else {
+            bytes_max.saturating_add(bytes)
         };
         is_long || self.bytes > bytes_max
     }
@@ -419,14 +420,13 @@ impl SmQueue {
 /// The bytes that each queue may hold without a connection, in an entity with
 /// this number of queues.
 pub(crate) fn bytes_max(queues: usize, limits: &Limits) -> usize {
-    match queues > QUEUES_WITH_OWN_LIMIT {
-        true => {
-            limits
-                .resume_queue_bytes_max
-                .saturating_mul(QUEUES_WITH_OWN_LIMIT)
-                / queues
-        }
-        false => limits.resume_queue_bytes_max,
+    if queues > QUEUES_WITH_OWN_LIMIT {
+        limits
+            .resume_queue_bytes_max
+            .saturating_mul(QUEUES_WITH_OWN_LIMIT)
+            / queues
+    } else {
+        limits.resume_queue_bytes_max
     }
 }
 

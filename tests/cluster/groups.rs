@@ -15,9 +15,9 @@ fn the_new_owner_of_a_member_withdraws_the_contacts_that_the_dead_owner_has_push
     ];
     players.iter().for_each(ask_for_roster);
     stage.group(&["juliet@capulet.lit", &name], &[]);
-    players
-        .iter()
-        .for_each(|player| drop(listen_for(player, |heard| heard.name() == "presence")));
+    for player in players.iter() {
+        drop(listen_for(player, |heard| heard.name() == "presence"));
+    }
 
     nodes.kill(2);
     nodes.wait_for(2);

@@ -26,9 +26,9 @@ fn a_frozen_phone_is_notified_once_after_a_failover_or_a_handover() {
             "<enabled xmlns='urn:xmpp:sm:3' _='{any}'/>",
         );
     }
-    phones
-        .iter()
-        .for_each(|phone| drop(chat(&romeo, phone, "Hist!")));
+    for phone in phones.iter() {
+        drop(chat(&romeo, phone, "Hist!"));
+    }
 
     stage.scene("One owner dies, and the other one leaves");
     nodes.kill(2);

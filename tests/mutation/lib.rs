@@ -44,7 +44,9 @@ pub fn fuzz(
         let mut input = samples[index].as_ref().to_vec();
         // Some samples stay intact, so a reader that checks a sum also accepts inputs.
         if seed % 50 != 0 {
-            (0..random.random_range(1..4)).for_each(|_| mutate(&mut random, &mut input));
+            for _ in 0..random.random_range(1..4) {
+                mutate(&mut random, &mut input);
+            }
         }
         match catch_unwind(AssertUnwindSafe(|| {
             within(bytes_max, || read(index, &input))

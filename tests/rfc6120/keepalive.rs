@@ -38,7 +38,9 @@ fn who_waits_for_a_server_that_is_behind_is_not_given_up() {
     stage.account("romeo@montague.lit");
 
     stage.scene("Most of the cluster is gone, so that nothing is handled, and then nothing read");
-    [1, 2].into_iter().for_each(|number| nodes.kill(number));
+    for number in [1, 2] {
+        nodes.kill(number);
+    }
     for number in 0..WORDS {
         let me = juliet.account();
         juliet.says(&format!(

@@ -208,10 +208,11 @@ impl Player {
     /// there, and is stored.
     pub fn reaches(&self, address: &str) {
         let id = format!("{FENCE}{}", self.0.play.number());
-        let question = match address.contains("@conference.") {
-            true => "<ping xmlns='urn:xmpp:ping'/>",
+        let question = if address.contains("@conference.") {
+            "<ping xmlns='urn:xmpp:ping'/>"
+        } else {
             // The store answers one account in order, so this answer arrives after earlier writes.
-            false => "<vCard xmlns='vcard-temp'/>",
+            "<vCard xmlns='vcard-temp'/>"
         };
         let ask = format!("<iq type='get' id='{id}' to='{address}'>{question}</iq>");
         self.0.client.borrow_mut().say(&ask);

@@ -112,11 +112,10 @@ pub fn configure(owner: &Player, room: &str, fields: &[(&str, &str)]) {
             format!("<field var='muc#roomconfig_{name}'><value>{value}</value></field>")
         })
         .collect();
-    let form_type = match fields.is_empty() {
-        true => "",
-        false => {
-            "<field var='FORM_TYPE'><value>http://jabber.org/protocol/muc#roomconfig</value></field>"
-        }
+    let form_type = if fields.is_empty() {
+        ""
+    } else {
+        "<field var='FORM_TYPE'><value>http://jabber.org/protocol/muc#roomconfig</value></field>"
     };
     owner.says(&format!(
         "<iq to='{room}' type='set' id='configure'><query xmlns='http://jabber.org/protocol/muc#owner'>\

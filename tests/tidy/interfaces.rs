@@ -236,9 +236,9 @@ fn only_prose_can_change_without_a_new_snapshot() {
     let check = |facts: fn(&str) -> Facts, text: &str, words: &str| {
         let changes = |word: &str| facts(&text.replace(word, "9")) != facts(text);
         assert!(!changes("prose"), "{text}");
-        words
-            .split(' ')
-            .for_each(|word| assert!(changes(word), "{word}"));
+        for word in words.split(' ') {
+            assert!(changes(word), "{word}");
+        }
     };
     check(
         settings,

@@ -47,9 +47,9 @@ fn sources() -> Vec<(String, String)> {
     }
     let root = root();
     let mut found = Vec::new();
-    CRATES
-        .iter()
-        .for_each(|name| walk(&root.join(name), &mut found));
+    for name in CRATES.iter() {
+        walk(&root.join(name), &mut found);
+    }
     found.sort();
     assert!(
         found.len() > 50,

@@ -129,9 +129,9 @@ const fn notice<N: SiteNotice>() -> (&'static str, NoticeHandler) {
             }))
         },
         refuse: |local, notice, delivery| {
-            jid::untrusted(|| serde_json::from_value::<N>(notice))
-                .into_iter()
-                .for_each(|it| it.refuse(local, delivery));
+            if let Ok(it) = jid::untrusted(|| serde_json::from_value::<N>(notice)) {
+                it.refuse(local, delivery);
+            }
         },
     };
     (N::NAME, handler)

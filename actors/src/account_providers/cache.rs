@@ -56,11 +56,9 @@ impl Drop for Invalidation<'_> {
     fn drop(&mut self) {
         let Self(cache, account) = self;
         cache.evict(account);
-        cache
-            .listener
-            .get()
-            .into_iter()
-            .for_each(|changed| changed(account));
+        if let Some(changed) = cache.listener.get() {
+            changed(account);
+        }
     }
 }
 

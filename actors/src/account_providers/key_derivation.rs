@@ -57,11 +57,12 @@ pub(crate) async fn offload_login<T: Send + 'static>(
     share: ShareKey,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, StoreError> {
-    let permit = match simulation::is_active() {
-        true => Ok(None),
-        false => tokio::time::timeout(LOGIN_WAIT_MAX, PERMITS.acquire(share))
+    let permit = if simulation::is_active() {
+        Ok(None)
+    } else {
+        tokio::time::timeout(LOGIN_WAIT_MAX, PERMITS.acquire(share))
             .await
-            .map(Some),
+            .map(Some)
     };
     let permit = permit
         .map_err(|_| StoreError::Unavailable("too many passwords wait for their check".into()))?;

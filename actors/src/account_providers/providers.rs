@@ -172,14 +172,13 @@ impl AccountProviders {
         share: ShareKey,
     ) -> Result<(Option<Credentials>, bool), StoreError> {
         let found = self.scram_keys(address).await?;
-        let is_right = match self
+        let is_right = if self
             .capabilities(address.domain().as_str())
             .verifies(found.as_ref())
         {
-            true => self.verify_password(address, password, share).await?,
-            false => {
-                key_derivation::is_password(password, found.clone(), iterations, share).await?
-            }
+            self.verify_password(address, password, share).await?
+        } else {
+            key_derivation::is_password(password, found.clone(), iterations, share).await?
         };
         Ok((found, is_right))
     }

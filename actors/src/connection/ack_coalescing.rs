@@ -233,9 +233,12 @@ mod tests {
     #[actix_rt::test]
     async fn an_idle_thread_sends_an_acknowledgement_in_the_next_pass() {
         let mut place = QueuePosition::WANTED;
-        let waited = std::future::poll_fn(|cx| match place.has_waited(cx.waker()) {
-            true => std::task::Poll::Ready(()),
-            false => std::task::Poll::Pending,
+        let waited = std::future::poll_fn(|cx| {
+            if place.has_waited(cx.waker()) {
+                std::task::Poll::Ready(())
+            } else {
+                std::task::Poll::Pending
+            }
         });
         waited.await;
         assert!(COALESCER.with_borrow(|coalescer| coalescer.waiting.is_empty()));

@@ -173,9 +173,10 @@ impl Socket {
                     return;
                 };
                 backlog.is_timer_set = false;
-                match (backlog.written, progress) == before {
-                    true => socket.close_slow_client(ctx),
-                    false => socket.check_backlog(ctx),
+                if (backlog.written, progress) == before {
+                    socket.close_slow_client(ctx)
+                } else {
+                    socket.check_backlog(ctx)
                 }
             });
         }

@@ -88,9 +88,9 @@ impl Socket {
                 }));
             }
             Effect::Verified(is_valid) => {
-                self.attempt
-                    .iter_mut()
-                    .for_each(|attempt| attempt.verified(is_valid));
+                for attempt in self.attempt.iter_mut() {
+                    attempt.verified(is_valid);
+                }
             }
             Effect::CheckInvitation(token) => self.check_invitation(token, ctx),
             Effect::Register(registrant) => self.register(registrant, ctx),
@@ -128,9 +128,9 @@ impl Socket {
         let jid = self.redacted_jid();
         let stream = self.stream.id();
         let why = close_reason_text(ending);
-        self.attempt
-            .iter_mut()
-            .for_each(|attempt| attempt.failed(&why));
+        for attempt in self.attempt.iter_mut() {
+            attempt.failed(&why);
+        }
         self.record_peer_error(ending);
         if let CloseReason::Failed(StreamError {
             condition: StreamCondition::RemoteConnectionFailed,
@@ -138,9 +138,9 @@ impl Socket {
             ..
         }) = ending
         {
-            self.attempt
-                .iter_mut()
-                .for_each(|attempt| attempt.explain(text.as_deref().unwrap_or_default()));
+            for attempt in self.attempt.iter_mut() {
+                attempt.explain(text.as_deref().unwrap_or_default());
+            }
         }
         match ending {
             // The user may ask the operator for the reason.

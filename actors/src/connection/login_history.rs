@@ -22,9 +22,9 @@ impl Socket {
     /// Notes that a limit of this node refuses the lookup. The stream would name the
     /// store as the reason.
     pub(super) fn note_limit(&mut self, reason: &'static str) {
-        self.login
-            .iter_mut()
-            .for_each(|login| login.notes.limit = Some(reason));
+        for login in self.login.iter_mut() {
+            login.notes.limit = Some(reason);
+        }
     }
 
     /// The limit that has refused the last lookup.
@@ -37,9 +37,9 @@ impl Socket {
     pub(super) fn record_login(&mut self, account: &BareJid, method: LoginMethod) {
         if self.has_found(account) {
             self.record(account, &method, LoginResult::Succeeded);
-            self.login
-                .iter_mut()
-                .for_each(|login| login.notes.method = Some(method.clone()));
+            for login in self.login.iter_mut() {
+                login.notes.method = Some(method.clone());
+            }
         }
     }
 
@@ -78,9 +78,10 @@ impl Socket {
 
     /// The client that has authenticated cannot resume its session.
     pub(super) fn record_no_resumption(&self, has_expired: bool) {
-        let reason = match has_expired {
-            true => "the resumption failed: the session has expired",
-            false => "the resumption failed: the session has ended or is unknown",
+        let reason = if has_expired {
+            "the resumption failed: the session has expired"
+        } else {
+            "the resumption failed: the session has ended or is unknown"
         };
         self.record_after_login(LoginResult::Failed {
             reason,

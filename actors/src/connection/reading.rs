@@ -201,11 +201,11 @@ impl Socket {
         self.has_received = true;
         ack_coalescing::note_read();
         self.with_turn(|turn| turn.count_input(bytes.len()));
-        let wait = match self.listener.profile == Profile::Client && !self.stream.is_relayed() {
-            true => self
-                .read_rate
-                .read(bytes.len(), self.sid.is_some(), clock::now()),
-            false => Duration::ZERO,
+        let wait = if self.listener.profile == Profile::Client && !self.stream.is_relayed() {
+            self.read_rate
+                .read(bytes.len(), self.sid.is_some(), clock::now())
+        } else {
+            Duration::ZERO
         };
         self.parse(bytes, ctx);
         self.count_unfinished(ctx);

@@ -60,17 +60,17 @@ impl Socket {
         {
             WriteOutcome::Written => {
                 self.is_resend_requested = false;
-                self.peer_metrics
-                    .iter()
-                    .for_each(|measured| measured.sent());
+                for measured in self.peer_metrics.iter() {
+                    measured.sent();
+                }
             }
             WriteOutcome::Refused(error) => {
                 self.is_resend_requested = false;
                 crate::runtime::metrics::muster_stanzas_over_limit_total("out").increment(1);
                 tracing::debug!(peer = %self.peer(), trace = stanza.trace.0, "a stanza over a limit of the peer was not sent");
-                error
-                    .into_iter()
-                    .for_each(|error| self.send_event(SessionEvent::Client(error)));
+                if let Some(error) = error {
+                    self.send_event(SessionEvent::Client(error));
+                }
             }
             WriteOutcome::Duplicate => return,
             // The missing stanzas arrive first, and then this message again.
@@ -191,10 +191,9 @@ impl Socket {
 
     /// The session continues on this connection.
     fn resumed(&mut self, how: Resumption, ctx: &mut Context<Self>) {
-        self.attempt
-            .take()
-            .into_iter()
-            .for_each(|mut attempt| attempt.dismiss());
+        if let Some(mut attempt) = self.attempt.take() {
+            attempt.dismiss();
+        }
         if self.stream.is_client() {
             crate::runtime::metrics::muster_resumptions_total().increment(1);
             self.open_session(how.sid, &how.jid, "resumed", ctx);
@@ -215,9 +214,9 @@ impl Socket {
         if error.condition == Condition::Conflict {
             // The remote domain has another connection, for example one that its
             // former owner has made.
-            self.attempt
-                .iter_mut()
-                .for_each(|attempt| attempt.dismiss());
+            for attempt in self.attempt.iter_mut() {
+                attempt.dismiss();
+            }
         }
         self.record_no_session(error.text.as_deref().unwrap_or(error.condition.name()));
         self.clear_session();

@@ -589,12 +589,12 @@ async fn a_full_node_evicts_a_connection_without_a_session_before_and_after_its_
                 .admit([192, 0, host, 1].into(), free)
         };
         let older = [(); 7].map(|()| admit(1, 9).unwrap());
-        older.iter().for_each(|admission| {
+        for admission in older.iter() {
             admission
                 .evictable()
                 .unwrap()
                 .set_priority(crate::Priority::Protected)
-        });
+        }
 
         let mut client = limited_client(&context, admit(1, 2).unwrap(), &header()).await;
         if !waits {
@@ -827,9 +827,10 @@ async fn a_client_notices_that_its_node_was_killed() {
         }
         drop(io);
         let end = timeout(PATIENCE, client.read(&mut [0])).await.unwrap();
-        match is_shut_down {
-            true => assert_eq!(end.unwrap(), 0),
-            false => assert_eq!(end.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset),
+        if is_shut_down {
+            assert_eq!(end.unwrap(), 0)
+        } else {
+            assert_eq!(end.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset)
         }
     }
 }

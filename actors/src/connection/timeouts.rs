@@ -29,16 +29,15 @@ impl Socket {
     pub(super) fn start_login_timeout(&mut self, ctx: &mut Context<Self>) {
         let limit = self.context.options.load().limits.login_time();
         self.login.get_or_insert_default().timer = ctx.run_later(limit, move |socket, ctx| {
-            match socket.stream.account().is_some()
+            if socket.stream.account().is_some()
                 || socket.stream.is_waiting_for_server()
                 || socket.has_unread()
             {
-                false => socket.on_login_timeout(ctx),
-                true => {
-                    let more = limit * (LOGIN_TIME_FACTOR - 1);
-                    socket.login.get_or_insert_default().timer =
-                        ctx.run_later(more, Self::on_login_timeout);
-                }
+                let more = limit * (LOGIN_TIME_FACTOR - 1);
+                socket.login.get_or_insert_default().timer =
+                    ctx.run_later(more, Self::on_login_timeout);
+            } else {
+                socket.on_login_timeout(ctx)
             }
         });
     }

@@ -192,13 +192,14 @@ impl Socket {
                 socket.send_session_request(Some(holder));
             }
         };
-        match self
+        if self
             .login
             .as_mut()
             .is_some_and(|login| login.holder.replace(holder) == Some(holder))
         {
-            true => drop(ctx.run_later(HOLDER_PAUSE, ask)),
-            false => ask(self, ctx),
+            ctx.run_later(HOLDER_PAUSE, ask);
+        } else {
+            ask(self, ctx)
         }
     }
 
@@ -307,9 +308,10 @@ impl Socket {
             .events
             .iter()
             .find_map(|unacked| unacked.event.number());
-        match first.is_some_and(|first| !is_ahead(first, next)) {
-            true => self.resend(ctx),
-            false => self.end_after_loss(ctx),
+        if first.is_some_and(|first| !is_ahead(first, next)) {
+            self.resend(ctx)
+        } else {
+            self.end_after_loss(ctx)
         }
     }
 
@@ -324,9 +326,10 @@ impl Socket {
     /// Repeats all unconfirmed events, or ends the stream if some were not kept.
     pub(super) fn resend(&mut self, ctx: &mut Context<Self>) {
         let missing = self.events_sent - self.events_handled;
-        match self.sid.is_some() && u64::try_from(self.unacked.events.len()).ok() != Some(missing) {
-            true => self.end_after_loss(ctx),
-            false => self.resend_kept(),
+        if self.sid.is_some() && u64::try_from(self.unacked.events.len()).ok() != Some(missing) {
+            self.end_after_loss(ctx)
+        } else {
+            self.resend_kept()
         }
     }
 

@@ -379,18 +379,18 @@ impl Completion {
 
 impl Clone for Completion {
     fn clone(&self) -> Self {
-        self.0.iter().for_each(|open| {
+        for open in self.0.iter() {
             open.state.fetch_add(1, Ordering::AcqRel);
-        });
+        }
         Self(self.0.clone())
     }
 }
 
 impl Drop for Completion {
     fn drop(&mut self) {
-        self.0.iter().for_each(|open| {
+        for open in self.0.iter() {
             open.state.fetch_or(LOST, Ordering::AcqRel);
-        });
+        }
     }
 }
 

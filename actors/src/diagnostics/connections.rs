@@ -77,9 +77,10 @@ impl OnlineIndex {
     /// The number of all accounts in the domains of the range, and the sessions of the
     /// accounts on the page.
     pub(crate) fn page(&self, range: &PageRange) -> (usize, Vec<(String, usize)>) {
-        let start = match range.after < range.prefix {
-            true => Bound::Included(range.prefix.as_str()),
-            false => Bound::Excluded(range.after.as_str()),
+        let start = if range.after < range.prefix {
+            Bound::Included(range.prefix.as_str())
+        } else {
+            Bound::Excluded(range.after.as_str())
         };
         let mut total = 0;
         let mut page = Vec::new();

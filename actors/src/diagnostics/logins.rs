@@ -358,9 +358,10 @@ impl LoginHistory {
         let category = match result {
             LoginResult::Succeeded | LoginResult::Bound(_) => Category::Successes,
             LoginResult::Failed { exists, .. } => {
-                match exists | is_in(Category::Successes) | is_in(Category::Failures) {
-                    true => Category::Failures,
-                    false => Category::UnknownNames,
+                if exists | is_in(Category::Successes) | is_in(Category::Failures) {
+                    Category::Failures
+                } else {
+                    Category::UnknownNames
                 }
             }
         };
@@ -407,9 +408,9 @@ impl LoginHistory {
                 &account,
                 category.records_max(),
                 |known| {
-                    records
-                        .into_iter()
-                        .for_each(|record| record.merge_into(known));
+                    for record in records {
+                        record.merge_into(known);
+                    }
                 },
             );
         }
@@ -427,10 +428,9 @@ impl LoginHistory {
     /// Marks all records as not copied.
     pub(super) fn copy_again(&self) {
         for table in self.tables.lock().iter_mut() {
-            table
-                .accounts
-                .values_mut()
-                .for_each(|entry| entry.uncopied_since = Some(0));
+            for entry in table.accounts.values_mut() {
+                entry.uncopied_since = Some(0);
+            }
             let mut accounts = Vec::from_iter(
                 table
                     .accounts
@@ -466,10 +466,9 @@ impl LoginHistory {
     }
 
     pub(super) fn erase(&self, account: &str) {
-        self.tables
-            .lock()
-            .iter_mut()
-            .for_each(|table| drop(table.remove(account)));
+        for table in self.tables.lock().iter_mut() {
+            drop(table.remove(account));
+        }
     }
 
     /// Forgets all records. A node that was cut off may have missed the removal of accounts.
@@ -555,7 +554,9 @@ mod tests {
                 .count(),
             2
         );
-        (0..100).for_each(|address| attempt(&history, JULIET, address, "PLAIN", WRONG));
+        for address in 0..100 {
+            attempt(&history, JULIET, address, "PLAIN", WRONG);
+        }
         assert_eq!(history.of(JULIET).len(), 1 + PER_ACCOUNT_MAX);
         history.expire(Timestamp(crate::runtime::clock::now().0 + DAY_MILLIS + 1));
         assert!(
@@ -597,7 +598,7 @@ mod tests {
             exists: false,
         };
         attempt(&history, JULIET, 1, "PLAIN", unknown);
-        (0..2_500).for_each(|number| {
+        for number in 0..2_500 {
             attempt(
                 &history,
                 &format!("u{number}@montague.lit"),
@@ -605,7 +606,7 @@ mod tests {
                 "PLAIN",
                 unknown,
             )
-        });
+        }
         assert_eq!(
             [JULIET, "u0@montague.lit"].map(|account| history.of(account).len()),
             [1, 0]

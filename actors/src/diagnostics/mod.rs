@@ -81,9 +81,10 @@ fn printable(text: &str) -> String {
     let mut escaped = text.escape_debug();
     let mut short: String = escaped.by_ref().take(TEXT_CHARS_MAX).collect();
     short.extend(escaped.next().map(|_| '…'));
-    match short.contains('\\') {
-        true => short.replace("\\'", "'").replace("\\\"", "\""),
-        false => short,
+    if short.contains('\\') {
+        short.replace("\\'", "'").replace("\\\"", "\"")
+    } else {
+        short
     }
 }
 

@@ -273,7 +273,9 @@ impl Observation {
             }
         }
         self.add_queued(peers);
-        out.pushes.iter().for_each(|report| self.add_push(report));
+        for report in out.pushes.iter() {
+            self.add_push(report);
+        }
         self.add_unanswered(earlier);
         self.record();
     }
@@ -399,9 +401,10 @@ impl Observation {
             };
             let detail = format!("for {}{note}", key.owner);
             // A room archives the message with another sender.
-            match outcome == TraceOutcome::Archived && self.input.as_ref().is_some_and(is_message) {
-                true => self.add_of_input(outcome, detail),
-                false => self.add(&stanza, outcome, Some(detail)),
+            if outcome == TraceOutcome::Archived && self.input.as_ref().is_some_and(is_message) {
+                self.add_of_input(outcome, detail)
+            } else {
+                self.add(&stanza, outcome, Some(detail))
             }
         }
     }
@@ -444,9 +447,9 @@ impl Observation {
                 "only written, if the peer cannot acknowledge (XEP-0198)".into(),
             ),
         };
-        stanzas
-            .iter()
-            .for_each(|stanza| self.add(stanza, outcome, Some(detail.clone())));
+        for stanza in stanzas.iter() {
+            self.add(stanza, outcome, Some(detail.clone()));
+        }
     }
 
     fn add_push(&mut self, PushReport { domain, outcome }: &PushReport) {

@@ -116,7 +116,9 @@ mod tests {
         for outcome in [failed, PushOutcome::Sent, failed] {
             report("push.example", outcome);
         }
-        (0..100).for_each(|number| report(&format!("x{number}.example"), failed));
+        for number in 0..100 {
+            report(&format!("x{number}.example"), failed);
+        }
         assert_eq!(
             (
                 servers.recent(now).len(),

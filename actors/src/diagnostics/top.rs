@@ -99,9 +99,9 @@ impl TopLists<TopCounts> {
 
     /// [`TopCounts::rename`] for each list.
     pub fn rename(&mut self, new_name: impl Fn(&str) -> Option<String>) {
-        self.each_mut()
-            .into_iter()
-            .for_each(|list| list.rename(&new_name));
+        for list in self.each_mut() {
+            list.rename(&new_name);
+        }
     }
 
     /// [`TopCounts::truncate`] for each list.

@@ -36,11 +36,12 @@ impl NodeContext {
                 let Some((mut acks, sockets, numbers)) = message.head::<BatchHead>() else {
                     return;
                 };
-                acks.take_inputs()
-                    .for_each(|input| super::handle_or_defer(self, from, input));
-                sockets
-                    .into_iter()
-                    .for_each(|socket| self.interrupt(socket));
+                for input in acks.take_inputs() {
+                    super::handle_or_defer(self, from, input);
+                }
+                for socket in sockets {
+                    self.interrupt(socket);
+                }
                 numbers.into_iter().for_each(refuse_delivery);
                 super::handle_acks(self, from, &acks);
             }

@@ -136,9 +136,9 @@ impl<M: EntityKind> EntityActor<M> {
         let owner = passing.map(|_| self.context.membership.me());
         let (treatment, record) =
             exactly_once::treat_routed(key, owner, (&self.tracker, time), is_new_attempt);
-        record
-            .into_iter()
-            .for_each(|key| _ = self.tracker.record(key, time));
+        if let Some(key) = record {
+            _ = self.tracker.record(key, time);
+        }
         if treatment != Treatment::Skip {
             if let Some(stanza) = passing {
                 delivery.routed = exactly_once::routed_input(stanza, M::IS_ACCOUNT);
@@ -266,9 +266,9 @@ impl<M: EntityKind> EntityActor<M> {
                 input::stanza(&input).is_some_and(|it| it.kind == Kind::Iq(IqType::Get));
             let record;
             (treatment, record) = exactly_once::treat_event(&input, key, &self.tracker);
-            record
-                .into_iter()
-                .for_each(|key| _ = self.tracker.record(key, tracker_time::<M>(&self.context)));
+            if let Some(key) = record {
+                _ = self.tracker.record(key, tracker_time::<M>(&self.context));
+            }
         }
         delivery.is_repeated = treatment != Treatment::Run;
         if delivery.is_repeated {
@@ -359,8 +359,9 @@ impl<M: EntityKind> EntityActor<M> {
                         ctx,
                         DeliveryContext::new(completion, None),
                         |machine, step| {
-                            done.into_iter()
-                                .for_each(|done| report(machine, done, false, step));
+                            if let Some(done) = done {
+                                report(machine, done, false, step);
+                            }
                             super::handle(machine, input, step);
                         },
                     );
@@ -391,11 +392,9 @@ impl<M: EntityKind> EntityActor<M> {
             owner.report_all(true, ctx);
             owner.unacked.shrink();
             // A window can have filled up before the outage was noticed.
-            owner
-                .unacked
-                .sids()
-                .into_iter()
-                .for_each(|sid| owner.extend_window(sid, ctx));
+            for sid in owner.unacked.sids() {
+                owner.extend_window(sid, ctx);
+            }
             owner.start_report_timer(ctx);
             owner.after_step(ctx);
         });

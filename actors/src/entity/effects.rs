@@ -211,10 +211,9 @@ impl<M: EntityKind> EntityActor<M> {
             }
         }
         bundler.flush(&self.context);
-        fanouts
-            .into_iter()
-            .chain(own)
-            .for_each(|own| own.completion.settle());
+        for own in fanouts.into_iter().chain(own) {
+            own.completion.settle();
+        }
         delivery.completion.settle();
     }
 
@@ -415,9 +414,9 @@ impl<M: EntityKind> EntityActor<M> {
             {
                 self.step(ctx, delivery, |machine, step| then(machine, (), step));
             }
-            envelopes
-                .into_iter()
-                .for_each(|envelope| self.receive(envelope, ctx));
+            for envelope in envelopes {
+                self.receive(envelope, ctx);
+            }
             self.report_dead_socket_nodes(ctx);
             // The slot has moved on. Otherwise each node on its way would wait
             // for the same effects.
@@ -522,10 +521,9 @@ impl<M: EntityKind> EntityActor<M> {
                 }
             }
             bundler.flush(&context);
-            fanouts
-                .into_iter()
-                .chain([delivery])
-                .for_each(|it| it.completion.settle());
+            for it in fanouts.into_iter().chain([delivery]) {
+                it.completion.settle();
+            }
         }
         let writes = self.replayed_writes();
         if let Some(delivery) = self.takeover_delivery("takeover") {

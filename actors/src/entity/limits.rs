@@ -11,12 +11,12 @@ muster_metrics::declare! {
 
 /// Reports the limits that a step of the entity at `address` has reached.
 pub fn report<M: Machine>(context: &NodeContext, address: &BareJid, out: &Out<M>) {
-    out.budget_excess
-        .iter()
-        .for_each(|excess| over_budget(context, excess));
-    out.expired
-        .iter()
-        .for_each(|expired| archive_expired(context, expired));
+    for excess in out.budget_excess.iter() {
+        over_budget(context, excess);
+    }
+    for expired in out.expired.iter() {
+        archive_expired(context, expired);
+    }
     if out.is_partition_busy {
         busy_partition(address.domain().as_str());
     }
@@ -57,10 +57,9 @@ fn archive_expired(context: &NodeContext, expired: &ExpiredEntries) {
         return;
     };
     let jid = context.redacted(&jid);
-    match expired.is_first_time {
-        true => {
-            tracing::info!(%jid, messages, bytes, "an archive has reached a limit; from now on it loses its oldest messages")
-        }
-        false => tracing::debug!(%jid, messages, bytes, "an archive has lost its oldest messages"),
+    if expired.is_first_time {
+        tracing::info!(%jid, messages, bytes, "an archive has reached a limit; from now on it loses its oldest messages")
+    } else {
+        tracing::debug!(%jid, messages, bytes, "an archive has lost its oldest messages")
     }
 }

@@ -210,9 +210,9 @@ impl<M: EntityKind> EntityActor<M> {
                             .any(|it| matches!(it.body, Call::Input(..)))
                 }) {
                     self.state = State::Ready(Box::new(machine));
-                    envelopes
-                        .into_iter()
-                        .for_each(|envelope| self.receive(envelope, ctx));
+                    for envelope in envelopes {
+                        self.receive(envelope, ctx);
+                    }
                     return self.after_step(ctx);
                 }
                 Condition::InternalServerError
@@ -414,17 +414,17 @@ impl<M: EntityKind> EntityActor<M> {
             self.count_message(message);
         }
         if let (false, Some(request)) = (stepped, request) {
-            retry_key
-                .into_iter()
-                .for_each(|key| self.tracker.forget(key));
+            if let Some(key) = retry_key {
+                self.tracker.forget(key);
+            }
             let error = request.error(Condition::InternalServerError);
-            error
-                .into_iter()
-                .for_each(|error| self.context.route(error, DeliveryContext::default()));
+            if let Some(error) = error {
+                self.context.route(error, DeliveryContext::default());
+            }
         }
-        unconfirmed
-            .into_iter()
-            .for_each(|completion| completion.settle());
+        if let Some(completion) = unconfirmed {
+            completion.settle();
+        }
     }
 
     /// Runs one step of the machine, replicates its changes and performs its effects.
@@ -479,9 +479,9 @@ impl<M: EntityKind> EntityActor<M> {
             observation.finish(&machine.peers(), machine.is_unknown_account(), &out, queue);
         }
         limits::report(&context, &self.address, &out);
-        out.pushes
-            .iter()
-            .for_each(|report| context.diagnostics.push_failures.record(report, date));
+        for report in out.pushes.iter() {
+            context.diagnostics.push_failures.record(report, date);
+        }
         if delivery.arrival.is_some() {
             if out.changed {
                 // Other sites repeat inputs even to a single node.

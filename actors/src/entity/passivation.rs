@@ -154,8 +154,8 @@ impl<M: EntityKind> EntityActor<M> {
         (self.state, self.tracker) = (State::Ready(machine), *state.tracker.decompress());
         (self.replica, self.sessions, self.memory) = (state.replica, state.sessions, state.memory);
         self.keys = state.keys;
-        self.memory
-            .iter_mut()
-            .for_each(|share| share.is_timer_set = false);
+        for share in self.memory.iter_mut() {
+            share.is_timer_set = false;
+        }
     }
 }

@@ -59,9 +59,9 @@ impl<M: EntityKind> EntityActor<M> {
                 (has_requests, random),
                 &out.effects,
             );
-            keyed
-                .into_iter()
-                .for_each(|(index, response)| out.effects[index] = response);
+            for (index, response) in keyed {
+                out.effects[index] = response;
+            }
             delta.seen =
                 exactly_once::step_key(delivery, &out.effects, !delta.pending_earlier.is_empty());
             if let Some(key) = delta.seen {
@@ -80,9 +80,10 @@ impl<M: EntityKind> EntityActor<M> {
             }
 
             let key = exactly_once::inherited_key(delivery, &out.effects);
-            delta.pending = match is_only_request {
-                true => self.tracker.add_pending_of_request(&out.effects, key, now),
-                false => self.tracker.add_pending(&out.effects, key, now),
+            delta.pending = if is_only_request {
+                self.tracker.add_pending_of_request(&out.effects, key, now)
+            } else {
+                self.tracker.add_pending(&out.effects, key, now)
             };
         }
 

@@ -57,9 +57,10 @@ impl<M: EntityKind> EntityActor<M> {
     /// Adds a step to the estimate.
     pub(super) fn count_growth(&mut self, changes: &[M::Change], delta: &TrackerDelta) {
         let size = &mut self.inbox.for_capacity.get_or_insert_default().size;
-        match self.context.membership.is_alone() {
-            true => *size = SnapshotSize::default(),
-            false => size.growth += GROWTH_FACTOR * encoded_len(&changes) + encoded_len(delta),
+        if self.context.membership.is_alone() {
+            *size = SnapshotSize::default()
+        } else {
+            size.growth += GROWTH_FACTOR * encoded_len(&changes) + encoded_len(delta)
         }
     }
 

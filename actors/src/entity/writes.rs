@@ -98,9 +98,10 @@ impl<M: EntityKind> EntityActor<M> {
         } else {
             self.write_epoch()
         };
-        let answer = match writes.is_empty() {
-            true => Pending::ready(Ok(())),
-            false => self.write_in(epoch, writes.clone(), Retry::UntilWritten { held_bytes }),
+        let answer = if writes.is_empty() {
+            Pending::ready(Ok(()))
+        } else {
+            self.write_in(epoch, writes.clone(), Retry::UntilWritten { held_bytes })
         };
 
         let accepted = self.writes.get_or_insert_with(|| {

@@ -43,9 +43,10 @@ impl Pins {
         let answer = resolver
             .lookup(&format!("_{port}._tcp.{host}"), RecordType::TLSA)
             .await?;
-        Ok(match answer.is_validated {
-            true => Self::new(answer.records),
-            false => Self::default(),
+        Ok(if answer.is_validated {
+            Self::new(answer.records)
+        } else {
+            Self::default()
         })
     }
 

@@ -126,15 +126,16 @@ impl Targets {
         rules: &Rules,
     ) -> Result<DialedConnection, Failure> {
         let temporary = |error: std::io::Error| Failure::Temporary(error.to_string());
-        let (addresses, pins) = match self.is_configured {
-            true => (
+        let (addresses, pins) = if self.is_configured {
+            (
                 lookup_host((&*target.host, target.port))
                     .await
                     .map_err(temporary)?
                     .collect(),
                 Pins::default(),
-            ),
-            false => resolve(target, resolver, rules).await?,
+            )
+        } else {
+            resolve(target, resolver, rules).await?
         };
         let time_max = if self.remaining.is_empty() {
             LAST_TARGET_TIME_MAX
@@ -164,9 +165,10 @@ async fn resolve(
     rules: &Rules,
 ) -> Result<(Vec<SocketAddr>, Pins), Failure> {
     let pins = async {
-        match target.is_validated {
-            true => Pins::look_up(resolver, &target.host, target.port).await,
-            false => Ok(Pins::default()),
+        if target.is_validated {
+            Pins::look_up(resolver, &target.host, target.port).await
+        } else {
+            Ok(Pins::default())
         }
     };
     let (addresses, pins) = try_join(resolver.addresses(&target.host), pins).await?;

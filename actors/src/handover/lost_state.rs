@@ -201,9 +201,8 @@ impl HandoverDriver<'_> {
                 DeliveryContext::default(),
             ))
         };
-        self.context
-            .kinds
-            .iter()
-            .for_each(|registry| registry.call_each(call));
+        for registry in self.context.kinds.iter() {
+            registry.call_each(call);
+        }
     }
 }

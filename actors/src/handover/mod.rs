@@ -84,9 +84,9 @@ impl HandoverDriver<'_> {
         }
 
         reached!("missed-view", if acted > Epoch::ZERO && !missed.is_empty());
-        missed.into_iter().rev().for_each(|view| {
+        for view in missed.into_iter().rev() {
             self.apply_next_table(Arc::new(self.membership.table().next(view)), handle)
-        });
+        }
         self.apply_next_table(new, handle);
     }
 
@@ -301,10 +301,9 @@ impl HandoverDriver<'_> {
                 incarnation = node.0,
                 "a node is gone; the sessions of its connections were told"
             );
-            self.context
-                .kinds
-                .iter()
-                .for_each(|registry| registry.report_death(*node));
+            for registry in self.context.kinds.iter() {
+                registry.report_death(*node);
+            }
             self.context.requests.report_death(*node);
             self.context.end_revocations(*node);
         }

@@ -67,10 +67,9 @@ impl HandoverDriver<'_> {
             return;
         }
 
-        self.context
-            .kinds
-            .iter()
-            .for_each(|registry| registry.replicas.drop_stale(UNCLAIMED_TIME_MAX));
+        for registry in self.context.kinds.iter() {
+            registry.replicas.drop_stale(UNCLAIMED_TIME_MAX);
+        }
     }
 
     /// Asks each node for the slots that wait for it. Called after a death, and periodically.

@@ -399,7 +399,9 @@ mod tests {
     fn ranges_confirm_no_number_in_a_gap() {
         let mut acks = Acks::default();
         let numbers = (1..300).chain([301, 0]);
-        numbers.clone().for_each(|number| acks.add_delivery(number));
+        for number in numbers.clone() {
+            acks.add_delivery(number);
+        }
         assert!(acks.numbers().eq(numbers));
         assert_eq!(acks.deliveries.len(), 4);
     }

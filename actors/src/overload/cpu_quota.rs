@@ -76,13 +76,12 @@ fn quota(groups: &str, mount: &Path) -> f64 {
                     .filter(|it| *it > 0)
                     .map(f64::from)
             };
-            match is_v2 {
-                true => read("cpu.max")?
+            if is_v2 {
+                read("cpu.max")?
                     .split_once(' ')
-                    .and_then(|(max, of)| Some(number(max)? / number(of)?)),
-                false => {
-                    Some(number(&read("cpu.cfs_quota_us")?)? / number(&read("cpu.cfs_period_us")?)?)
-                }
+                    .and_then(|(max, of)| Some(number(max)? / number(of)?))
+            } else {
+                Some(number(&read("cpu.cfs_quota_us")?)? / number(&read("cpu.cfs_period_us")?)?)
             }
         });
         quotas.reduce(f64::min)

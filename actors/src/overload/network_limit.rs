@@ -350,8 +350,9 @@ mod tests {
             all.push(Vec::new());
             while let Some(permit) = acquire(&limit, address, total_max) {
                 all.last_mut().unwrap().push(permit);
-                all.iter_mut()
-                    .for_each(|own| drop(own.pop_if(|(_, holder)| holder.is_evicted())));
+                for own in all.iter_mut() {
+                    drop(own.pop_if(|(_, holder)| holder.is_evicted()));
+                }
             }
         }
         let kept = all.into_iter().map(|own| own.len()).collect();

@@ -116,9 +116,10 @@ impl Round {
             delay_target,
             growth_percent,
         } = self.class;
-        let credit = match delay <= delay_target {
-            true => self.credit + (self.credit * growth_percent).div_ceil(100),
-            false => (self.credit as f64 * delay_target.div_duration_f64(delay)) as usize,
+        let credit = if delay <= delay_target {
+            self.credit + (self.credit * growth_percent).div_ceil(100)
+        } else {
+            (self.credit as f64 * delay_target.div_duration_f64(delay)) as usize
         };
         (self.credit, self.spent) = (credit.clamp(credit_min, credit_max), 0);
         while self.spent < self.credit
@@ -369,7 +370,9 @@ mod tests {
         let round = &mut BulkRound::new(2);
         let now = round.began;
         assert_eq!(spend(round, now), CREDIT_INITIAL);
-        (0..30).for_each(|_| assert!(!round.next(Duration::ZERO, now)));
+        for _ in 0..30 {
+            assert!(!round.next(Duration::ZERO, now));
+        }
         assert_eq!(spend(round, now), 512);
         round.next(BULK.delay_target * 4, now);
         assert_eq!(spend(round, now), 128);

@@ -339,7 +339,9 @@ mod tests {
         );
         assert_eq!(check(gate, session), Some(WaitReason::NodeOverload));
         gate.admit();
-        (0..TURN_UNITS).for_each(|_| assert_eq!(check(gate, session), None));
+        for _ in 0..TURN_UNITS {
+            assert_eq!(check(gate, session), None);
+        }
         assert_eq!(check(gate, session), Some(WaitReason::NodeOverload));
     }
 
@@ -363,7 +365,9 @@ mod tests {
             );
             rate.stanza(250_000);
         }
-        (0..8_000).for_each(|_| rate.element(start));
+        for _ in 0..8_000 {
+            rate.element(start);
+        }
         assert_eq!(rate.read(0, true, start), Duration::ZERO);
         assert!(rate.read(64_000, true, start) > Duration::ZERO);
     }

@@ -187,10 +187,9 @@ impl Quarantine {
     /// # Errors
     /// The store has failed or has not answered, so the crashes of other nodes can be missing.
     pub async fn refresh(&self, storage: &dyn Storage, now: Timestamp) -> Result<(), StoreError> {
-        self.log
-            .get()
-            .into_iter()
-            .for_each(|log| log.check(now, memory_kills()));
+        if let Some(log) = self.log.get() {
+            log.check(now, memory_kills());
+        }
         let exchanged = tokio::time::timeout(STORE_TIME_MAX, self.exchange(storage, now)).await;
         let mut deaths = self.deaths.lock();
         deaths

@@ -402,7 +402,9 @@ fn a_pending_effect_is_repeated_after_many_deaths() {
             None,
             Default::default(),
         );
-        (1..DEATHS).for_each(|_| tracker.count_death());
+        for _ in 1..DEATHS {
+            tracker.count_death();
+        }
         inherit(&context, tracker);
         exchange(&mut client, "", "effect!").await;
     });

@@ -93,9 +93,9 @@ impl NodeContext {
             .flatten()
             .cloned()
             .collect();
-        missing
-            .into_iter()
-            .for_each(|(kind, address)| self.call_if_running(kind, &address, Call::Replicate));
+        for (kind, address) in missing {
+            self.call_if_running(kind, &address, Call::Replicate);
+        }
     }
 
     /// Lets at most so many waiting entities send their snapshots, if there is room.
@@ -141,10 +141,12 @@ mod tests {
         };
         let mut waiting: Vec<_> = (0..110).map(missing).collect();
         let mut sent = waiting.split_off(100);
-        sent.iter_mut().for_each(|it| it.set_in_flight(true));
-        waiting
-            .iter()
-            .for_each(|it| context.queue_snapshot(Session::ID, it.entity.1.clone()));
+        for it in sent.iter_mut() {
+            it.set_in_flight(true);
+        }
+        for it in waiting.iter() {
+            context.queue_snapshot(Session::ID, it.entity.1.clone());
+        }
         waiting.drain(..5);
         drop(sent);
         assert_eq!(context.repair.waiting.lock().len(), 100 - 5 - 10);

@@ -388,9 +388,9 @@ impl<C: Serialize> ReplicaSender<C> {
         self.log.set_backup(backup);
         self.failure = None;
         self.encoding = begun;
-        self.missing
-            .iter_mut()
-            .for_each(|lack| lack.set_in_flight(true));
+        for lack in self.missing.iter_mut() {
+            lack.set_in_flight(true);
+        }
     }
 
     /// A large snapshot was encoded. It goes to the backup before all later changes.

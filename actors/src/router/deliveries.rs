@@ -312,9 +312,9 @@ impl NodeContext {
                 .filter_map(|number| unconfirmed.take(number))
                 .collect()
         };
-        messages
-            .into_iter()
-            .for_each(|in_flight| in_flight.delivery.completion.settle());
+        for in_flight in messages {
+            in_flight.delivery.completion.settle();
+        }
     }
 
     /// Applies a new table. Messages to dead nodes go to the new owners before any message that is

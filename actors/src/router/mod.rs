@@ -44,21 +44,16 @@ impl NodeContext {
         if self.is_awaited_refusal(&stanza) {
             self.report_awaited_refusal(&stanza);
         }
-        let stanza = match stanza.to.as_ref().is_some_and(|to| to.node().is_none()) {
-            true => {
-                if let Some(site) = self.options.asking_site(&stanza) {
-                    return self.route_elsewhere(
-                        Location::At(site),
-                        Content::Stanza(stanza),
-                        delivery,
-                    );
-                }
-                match self.take_response(stanza) {
-                    Ok(()) => return delivery.completion.settle(),
-                    Err(stanza) => stanza,
-                }
+        let stanza = if stanza.to.as_ref().is_some_and(|to| to.node().is_none()) {
+            if let Some(site) = self.options.asking_site(&stanza) {
+                return self.route_elsewhere(Location::At(site), Content::Stanza(stanza), delivery);
             }
-            false => stanza,
+            match self.take_response(stanza) {
+                Ok(()) => return delivery.completion.settle(),
+                Err(stanza) => stanza,
+            }
+        } else {
+            stanza
         };
         if let Some(sites) = self.sites.others() {
             return sites.route(stanza, delivery);

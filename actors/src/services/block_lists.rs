@@ -262,7 +262,9 @@ impl Subscriber {
             ENTRIES_MAX => return Err("too many notifications have arrived".into()),
             _ => {
                 write(store, &self.source, |hashes| {
-                    changes.into_iter().for_each(|it| it.apply(hashes))
+                    for it in changes {
+                        it.apply(hashes);
+                    }
                 })
                 .await?
             }

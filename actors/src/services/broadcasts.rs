@@ -167,11 +167,9 @@ impl NodeContext {
         let responses = self.requests.ask_all(&CountSessions(domain.into()));
         async {
             let mut all = OnlineUsers::default();
-            responses
-                .await
-                .into_iter()
-                .flatten()
-                .for_each(|users| all.merge(users));
+            for users in responses.await.into_iter().flatten() {
+                all.merge(users);
+            }
             all
         }
     }
@@ -212,7 +210,9 @@ impl NodeContext {
         };
         Box::pin(async move {
             let (mut all, (others, unanswered)) = join(here, sites.online_users(domain)).await;
-            others.into_iter().for_each(|users| all.merge(users));
+            for users in others {
+                all.merge(users);
+            }
             OnlineUsers { unanswered, ..all }
         })
     }

@@ -84,10 +84,9 @@ impl NodeContext {
                 read
             }
         };
-        affected
-            .rule_owners
-            .iter()
-            .for_each(|it| self.group_reloads.rule_changes.request(Some(it.clone())));
+        for it in affected.rule_owners.iter() {
+            self.group_reloads.rule_changes.request(Some(it.clone()));
+        }
         self.wake(self.kinds.of::<Room>(), affected.rooms.iter())
             .await;
         self.wake(self.kinds.of::<Session>(), affected.accounts().into_iter())

@@ -166,9 +166,10 @@ impl NodeContext {
             .map_err(|error| store_error(&error))?;
         let is_for_another =
             |it: &Reservation| it.expires > now() && token.is_none_or(|token| token.id != it.id);
-        match reserved.is_some_and(|it| is_for_another(&it)) {
-            true => Err(Condition::Conflict.text("This user name is reserved.")),
-            false => Ok(()),
+        if reserved.is_some_and(|it| is_for_another(&it)) {
+            Err(Condition::Conflict.text("This user name is reserved."))
+        } else {
+            Ok(())
         }
     }
 }

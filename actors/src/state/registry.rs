@@ -596,8 +596,9 @@ impl EntityRegistry {
                 .extract_if(.., |slot, _| is_lost(*slot))
                 .collect();
             for (_, mut all) in lost {
-                all.extract_if(|_| true)
-                    .for_each(|account| self.uncount(&account));
+                for account in all.extract_if(|_| true) {
+                    self.uncount(&account);
+                }
             }
         }
     }

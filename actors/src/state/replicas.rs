@@ -93,7 +93,9 @@ impl Shard {
     fn apply_queued(&self) {
         let _applying = self.applying.lock();
         let queued = std::mem::take(&mut *self.queued.lock());
-        queued.into_iter().for_each(|apply| apply());
+        for apply in queued {
+            apply();
+        }
     }
 
     /// The replicas with all changes that have arrived. So no snapshot, handover or failover
@@ -198,7 +200,9 @@ impl Replicas {
         }
         let machine = (replica.snapshot.machine.as_mut() as &mut dyn Any).downcast_mut::<M>()?;
         let applied = panic_guard.guard(address.as_str(), || {
-            changes.into_iter().for_each(|change| machine.apply(change))
+            for change in changes {
+                machine.apply(change);
+            }
         });
         match applied {
             Ok(()) => {
@@ -247,9 +251,9 @@ impl Replicas {
 
     /// Drops all replicas.
     pub fn clear(&self) {
-        self.shards
-            .iter()
-            .for_each(|shard| shard.machines().clear());
+        for shard in self.shards.iter() {
+            shard.machines().clear();
+        }
     }
 
     /// Removes and returns replicas, selected by owner and slot.

@@ -170,12 +170,13 @@ pub fn is_batch_of_stop(batch: &Batch) -> bool {
 /// The part of a record that belongs in a backup. A snapshot keeps only its waiting messages,
 /// because its clients can have seen newer state before the backup is restored.
 pub fn without_entity_state(record: Record<'_>) -> Record<'_> {
-    match record.collection == SNAPSHOTS.name {
-        true => Record {
+    if record.collection == SNAPSHOTS.name {
+        Record {
             value: split(record.value).0,
             ..record
-        },
-        false => record,
+        }
+    } else {
+        record
     }
 }
 

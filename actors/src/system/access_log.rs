@@ -36,7 +36,9 @@ impl Request for KeepAccessChanges {
 
     fn on_arrival(&self, context: &Arc<NodeContext>) {
         if let Some(log) = context.storage.access_log() {
-            self.0.iter().for_each(|change| log.insert(change.clone()));
+            for change in self.0.iter() {
+                log.insert(change.clone());
+            }
         }
     }
 
@@ -88,9 +90,9 @@ pub(super) fn start(node: &Arc<NodeContext>) {
         // writers know the new member.
         let is_sender =
             |node: &&Incarnation| others.iter().all(|other| me < *other || other == *node);
-        new.iter()
-            .filter(is_sender)
-            .for_each(|node| lagging.add(*node, None));
+        for node in new.iter().filter(is_sender) {
+            lagging.add(*node, None);
+        }
         new = others
             .iter()
             .copied()

@@ -153,7 +153,7 @@ mod tests {
         let mut steps = 0_usize;
         let mut wait_max = 0;
         while steps == 0 || !queue.numbers.is_empty() {
-            if steps % 10 == 0 {
+            if steps.is_multiple_of(10) {
                 reports = [reports[1], peers];
             }
             let own = usize::try_from(connections).unwrap() - closed.len();

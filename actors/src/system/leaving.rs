@@ -88,9 +88,9 @@ impl System {
             }
             let batch =
                 queue.next_batch(|| sockets.numbers(), sockets.count(), self.state_of_peers());
-            batch
-                .into_iter()
-                .for_each(|number| sockets.close(number, &why));
+            for number in batch {
+                sockets.close(number, &why);
+            }
             // A connection passes these in this order, so the sum misses none.
             self.lagging_listeners() + context.lifecycle.guarded_connections() + sockets.count()
         };

@@ -559,9 +559,9 @@ impl System {
     pub fn kill(&self) {
         self.tasks().stop();
         self.cluster.stop();
-        self.arbiters.iter().for_each(|arbiter| {
+        for arbiter in self.arbiters.iter() {
             arbiter.stop();
-        });
+        }
     }
 
     /// Requests slots as soon as the other nodes can be informed of the move.
@@ -700,10 +700,9 @@ impl System {
             context.deliveries.clear();
             context.handovers.clear();
             context.repair.revocations.lock().clear();
-            context
-                .kinds
-                .iter()
-                .for_each(|registry| registry.replicas.clear());
+            for registry in context.kinds.iter() {
+                registry.replicas.clear();
+            }
         }
         context.diagnostics.logins.clear();
         // All other nodes can have stopped meanwhile.

@@ -56,13 +56,10 @@ impl System {
             let stops = &system.context.lifecycle.stops;
             let mut interval = INTERVAL;
             loop {
-                let is_due = match stops.expects_snapshots.load(Ordering::Acquire) {
-                    true => timeout(interval, stops.restore_due.notified()).await.is_ok(),
-                    false => {
+                let is_due = if stops.expects_snapshots.load(Ordering::Acquire) { timeout(interval, stops.restore_due.notified()).await.is_ok() } else {
                         stops.restore_due.notified().await;
                         true
-                    }
-                };
+                    };
                 let result = system.restore().await;
                 let is_idle = !is_due && system.context.handovers.arriving_count() == 0;
                 interval = if is_idle { INTERVAL_MAX.min(2 * interval) } else { INTERVAL };
@@ -230,7 +227,9 @@ impl Restore<'_> {
             .chain(&self.restorers)
             .any(|node| has_ended(table, *node) && !is_stored(node));
         if has_failed_writer || !are_complete {
-            self.slots.iter().for_each(|key| self.mark_incomplete(*key));
+            for key in self.slots.iter() {
+                self.mark_incomplete(*key);
+            }
         }
 
         if has_failed_writer {
@@ -414,11 +413,12 @@ impl Restore<'_> {
         while self.context.is_fenced() && Instant::now() < until {
             sleep(STEP).await;
         }
-        match self.context.is_fenced() || self.context.lifecycle.stops.has_reached(Stage::Frozen) {
-            true => Err(StoreError::Unavailable(
+        if self.context.is_fenced() || self.context.lifecycle.stops.has_reached(Stage::Frozen) {
+            Err(StoreError::Unavailable(
                 "this node has no lease, or is stopping".into(),
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

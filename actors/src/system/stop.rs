@@ -286,11 +286,12 @@ impl System {
         let has_all_entities = is_settled || moving_slots(context) == 0;
 
         stops.stage.store(Stage::Frozen as u8, Ordering::Release);
-        context.kinds.iter().for_each(|registry| registry.freeze());
-        context
-            .kinds
-            .iter()
-            .for_each(|registry| registry.call_each(|_| Some(Call::Leave(STORE))));
+        for registry in context.kinds.iter() {
+            registry.freeze();
+        }
+        for registry in context.kinds.iter() {
+            registry.call_each(|_| Some(Call::Leave(STORE)));
+        }
         let count = self.write_snapshots(me).await?;
         if !has_all_entities {
             self.write_messages_of_replicas(me).await?;
@@ -369,9 +370,12 @@ impl System {
     /// The remaining work of the other draining nodes in these stages. `None`: a node has
     /// not answered in time.
     async fn work_of_peers(&self, stages: Range<u8>) -> Option<usize> {
-        let work = |peer: PeerProgress| match stages.contains(&peer.stage) && !self.blocks(&peer) {
-            true => 1 + peer.work,
-            false => 0,
+        let work = |peer: PeerProgress| {
+            if stages.contains(&peer.stage) && !self.blocks(&peer) {
+                1 + peer.work
+            } else {
+                0
+            }
         };
         let sum = async {
             loop {
@@ -431,10 +435,9 @@ impl System {
     async fn open_work(&self) -> usize {
         for _ in 0..QUIET_ROUNDS {
             let (sender, mut reports) = mpsc::unbounded_channel();
-            self.context
-                .kinds
-                .iter()
-                .for_each(|it| it.call_actors(|| Call::ReportWork(sender.clone())));
+            for it in self.context.kinds.iter() {
+                it.call_actors(|| Call::ReportWork(sender.clone()));
+            }
             drop(sender);
             let mut count = 0;
             // The channel closes when the last entity has handled the call. One that

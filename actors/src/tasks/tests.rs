@@ -124,7 +124,9 @@ fn a_follower_compares_all_data_after_the_interval_a_failure_or_too_many_keys() 
         sleep(2 * SECOND).await;
         assert!(!refresher.refresh(Some(0)).await);
         sleep(2 * SECOND).await;
-        (0..=follow::KEYS_MAX).for_each(|key| refresher.request(Some(key)));
+        for key in 0..=follow::KEYS_MAX {
+            refresher.request(Some(key));
+        }
         sleep(SECOND).await;
         assert_eq!(
             seen.take(),

@@ -90,7 +90,9 @@ mod tests {
     #[test]
     fn slow_commits_get_large_groups_also_after_failures() {
         let mut limit = GroupLimit::new(TARGET);
-        (0..20).for_each(|_| limit.record_failure(limit.bytes()));
+        for _ in 0..20 {
+            limit.record_failure(limit.bytes());
+        }
         assert_eq!(limit.bytes(), 1);
         sizes(&mut limit, 3_000, 0);
         let later = sizes(&mut limit, 3_000, 0);

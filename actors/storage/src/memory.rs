@@ -88,17 +88,18 @@ impl Memory {
                 value,
             });
         };
-        state
-            .documents
-            .iter()
-            .for_each(|(key, value)| visit(key, Position::Document, value));
+        for (key, value) in state.documents.iter() {
+            visit(key, Position::Document, value);
+        }
         for (key, map) in &state.maps {
-            map.iter()
-                .for_each(|(name, value)| visit(key, Position::Field(name), value));
+            for (name, value) in map.iter() {
+                visit(key, Position::Field(name), value);
+            }
         }
         for (key, log) in &state.logs {
-            log.iter()
-                .for_each(|(id, value)| visit(key, Position::Entry(*id), value));
+            for (id, value) in log.iter() {
+                visit(key, Position::Entry(*id), value);
+            }
         }
     }
 
@@ -215,7 +216,9 @@ impl State {
         {
             return Err(StoreError::Stale);
         }
-        batch.writes.into_iter().for_each(|write| self.apply(write));
+        for write in batch.writes {
+            self.apply(write);
+        }
         if let Some(batch_id) = batch_id {
             self.batch_numbers.extend(
                 touched

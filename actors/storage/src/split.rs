@@ -57,9 +57,10 @@ fn reads_archive(query: &Query) -> bool {
 #[async_trait]
 impl Storage for SplitStorage {
     fn query(&self, query: Query) -> Pending<Reply> {
-        match reads_archive(&query) {
-            true => self.archive.query(query),
-            false => self.main.query(query),
+        if reads_archive(&query) {
+            self.archive.query(query)
+        } else {
+            self.main.query(query)
         }
     }
 

@@ -263,9 +263,9 @@ impl TrafficDriver {
             .collect();
         let mut history = self.shared_history.write();
         history.final_state.counts = counts;
-        self.traffic
-            .iter()
-            .for_each(|traffic| traffic.conclude(&mut history));
+        for traffic in self.traffic.iter() {
+            traffic.conclude(&mut history);
+        }
     }
 }
 

@@ -178,7 +178,9 @@ mod tests {
     fn session(stanzas: usize) -> Session {
         let mut session = Session::new();
         session.begin(0, Some("id".into()));
-        (0..stanzas).for_each(|number| session.push(vec![b'x'], Some(number)));
+        for number in 0..stanzas {
+            session.push(vec![b'x'], Some(number));
+        }
         assert_eq!(session.write().count(), stanzas);
         session
     }

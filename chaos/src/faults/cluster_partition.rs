@@ -15,18 +15,14 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
         "nothing passes to {}",
         injection.testbed.config.domain
     ));
-    injection
-        .testbed
-        .balancer
-        .iter()
-        .for_each(|balancer| balancer.hold(true));
+    for balancer in injection.testbed.balancer.iter() {
+        balancer.hold(true);
+    }
     injection.wait_fault_duration()?;
     injection.step("it does again");
-    injection
-        .testbed
-        .balancer
-        .iter()
-        .for_each(|balancer| balancer.hold(false));
+    for balancer in injection.testbed.balancer.iter() {
+        balancer.hold(false);
+    }
     injection.healed();
     Ok(())
 }

@@ -22,7 +22,9 @@ impl Injection<'_> {
     /// Kills the running nodes of the cluster at once, and returns them.
     pub(super) fn kill_all(&mut self) -> anyhow::Result<Vec<usize>> {
         let all = self.testbed.running();
-        all.iter().for_each(|node| self.record_affected(*node));
+        for node in all.iter() {
+            self.record_affected(*node);
+        }
         self.step(format!(
             "all nodes{} are killed",
             self.testbed.name_suffix()

@@ -29,9 +29,9 @@ pub(super) const DRAIN_CRASH: Fault = Fault {
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let last = injection.victim();
     let mut drained = injection.testbed.running();
-    drained
-        .iter()
-        .for_each(|node| injection.record_affected(*node));
+    for node in drained.iter() {
+        injection.record_affected(*node);
+    }
     drained.retain(|node| *node != last);
 
     let prefix = format!("drain-{:08x}", injection.rng.random::<u32>());

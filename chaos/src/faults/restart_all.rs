@@ -31,7 +31,9 @@ impl Injection<'_> {
     /// Stops the running nodes of the cluster in order, at once or in turn, and returns them.
     pub(super) fn stop_all(&mut self, is_at_once: bool) -> Vec<usize> {
         let all = self.testbed.running();
-        all.iter().for_each(|node| self.record_affected(*node));
+        for node in all.iter() {
+            self.record_affected(*node);
+        }
         let how = if is_at_once { "at once" } else { "in turn" };
         self.step(format!(
             "all nodes{} are asked to end {how}",

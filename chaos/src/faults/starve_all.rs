@@ -19,9 +19,9 @@ pub(super) const ALL_STARVED: Fault = Fault {
 
 fn starve(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let running = injection.testbed.running();
-    running
-        .iter()
-        .for_each(|node| injection.record_affected(*node));
+    for node in running.iter() {
+        injection.record_affected(*node);
+    }
     injection.step("all nodes lack processor time");
     let end = injection.now() + Duration::from_secs_f64(injection.outage_seconds);
     let mut paused_until = vec![Duration::ZERO; injection.testbed.nodes.len()];

@@ -120,10 +120,9 @@ mod tests {
             messages: vec![message(Kind::Pair); 3],
             ..History::default()
         };
-        history
-            .messages
-            .iter_mut()
-            .for_each(|message| message.acked_at = Some(Duration::ZERO));
+        for message in history.messages.iter_mut() {
+            message.acked_at = Some(Duration::ZERO);
+        }
         history.final_state.restarted = true;
         for (archive, wrong) in [
             (vec![0, 1, 2], 0),

@@ -19,11 +19,12 @@ pub(super) const NONE_OF_ANY_KIND: Invariant = Invariant {
     name: NOTHING_TWICE,
     description: "with or without stream management, no stanza comes twice, and each request gets one true response",
     source: "RFC 6120 §8.2.3; docs/faults.md",
-    check: |history, conditions| match conditions.has_only_single_faults
-        && history.poison_deaths.is_empty()
-    {
-        true => recorded_violations(history, NOTHING_TWICE),
-        false => Vec::new(),
+    check: |history, conditions| {
+        if conditions.has_only_single_faults && history.poison_deaths.is_empty() {
+            recorded_violations(history, NOTHING_TWICE)
+        } else {
+            Vec::new()
+        }
     },
 };
 

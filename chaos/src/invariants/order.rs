@@ -62,10 +62,9 @@ mod tests {
             receipts: vec![receipt(0, 1), receipt(2, 1), receipt(1, 1), receipt(1, 1)],
             ..History::default()
         };
-        history
-            .messages
-            .iter_mut()
-            .for_each(|message| message.written = Some((0, Duration::ZERO)));
+        for message in history.messages.iter_mut() {
+            message.written = Some((0, Duration::ZERO));
+        }
         let found = check(&history, &terms());
         assert_eq!(found.len(), 1);
         assert!(found[0].contains("after 2"), "{found:?}");

@@ -75,12 +75,12 @@ mod tests {
     #[test]
     fn missing_and_repeated_notifications_are_found() {
         let mut messages = vec![message(Kind::Offline); 4];
-        messages[..3]
-            .iter_mut()
-            .for_each(|message| message.written = Some((0, Duration::ZERO)));
-        messages[..2]
-            .iter_mut()
-            .for_each(|message| message.acked_at = Some(Duration::ZERO));
+        for message in messages[..3].iter_mut() {
+            message.written = Some((0, Duration::ZERO));
+        }
+        for message in messages[..2].iter_mut() {
+            message.acked_at = Some(Duration::ZERO);
+        }
         let mut history = History {
             messages,
             ..History::default()

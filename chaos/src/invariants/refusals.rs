@@ -56,10 +56,9 @@ mod tests {
             messages: vec![message(Kind::Pair); 3],
             ..History::default()
         };
-        history
-            .messages
-            .iter_mut()
-            .for_each(|message| message.refused_at = Some(Duration::ZERO));
+        for message in history.messages.iter_mut() {
+            message.refused_at = Some(Duration::ZERO);
+        }
         history.messages[0].arrived_at = Some(Duration::ZERO);
         history.final_state.archives = vec![(Archive::Account(1), vec![1])];
         assert_eq!(reach_nobody(&history, &terms()).len(), 2);

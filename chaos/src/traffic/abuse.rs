@@ -99,7 +99,7 @@ impl Abuse {
             AbuseKind::List => format!(
                 "<iq type='get' id='x{number}' to='{conference}'><query xmlns='http://jabber.org/protocol/disco#items'/></iq>"
             ),
-            AbuseKind::Visit if number % 2 == 0 => {
+            AbuseKind::Visit if number.is_multiple_of(2) => {
                 format!("<presence to='crowd@{conference}/v{id}' type='unavailable'/>")
             }
             AbuseKind::Visit | AbuseKind::Sit => self.enter(id),
@@ -150,7 +150,9 @@ impl Traffic for Abuse {
     fn tick(&mut self, context: &mut TrafficContext<'_>) {
         if !self.opened {
             self.opened = true;
-            (0..self.kinds.len()).for_each(|index| context.open(self.first + index));
+            for index in 0..self.kinds.len() {
+                context.open(self.first + index);
+            }
         }
         for index in 0..self.kinds.len() {
             let id = self.first + index;

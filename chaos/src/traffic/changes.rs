@@ -159,7 +159,9 @@ impl Traffic for StoredDataTraffic {
     fn tick(&mut self, context: &mut TrafficContext<'_>) {
         if !self.opened {
             self.opened = true;
-            (0..self.open.len()).for_each(|index| context.open(self.first + index));
+            for index in 0..self.open.len() {
+                context.open(self.first + index);
+            }
         }
         for index in 0..self.open.len() {
             let id = self.first + index;

@@ -170,7 +170,9 @@ impl Traffic for Contacts {
     }
 
     fn tick(&mut self, context: &mut TrafficContext<'_>) {
-        (0..self.all.len()).for_each(|index| context.open(self.first + index));
+        for index in 0..self.all.len() {
+            context.open(self.first + index);
+        }
         if context.now >= self.next && context.is_fault_active() {
             (self.next, self.changes) = (context.now + EVERY, self.changes + 1);
             for index in 0..self.all.len() {

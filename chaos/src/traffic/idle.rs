@@ -70,9 +70,13 @@ impl Traffic for IdleClients {
         }
         let quarter = self.first..self.first + self.count / 4;
         if context.take_command(ClientCommand::LogOut) {
-            quarter.for_each(|id| context.close(id));
+            for id in quarter {
+                context.close(id);
+            }
         } else if context.take_command(ClientCommand::LogIn) {
-            quarter.for_each(|id| context.open(id));
+            for id in quarter {
+                context.open(id);
+            }
         }
     }
 }

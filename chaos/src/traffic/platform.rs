@@ -39,10 +39,9 @@ impl Traffic for Platform {
     }
 
     fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
-        self.probes[id - self.first]
-            .begin_session()
-            .into_iter()
-            .for_each(|stanza| context.send(id, stanza));
+        for stanza in self.probes[id - self.first].begin_session() {
+            context.send(id, stanza);
+        }
     }
 
     fn on_stanza(&mut self, id: ClientId, stanza: &[u8], context: &mut TrafficContext<'_>) {
@@ -74,15 +73,13 @@ impl Traffic for Platform {
                 continue;
             }
             if self.is_querying {
-                probe
-                    .query_final_state()
-                    .into_iter()
-                    .for_each(|stanza| context.send(id, stanza));
+                if let Some(stanza) = probe.query_final_state() {
+                    context.send(id, stanza);
+                }
             } else if context.composing {
-                probe
-                    .compose()
-                    .into_iter()
-                    .for_each(|stanza| context.send(id, stanza));
+                for stanza in probe.compose() {
+                    context.send(id, stanza);
+                }
             }
         }
     }

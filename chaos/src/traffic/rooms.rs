@@ -366,7 +366,9 @@ impl Traffic for Rooms {
     fn tick(&mut self, context: &mut TrafficContext<'_>) {
         if !self.opened {
             self.opened = true;
-            (0..self.occupants.len()).for_each(|index| context.open(self.first + index));
+            for index in 0..self.occupants.len() {
+                context.open(self.first + index);
+            }
         }
         for index in 0..self.occupants.len() {
             if self.occupants[index]

@@ -78,7 +78,9 @@ impl Traffic for Sleepers {
         match attribute(stanza, "id").as_deref() {
             Some("room") if !self.is_configured => {
                 self.is_configured = true;
-                self.phones().for_each(|phone| context.open(phone));
+                for phone in self.phones() {
+                    context.open(phone);
+                }
             }
             Some("enable") => self.enter(id, context),
             Some("count") => {
@@ -111,8 +113,9 @@ impl Traffic for Sleepers {
             self.room
         );
         context.send(self.writer, message);
-        self.phones()
-            .for_each(|phone| ask_count(self.writer, phone, &self.service, context));
+        for phone in self.phones() {
+            ask_count(self.writer, phone, &self.service, context);
+        }
     }
 
     fn is_answered(&self) -> bool {

@@ -293,9 +293,9 @@ impl Traffic for Tokens {
         let live = move || {
             while !ends.load(Ordering::Relaxed) {
                 if !holder.shared_history.write().is_paused() {
-                    lasting
-                        .iter_mut()
-                        .for_each(|(client, token)| client.use_lasting_token(token));
+                    for (client, token) in lasting.iter_mut() {
+                        client.use_lasting_token(token);
+                    }
                     holder.use_one_token(&ends);
                 }
                 std::thread::sleep(PAUSE);

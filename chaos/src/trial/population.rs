@@ -25,9 +25,9 @@ pub(super) struct Population {
 impl Population {
     pub(super) fn new(plan: &Plan, driver: &TrafficDriver) -> Self {
         let mut placements = driver.placements(plan.sites);
-        driver
-            .remote_clients()
-            .for_each(|id| placements[id].visited = 1);
+        for id in driver.remote_clients() {
+            placements[id].visited = 1;
+        }
         let newcomers = placements.len();
         for site in 0..plan.sites {
             let nodes = if site > 0 && site + 1 == plan.sites {

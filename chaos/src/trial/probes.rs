@@ -108,10 +108,9 @@ impl Load for ProbeClients {
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
         let now = clients.now();
         let until = *self.until.get_or_insert_with(|| {
-            self.nodes
-                .iter()
-                .zip(self.first..)
-                .for_each(|(node, id)| clients.open_at(id, *node, None));
+            for (node, id) in self.nodes.iter().zip(self.first..) {
+                clients.open_at(id, *node, None);
+            }
             now + TIME_MAX
         });
         let over = self
@@ -119,7 +118,9 @@ impl Load for ProbeClients {
             .iter()
             .all(|one| one.why.is_some() || (one.received && one.acked));
         if over || now > until {
-            (0..self.all.len()).for_each(|node| clients.close(self.first + node));
+            for node in 0..self.all.len() {
+                clients.close(self.first + node);
+            }
             return None;
         }
         Some(TICK)

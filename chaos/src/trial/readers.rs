@@ -73,9 +73,9 @@ impl Readers {
         rest.read_by_absent = self.for_absent.len();
         (rest.rosters, rest.rosters_read) = (self.found, self.read);
         (rest.items, rest.items_read) = (self.items, self.read_items);
-        self.archives
-            .into_values()
-            .for_each(|archive| archive.conclude(rest));
+        for archive in self.archives.into_values() {
+            archive.conclude(rest);
+        }
     }
 
     fn read_archive(&mut self, id: ClientId, clients: &mut Clients) {
@@ -218,20 +218,21 @@ impl Load for Readers {
             .partition(|(at, _)| *at <= now);
         self.reconnect_at = later;
         let due: Vec<(Duration, ClientId)> = due;
-        due.into_iter().for_each(|(_, id)| {
+        for (_, id) in due {
             clients.open_at(
                 id,
                 self.targets[id].start + id % self.targets[id].len(),
                 None,
             )
-        });
+        }
         let (due, later) = std::mem::take(&mut self.busy)
             .into_iter()
             .partition(|(at, _)| *at <= now);
         self.busy = later;
         let due: Vec<(Duration, ClientId)> = due;
-        due.into_iter()
-            .for_each(|(_, id)| self.read_archive(id, clients));
+        for (_, id) in due {
+            self.read_archive(id, clients);
+        }
         let over = self.unread.is_empty()
             && self.unread_items.is_empty()
             && self.archives.values().all(ArchiveReader::is_done)

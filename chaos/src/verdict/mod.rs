@@ -147,11 +147,9 @@ fn judge(plan: &Plan, history: &History) -> Vec<Finding> {
 fn print_summary(report: &Report<'_>, out: &Path) {
     for finding in report.findings.iter().filter(|finding| finding.count > 0) {
         eprintln!("BROKEN: {} ({} times)", finding.invariant, finding.count);
-        finding
-            .violations
-            .iter()
-            .take(SHOWN_MAX)
-            .for_each(|violation| eprintln!("    {violation}"));
+        for violation in finding.violations.iter().take(SHOWN_MAX) {
+            eprintln!("    {violation}");
+        }
     }
     eprintln!(
         "{}: {} messages, {} acknowledged, {} arrivals; {} sessions resumed, {} lost. See {}",

@@ -72,15 +72,15 @@ impl Node {
     }
 
     fn set_peer_load(&mut self, load: Load) {
-        self.members[1..]
-            .iter_mut()
-            .for_each(|seen| seen.gossip.as_mut().unwrap().load = load);
+        for seen in self.members[1..].iter_mut() {
+            seen.gossip.as_mut().unwrap().load = load;
+        }
     }
 
     fn set_peers(&mut self, fitness: Fitness) {
-        self.members[1..]
-            .iter_mut()
-            .for_each(|seen| seen.gossip.as_mut().unwrap().fitness = fitness);
+        for seen in self.members[1..].iter_mut() {
+            seen.gossip.as_mut().unwrap().fitness = fitness;
+        }
     }
 
     /// Follows the advice for some seconds, and returns the last state.
@@ -168,9 +168,9 @@ fn a_node_stays_if_its_withdrawal_would_be_a_second_fault_or_end_a_role() {
         |members| members[1].link = LinkStatus::Lost,
         |members| members[0].gossip.as_mut().unwrap().load.lacking = 1,
         |members| {
-            members[1..]
-                .iter_mut()
-                .for_each(|seen| seen.member.roles = Roles::EDGE)
+            for seen in members[1..].iter_mut() {
+                seen.member.roles = Roles::EDGE;
+            }
         },
     ];
     for change in changes {
@@ -212,7 +212,9 @@ fn a_withdrawn_node_stays_out_while_its_gossip_starts_again() {
     for fitness in [Stalled, Normal] {
         let mut node = Node::with_peers(&[Proven, Proven]);
         node.run(Stalled, 5);
-        node.members.iter_mut().for_each(|seen| seen.gossip = None);
+        for seen in node.members.iter_mut() {
+            seen.gossip = None;
+        }
         assert_eq!(
             [node.run(fitness, 4), node.run(fitness, 7)],
             [State::Down, State::Up],

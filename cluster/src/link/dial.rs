@@ -185,12 +185,13 @@ async fn verify_peer(
         FreshConnection::Tcp(tcp) => Stream::connect(context, tcp).await?,
         FreshConnection::Simulated(pipe) => Stream::Simulated(pipe),
     };
-    match stream.peer_is(&remote.peer.node, &context.cluster) {
-        true => Ok(BufferedStream {
+    if stream.peer_is(&remote.peer.node, &context.cluster) {
+        Ok(BufferedStream {
             stream,
             buffer: BytesMut::new(),
-        }),
-        false => Err(LinkError::Name),
+        })
+    } else {
+        Err(LinkError::Name)
     }
 }
 

@@ -32,12 +32,13 @@ const STUCK_LANES_MAX: u32 = 3;
 /// at the same moments, so each process is woken once for all of them.
 pub(crate) async fn send_pings(context: Arc<LinkContext>) {
     loop {
-        let (every, stuck_time_max) = match is_large_cluster(&context) {
-            true => (
+        let (every, stuck_time_max) = if is_large_cluster(&context) {
+            (
                 LARGE_CLUSTER_PING_INTERVAL_MICROS,
                 LARGE_CLUSTER_STUCK_TIME_MAX,
-            ),
-            false => (PING_INTERVAL_MICROS, STUCK_TIME_MAX),
+            )
+        } else {
+            (PING_INTERVAL_MICROS, STUCK_TIME_MAX)
         };
         tokio::time::sleep(Duration::from_micros(every - now(&context) % every)).await;
         for remote in context.remotes.load_full().values() {

@@ -242,9 +242,10 @@ impl<'a> PartialMessage<'a> {
             let whole = [&first[..], &last[..]].concat();
             sink.decode(version, &whole).ok_or(whole)
         };
-        let decoded = match simulation::is_active() {
-            true => work(),
-            false => spawn_blocking(work).await.map_err(|_| LinkError::Reset)?,
+        let decoded = if simulation::is_active() {
+            work()
+        } else {
+            spawn_blocking(work).await.map_err(|_| LinkError::Reset)?
         };
         self.bytes = Arc::default();
         Ok(decoded)

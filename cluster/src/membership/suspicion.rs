@@ -148,10 +148,10 @@ impl Suspicion {
             state.is_new = member.state == State::Joining && !member.voter;
         }
         // Votes of another view are invalid.
-        self.peers.values_mut().for_each(|state| {
+        for state in self.peers.values_mut() {
             state.agreed.clear();
             state.asked = None;
-        });
+        }
     }
 
     pub(super) fn up(&mut self, peer: Incarnation, now: Duration) {
@@ -237,9 +237,10 @@ impl Suspicion {
     pub(super) fn tick(&mut self, now: Duration) {
         let gap = now.saturating_sub(self.ticked);
         self.ticked = now;
-        self.grace = match gap >= TICK_LATE && !self.peers.is_empty() {
-            true => GRACE_MAX.min(self.grace + gap + GRACE_STEP),
-            false => self.grace.saturating_sub(gap),
+        self.grace = if gap >= TICK_LATE && !self.peers.is_empty() {
+            GRACE_MAX.min(self.grace + gap + GRACE_STEP)
+        } else {
+            self.grace.saturating_sub(gap)
         };
         if gap < STALL || self.peers.is_empty() {
             return;

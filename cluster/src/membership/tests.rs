@@ -60,9 +60,13 @@ fn nodes_with_late_ticks_wait_longer_for_a_silent_one_but_not_for_ever() {
     // One round takes three seconds.
     let starve = |world: &mut World, rounds: usize| {
         for pause in [400, 400, 400, 400, 900].repeat(rounds) {
-            [1, 3].into_iter().for_each(|node| world.pause(node));
+            for node in [1, 3] {
+                world.pause(node);
+            }
             world.run(Duration::from_millis(pause));
-            [1, 3].into_iter().for_each(|node| world.wake(node));
+            for node in [1, 3] {
+                world.wake(node);
+            }
             world.run(Duration::from_millis(100));
         }
     };
@@ -99,7 +103,9 @@ fn further_nodes_ask_for_votes_if_the_first_five_still_hear_the_suspect() {
     let mut world = fourteen();
     // The suspect cannot leave by itself.
     world.nodes.get_mut(&14).unwrap().desired_state = DesiredState::Joining;
-    (6..14).for_each(|node| world.cut(node, 14, Cut::Silent));
+    for node in 6..14 {
+        world.cut(node, 14, Cut::Silent);
+    }
     world.run(Duration::from_secs(6));
     assert_eq!(world.acting(), Vec::from_iter(1..14));
 }
@@ -109,7 +115,11 @@ fn one_half_of_many_nodes_removes_the_other() {
     for seed in 0..4 {
         let mut world = fourteen();
         world.slow(seed);
-        (1..8).for_each(|left| (8..15).for_each(|right| world.cut(left, right, Cut::Silent)));
+        for left in 1..8 {
+            for right in 8..15 {
+                world.cut(left, right, Cut::Silent);
+            }
+        }
         world.run(Duration::from_secs(10));
         assert_eq!((world.acting().len(), world.ousted.len()), (7, 7), "{seed}");
     }
@@ -192,7 +202,9 @@ fn members_that_are_lost_together_are_put_down_by_one_view() {
             if lost == 9 {
                 world.run(Duration::from_millis(late));
             }
-            (1..6).for_each(|left| world.cut(left, lost, Cut::Silent));
+            for left in 1..6 {
+                world.cut(left, lost, Cut::Silent);
+            }
         }
         world.run(Duration::from_millis(4_000));
         assert_eq!(world.acting(), [1, 2, 3, 4, 5]);
@@ -499,7 +511,9 @@ impl TestCluster {
             runs: vec![0; count],
             next: 1,
         };
-        (0..count).for_each(|x| play.start(x));
+        for x in 0..count {
+            play.start(x);
+        }
         play
     }
 
@@ -576,7 +590,9 @@ fn history(seed: u64) {
     play.world.away.clear();
     play.world.wake_all();
     for _ in 0..4 {
-        (0..play.runs.len()).for_each(|x| play.start_again(x));
+        for x in 0..play.runs.len() {
+            play.start_again(x);
+        }
         play.world.run(Duration::from_secs(10));
     }
     let world = &play.world;

@@ -17,9 +17,9 @@ impl Node {
     fn new(state: State, peers: Load) -> Self {
         let mut members = Vec::from_iter((0..).zip(&[Fitness::Normal; 4]).map(member));
         members[0].member.state = state;
-        members[1..]
-            .iter_mut()
-            .for_each(|seen| seen.gossip.as_mut().unwrap().load = peers);
+        for seen in members[1..].iter_mut() {
+            seen.gossip.as_mut().unwrap().load = peers;
+        }
         let me = NodeId::new("n0").unwrap();
         let incarnation = Incarnation(0);
         let status = Status {
@@ -119,10 +119,9 @@ fn a_node_joins_in_steps_that_follow_the_state_of_the_cluster() {
 #[test]
 fn a_new_member_waits_briefly_for_gossip() {
     let mut node = Node::new(State::Joining, sessions(4_000));
-    node.status
-        .members
-        .iter_mut()
-        .for_each(|seen| seen.gossip = None);
+    for seen in node.status.members.iter_mut() {
+        seen.gossip = None;
+    }
     assert_eq!(node.run(100), [(2, 100)]);
 }
 
@@ -148,9 +147,9 @@ fn a_node_leaves_in_steps_if_a_peer_stays() {
         ("all nodes leave", busy, 66, &[(0, 0)]),
     ] {
         let mut node = Node::new(State::Up, peers);
-        node.status.members[1..]
-            .iter_mut()
-            .for_each(|seen| seen.member.share_percent = peers_share);
+        for seen in node.status.members[1..].iter_mut() {
+            seen.member.share_percent = peers_share;
+        }
         node.steps.is_leaving = true;
         assert_eq!(node.run(100), expected, "{case}");
     }

@@ -122,9 +122,9 @@ async fn two_nodes_use_the_older_version_and_messages_of_any_size_keep_their_ord
     let to = knows(&newer, &older).await;
     let long = "x".repeat(3_500_000);
     let control_stream = ["one", &long, "two"].map(|text| VersionedText::Text(text.into(), 4));
-    control_stream
-        .iter()
-        .for_each(|word| newer.send(to, word.clone()).unwrap());
+    for word in control_stream.iter() {
+        newer.send(to, word.clone()).unwrap();
+    }
     newer
         .send(to, VersionedText::Broken(7, Undecodable(0)))
         .unwrap();

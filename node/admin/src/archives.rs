@@ -369,9 +369,10 @@ impl Archives {
         if archive.name != ARCHIVE.name {
             return Err(ArchiveError::Room(account));
         }
-        match self.providers.exists(&account).await?.is_some() {
-            true => Ok(account),
-            false => Err(ArchiveError::Unknown(account)),
+        if self.providers.exists(&account).await?.is_some() {
+            Ok(account)
+        } else {
+            Err(ArchiveError::Unknown(account))
         }
     }
 

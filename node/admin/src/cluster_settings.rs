@@ -236,10 +236,9 @@ pub async fn change(
         .change(author, edit)
         .await?;
     if !matches!(edit, Edit::Patch(patch) if patch.dry_run) {
-        outcome
-            .warnings
-            .iter()
-            .for_each(|warning| tracing::warn!(author, "{warning}"));
+        for warning in outcome.warnings.iter() {
+            tracing::warn!(author, "{warning}");
+        }
     }
     for (node, problems) in
         query_all_within(system, &rpc::ReadSettings, rpc::ReadSettings::TIME_MAX).await

@@ -59,10 +59,9 @@ pub async fn last(system: &System, accounts: &[String]) -> Vec<Option<u64>> {
     });
     let (mut times, nodes) = join(join_all(stored), query_all(system, &request)).await;
     for answer in nodes.into_values().flatten() {
-        times
-            .iter_mut()
-            .zip(answer)
-            .for_each(|(time, other)| *time = other.max(*time));
+        for (time, other) in times.iter_mut().zip(answer) {
+            *time = other.max(*time);
+        }
     }
     times
 }

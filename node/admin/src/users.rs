@@ -388,9 +388,10 @@ impl Users {
         if jid.node().is_none() {
             return Err(UserError::Jid(text.to_owned(), String::new()));
         }
-        match self.host.options().domain(jid.domain().as_str()).is_some() {
-            true => Ok(jid),
-            false => Err(UserError::Domain(jid.domain().to_string())),
+        if self.host.options().domain(jid.domain().as_str()).is_some() {
+            Ok(jid)
+        } else {
+            Err(UserError::Domain(jid.domain().to_string()))
         }
     }
 }

@@ -134,14 +134,14 @@ fn print_sizes(sizes: &[ArchiveSize]) {
         say!("{messages:>10} {bytes:>14} {removed:>10}  {address}");
     };
     say!("{:>10} {:>14} {:>10}", "messages", "bytes", "removed");
-    sizes.iter().for_each(|size| {
+    for size in sizes.iter() {
         say(
             size.stored.entries,
             size.stored.bytes,
             size.removed,
             &size.address,
         )
-    });
+    }
     let sum = |of: fn(&ArchiveSize) -> u64| sizes.iter().map(of).sum();
     say(
         sum(|size| size.stored.entries),

@@ -302,11 +302,12 @@ pub(super) fn restore(options: &Restore) -> Result<(), Failure> {
         let summary = backup::verify(progress("verified", bytes).wrap_read(file));
         summary.map_err(|error| to_failure(format!("{name} is refused: {error}")))
     };
-    let file = match path == Path::new("-") {
-        true => std::os::fd::AsFd::as_fd(&io::stdin())
+    let file = if path == Path::new("-") {
+        std::os::fd::AsFd::as_fd(&io::stdin())
             .try_clone_to_owned()
-            .map(File::from),
-        false => File::open(&path),
+            .map(File::from)
+    } else {
+        File::open(&path)
     };
     let mut file = file.map_err(unreadable)?;
     if options.verify && options.only.is_empty() {
@@ -385,14 +386,15 @@ fn restore_all(
     })??;
     print_json(summary);
     say!("{}", describe(summary, false));
-    advice(config, summary, &secret, choices)
-        .iter()
-        .for_each(|line| say!("{line}"));
-    match summary.records.contains_key(SITES.name) {
-        true => say!(
+    for line in advice(config, summary, &secret, choices).iter() {
+        say!("{line}");
+    }
+    if summary.records.contains_key(SITES.name) {
+        say!(
             "{name} is restored. It is a backup of a site: run `muster site recover`, and then start the nodes."
-        ),
-        false => say!("{name} is restored. Start the nodes now."),
+        )
+    } else {
+        say!("{name} is restored. Start the nodes now.")
     }
     Ok(())
 }
@@ -468,10 +470,9 @@ fn describe(summary: &Summary, is_detailed: bool) -> String {
             "none"
         },
     );
-    summary
-        .left_out
-        .iter()
-        .for_each(|part| line("left out", part));
+    for part in summary.left_out.iter() {
+        line("left out", part);
+    }
     line("checksum", &HEXLOWER.encode(&summary.checksum));
     text
 }

@@ -68,11 +68,12 @@ fn renew(node: &Remote, domain: Option<String>, force: bool) -> Result<(), Failu
             .all(|certificate| certificate.handled_request == accepted.request)
         {
             print(&certificates);
-            return match certificates.iter().any(|certificate| certificate.failing) {
-                true => Err(to_failure(
+            return if certificates.iter().any(|certificate| certificate.failing) {
+                Err(to_failure(
                     "the renewal has failed; `muster doctor` checks DNS and port 80",
-                )),
-                false => Ok(()),
+                ))
+            } else {
+                Ok(())
             };
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -95,14 +96,12 @@ fn show(certificate: &DomainCertificate) {
     certificate
         .expires
         .inspect(|at| say!("  expires   {}", time(*at)));
-    certificate
-        .error
-        .iter()
-        .for_each(|error| say!("  error     {error}"));
-    certificate
-        .refused
-        .iter()
-        .for_each(|(name, why)| say!("  refused   {name}: {why}"));
+    for error in certificate.error.iter() {
+        say!("  error     {error}");
+    }
+    for (name, why) in certificate.refused.iter() {
+        say!("  refused   {name}: {why}");
+    }
     certificate
         .next_attempt
         .inspect(|at| say!("  next try  {}", time(*at)));

@@ -87,10 +87,9 @@ pub(super) fn print_logins(answer: &Value) {
     let Ok(Logins { logins, .. }) = serde_json::from_value(answer.clone()) else {
         return say!("{answer:#}");
     };
-    logins
-        .iter()
-        .rev()
-        .for_each(|record| say!("{}", login_line(record)));
+    for record in logins.iter().rev() {
+        say!("{}", login_line(record));
+    }
     if logins.is_empty() {
         eprintln!(
             "No recent login has named this account. See \"No attempt is listed\" in the manual's Troubleshooting."

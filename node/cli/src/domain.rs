@@ -289,9 +289,9 @@ fn print(domain: DomainDetails) {
         ("problem", domain.problem.unwrap_or_default()),
     ];
     say!("{}", domain.name);
-    rows.iter()
-        .filter(|(_, text)| !text.is_empty())
-        .for_each(|(label, text)| say!("  {label:14}{}", escape::line(text)));
+    for (label, text) in rows.iter().filter(|(_, text)| !text.is_empty()) {
+        say!("  {label:14}{}", escape::line(text));
+    }
 }
 
 fn read(file: &Path) -> Result<String, Failure> {

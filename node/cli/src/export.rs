@@ -106,9 +106,10 @@ pub(super) fn run(options: &Export) -> Result<(), Failure> {
         document(&mut io::stdout()).map(|()| String::new())?
     } else if path.extension().is_some_and(|extension| extension == "xml") {
         write_atomically(path, |file| document(file))?;
-        let hint = match options.ejabberd {
-            true => "Import it with `ejabberdctl import_piefxis`.",
-            false => "Prosody needs a directory in place of one document.",
+        let hint = if options.ejabberd {
+            "Import it with `ejabberdctl import_piefxis`."
+        } else {
+            "Prosody needs a directory in place of one document."
         };
         format!("{} is complete. {hint}", path.display())
     } else {

@@ -156,12 +156,15 @@ pub(super) fn store_servers(storage: &Storage) -> Vec<String> {
                 .map_or(rest, |(_, hosts)| hosts)
                 .split(['/', '?'])
                 .next();
-            let with_port = |host: &str| match host
-                .rsplit_once(':')
-                .is_some_and(|(_, port)| !port.ends_with(']'))
-            {
-                true => host.to_owned(),
-                false => format!("{host}:5432"),
+            let with_port = |host: &str| {
+                if host
+                    .rsplit_once(':')
+                    .is_some_and(|(_, port)| !port.ends_with(']'))
+                {
+                    host.to_owned()
+                } else {
+                    format!("{host}:5432")
+                }
             };
             let is_host = |host: &&str| !host.is_empty() && !host.starts_with('%');
             hosts

@@ -122,10 +122,9 @@ fn print(group: GroupDetails, members: Vec<GroupMember>) {
         ("role", role.unwrap_or_default()),
         ("members", group.members.to_string()),
     ];
-    lines
-        .iter()
-        .filter(|(_, value)| !value.is_empty())
-        .for_each(|(name, value)| say!("{name:12} {value}"));
+    for (name, value) in lines.iter().filter(|(_, value)| !value.is_empty()) {
+        say!("{name:12} {value}");
+    }
     for GroupMember { jid, name } in members {
         say!(
             "  {jid}{}",

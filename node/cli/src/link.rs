@@ -163,7 +163,9 @@ impl Link {
                 account.note.clone().unwrap_or_default(),
             ]
         });
-        output::table(rows).lines().for_each(|line| say!("{line}"));
+        for line in output::table(rows).lines() {
+            say!("{line}");
+        }
         say!(
             "{} {linked}",
             report

@@ -44,13 +44,14 @@ pub(super) fn text_stream() -> Box<dyn Write> {
 
 /// Prints the result of a command: as JSON with `--json`, and otherwise with the function.
 pub(super) fn print(result: &impl Serialize, print_text: impl FnOnce()) {
-    match options().json {
-        true => drop(writeln!(
+    if options().json {
+        drop(writeln!(
             io::stdout(),
             "{}",
             escape::lines(&format!("{:#}", json!(result)))
-        )),
-        false => print_text(),
+        ))
+    } else {
+        print_text()
     }
 }
 

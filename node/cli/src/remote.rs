@@ -284,11 +284,12 @@ pub(super) fn require_complete(response: &Value) -> Result<(), Failure> {
             .filter(|(_, part)| part.is_null())
             .map(|(node, _)| node.clone()),
     );
-    match silent.is_empty() {
-        true => Ok(()),
-        false => Err(to_failure(format!(
+    if silent.is_empty() {
+        Ok(())
+    } else {
+        Err(to_failure(format!(
             "the result is incomplete, because {} did not answer",
             silent.join(", ")
-        ))),
+        )))
     }
 }

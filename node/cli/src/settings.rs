@@ -276,14 +276,14 @@ fn print_changes(changes: &[SettingChange]) {
             value.to_string()
         }
     };
-    changes.iter().for_each(|it| {
+    for it in changes.iter() {
         say!(
             "  {}: {} -> {}",
             it.key.escape_debug(),
             text(&it.old),
             text(&it.new)
         )
-    });
+    }
 }
 
 fn report(outcome: &SettingsOutcome, is_dry_run: bool) -> Result<(), Failure> {
@@ -297,16 +297,16 @@ fn report(outcome: &SettingsOutcome, is_dry_run: bool) -> Result<(), Failure> {
         }
         print_changes(&outcome.changes);
     });
-    outcome
-        .warnings
-        .iter()
-        .for_each(|warning| eprintln!("warning: {warning}"));
-    match outcome.failed.is_empty() {
-        true => Ok(()),
-        false => Err(to_failure(format!(
+    for warning in outcome.warnings.iter() {
+        eprintln!("warning: {warning}");
+    }
+    if outcome.failed.is_empty() {
+        Ok(())
+    } else {
+        Err(to_failure(format!(
             "some nodes do not use all settings:\n{}",
             outcome.failed.join("\n")
-        ))),
+        )))
     }
 }
 
@@ -370,7 +370,9 @@ fn show(config: &Config, prefix: Option<&str>, all: bool) -> Result<(), Failure>
                         .chain(cells)
                 )
             );
-            list.notes.iter().for_each(|note| say!("note: {note}"));
+            for note in list.notes.iter() {
+                say!("note: {note}");
+            }
         },
     );
     Ok(())

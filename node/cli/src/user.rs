@@ -160,9 +160,10 @@ pub(super) fn list(config: &Config, input: &Value) -> Result<Value, Failure> {
 }
 
 fn import(config: &Config, file: &Path) -> Result<(), Failure> {
-    let text = match file == Path::new("-") {
-        true => std::io::read_to_string(std::io::stdin()),
-        false => std::fs::read_to_string(file),
+    let text = if file == Path::new("-") {
+        std::io::read_to_string(std::io::stdin())
+    } else {
+        std::fs::read_to_string(file)
     };
     let text =
         text.map_err(|error| to_failure(format!("{} cannot be read: {error}", file.display())))?;

@@ -440,10 +440,9 @@ fn store(section: &str, storage: &Storage, errors: &mut ConfigErrors) {
                     "4 is the default",
                 );
             }
-            storage
-                .ca
-                .iter()
-                .for_each(|ca| drop(certificates(&key("ca"), ca, errors)));
+            for ca in storage.ca.iter() {
+                drop(certificates(&key("ca"), ca, errors));
+            }
         }
         StoreKind::Redis => {
             if storage.addresses.is_empty() {

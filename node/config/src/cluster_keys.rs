@@ -114,11 +114,9 @@ static DEFINITIONS: LazyLock<Vec<Definition>> = LazyLock::new(|| {
         "fcm": push::Fcm::default(),
         "webpush": push::WebPush::default(),
     });
-    sections
-        .as_object()
-        .into_iter()
-        .flatten()
-        .for_each(|(name, table)| add(name, "", table, &mut all));
+    for (name, table) in sections.as_object().into_iter().flatten() {
+        add(name, "", table, &mut all);
+    }
     all
 });
 

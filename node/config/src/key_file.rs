@@ -198,9 +198,10 @@ pub(super) fn check_lengths(keys: &[Secret], bytes_min: usize) -> Result<(), Str
 pub(super) fn encode(value: &Secret) -> String {
     let is_printable =
         value.0.iter().all(u8::is_ascii_graphic) && !value.0.starts_with(ENCODED.as_bytes());
-    match is_printable {
-        true => String::from_utf8_lossy(&value.0).into_owned(),
-        false => format!("{ENCODED}{}", BASE64.encode(&value.0)),
+    if is_printable {
+        String::from_utf8_lossy(&value.0).into_owned()
+    } else {
+        format!("{ENCODED}{}", BASE64.encode(&value.0))
     }
 }
 

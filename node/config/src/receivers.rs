@@ -124,13 +124,14 @@ pub fn receivers(webhooks: &[Webhook], streams: &[RedisStream]) -> Vec<Receiver>
     };
     let webhooks = webhooks.iter().map(|it| {
         let plain = receiver(&it.name, &it.events, &it.addresses);
-        match it.journal {
-            true => Receiver {
+        if it.journal {
+            Receiver {
                 addresses: plain.addresses,
                 journal_max: Some(it.queue_max),
                 ..Receiver::journal(&it.name, &[])
-            },
-            false => plain,
+            }
+        } else {
+            plain
         }
     });
     webhooks

@@ -399,13 +399,12 @@ impl Sections {
         {
             *path = directory.join(&*path);
         }
-        self.domain
-            .iter_mut()
-            .for_each(|domain| domain.accounts.resolve_paths(directory));
-        self.domain
-            .iter_mut()
-            .flat_map(|it| it.push.files())
-            .for_each(|path| *path = directory.join(&*path));
+        for domain in self.domain.iter_mut() {
+            domain.accounts.resolve_paths(directory);
+        }
+        for path in self.domain.iter_mut().flat_map(|it| it.push.files()) {
+            *path = directory.join(&*path);
+        }
         resolve_store_paths(&mut self.storage, directory);
     }
 }

@@ -357,11 +357,12 @@ fn run(command: &mut Command, input: &str) -> io::Result<()> {
         .take()
         .map(|mut stdin| stdin.write_all(input.as_bytes()));
     let output = child.wait_with_output()?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(io::Error::other(format!(
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!(
             "{name} failed: {}",
             String::from_utf8_lossy(&output.stderr).trim()
-        ))),
+        )))
     }
 }

@@ -50,7 +50,9 @@ pub(super) fn take_memory(request: &HttpRequest, holder: &PermitHolder) -> Memor
         .get::<RequestMemory>()
         .map(|memory| memory.take())
         .unwrap_or_default();
-    memory.iter().for_each(|permit| permit.transfer(holder));
+    for permit in memory.iter() {
+        permit.transfer(holder);
+    }
     memory
 }
 

@@ -328,9 +328,9 @@ impl Element {
         if *self.ns != *inherited {
             write_attribute("xmlns", &self.ns, out);
         }
-        self.attributes
-            .iter()
-            .for_each(|(name, value)| write_attribute(name, value, out));
+        for (name, value) in self.attributes.iter() {
+            write_attribute(name, value, out);
+        }
         if self.children.is_empty() {
             return out.push_str("/>");
         }

@@ -37,9 +37,10 @@ pub(crate) async fn ready(shared: Data<Shared>) -> HttpResponse {
 
 /// The status and text of `/live`.
 pub(super) fn liveness(shared: &Shared) -> (u16, String) {
-    match shared.is_live() {
-        true => (200, "live\n".to_owned()),
-        false => (503, "the event loop hangs\n".to_owned()),
+    if shared.is_live() {
+        (200, "live\n".to_owned())
+    } else {
+        (503, "the event loop hangs\n".to_owned())
     }
 }
 
@@ -61,9 +62,10 @@ pub(super) fn readiness(shared: &Shared) -> (u16, String) {
 }
 
 fn ready_text(load: Load) -> String {
-    match load.is_overloaded() {
-        true => format!("ready, but overloaded: the load is {:.1}\n", load.level()),
-        false => "ready\n".to_owned(),
+    if load.is_overloaded() {
+        format!("ready, but overloaded: the load is {:.1}\n", load.level())
+    } else {
+        "ready\n".to_owned()
     }
 }
 

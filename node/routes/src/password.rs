@@ -222,14 +222,13 @@ fn done(
     listener: &HttpListener,
     account: &BareJid,
 ) -> HttpResponse {
-    let origin = match listener.serves(Service::Dashboard) {
-        true => Some(String::new()),
-        false => {
-            let host = listener::host_name(listener::host(request.head()))
-                .filter(|host| !host.contains(':'));
-            host.zip(listener.dashboard_port)
-                .map(|(host, port)| format!("https://{host}:{port}"))
-        }
+    let origin = if listener.serves(Service::Dashboard) {
+        Some(String::new())
+    } else {
+        let host =
+            listener::host_name(listener::host(request.head())).filter(|host| !host.contains(':'));
+        host.zip(listener.dashboard_port)
+            .map(|(host, port)| format!("https://{host}:{port}"))
     };
     // Administrators should log in at their home.
     let has_link =

@@ -450,7 +450,9 @@ mod tests {
         push(1, "node token");
         push(1, "calm@capulet.lit");
         for at in 2..6 {
-            (0..QUEUED_MAX + 9).for_each(|_| push(at, "admin@capulet.lit"));
+            for _ in 0..QUEUED_MAX + 9 {
+                push(at, "admin@capulet.lit");
+            }
             push(at, "calm@montague.lit");
             store_queue(&queue, &store, &options).await.unwrap();
         }

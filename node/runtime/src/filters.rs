@@ -180,11 +180,12 @@ impl Filters {
             &config.options,
         )
         .into();
-        let permit = match service.is_down() {
-            true => None,
-            false => tokio::time::timeout(QUEUE_TIME_MAX, service.permits.acquire(sender, share))
+        let permit = if service.is_down() {
+            None
+        } else {
+            tokio::time::timeout(QUEUE_TIME_MAX, service.permits.acquire(sender, share))
                 .await
-                .ok(),
+                .ok()
         };
         let began = Instant::now();
         let (result, answer) = match &permit {

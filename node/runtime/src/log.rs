@@ -90,10 +90,9 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
     tracing::error!(target: "muster::panic", thread = thread.name(), at, why = panic.payload_as_str(), "a thread panicked");
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
-        backtrace
-            .to_string()
-            .lines()
-            .for_each(|frame| tracing::error!(target: "muster::panic", "{frame}"));
+        for frame in backtrace.to_string().lines() {
+            tracing::error!(target: "muster::panic", "{frame}");
+        }
     }
 }
 
@@ -175,9 +174,10 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, Self> for LineFormat
             let name = span.name();
             let extensions = span.extensions();
             let fields = extensions.get::<FormattedFields<Self>>()?;
-            Some(match self.is_json {
-                true => format!(r#","span":{{"name":"{name}"{fields}}}"#),
-                false => format!("{name}{{{}}}: ", fields.trim_start()),
+            Some(if self.is_json {
+                format!(r#","span":{{"name":"{name}"{fields}}}"#)
+            } else {
+                format!("{name}{{{}}}: ", fields.trim_start())
             })
         });
         let span = span.unwrap_or_default();

@@ -26,11 +26,12 @@ struct Directory {
 
 impl Directory {
     fn answer<T>(&self, answer: T) -> Result<T, StoreError> {
-        match self.is_unavailable.load(Ordering::SeqCst) {
-            true => Err(StoreError::Unavailable(
+        if self.is_unavailable.load(Ordering::SeqCst) {
+            Err(StoreError::Unavailable(
                 "the directory does not answer".into(),
-            )),
-            false => Ok(answer),
+            ))
+        } else {
+            Ok(answer)
         }
     }
 }

@@ -126,9 +126,10 @@ pub async fn is_recorded(
 /// Purges a closed account. [`resume`] notifies the holders that do not confirm now.
 pub(super) async fn purge(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
     let lock = Lock::take(host, address.as_str()).await?;
-    let purged = match host.has_cluster() {
-        true => complete(&lock.fence(host), address, &lock).await,
-        false => erase_without_cluster(&lock.fence(host), address).await,
+    let purged = if host.has_cluster() {
+        complete(&lock.fence(host), address, &lock).await
+    } else {
+        erase_without_cluster(&lock.fence(host), address).await
     };
     lock.release(host).await;
     if purged.is_ok() {
@@ -178,9 +179,10 @@ pub(super) async fn resume(
                 Err(AccountError::Store(error)) => return Err(error),
                 Err(_) => continue,
             };
-            let outcome = match name.ends_with(ELSEWHERE) {
-                true => complete_elsewhere(&lock.fence(host), &address, &lock).await,
-                false => complete(&lock.fence(host), &address, &lock).await,
+            let outcome = if name.ends_with(ELSEWHERE) {
+                complete_elsewhere(&lock.fence(host), &address, &lock).await
+            } else {
+                complete(&lock.fence(host), &address, &lock).await
             };
             if let Err(error) = outcome {
                 tracing::warn!(
@@ -244,12 +246,13 @@ pub(super) async fn complete(
     }
     files::discard(host, address).await?;
     let options = host.options();
-    let revoked = match options.sites.is_primary() {
-        true => rights::revoke_roles(host, address)
+    let revoked = if options.sites.is_primary() {
+        rights::revoke_roles(host, address)
             .await?
             .then_some(())
-            .ok_or(AccountError::NotPurged),
-        false => host.operate(address, Operation::RevokeRights).await,
+            .ok_or(AccountError::NotPurged)
+    } else {
+        host.operate(address, Operation::RevokeRights).await
     };
     is_complete &= revoked.is_ok();
     is_complete &= notify_holders(host, address, lock).await?;

@@ -42,9 +42,10 @@ pub async fn configure(
         Outcome::Ok(())
     };
     // With the lock, a tenant competes only once for the number of the next revision.
-    match is_tenant {
-        true => with_lock(host, domain, async |condition| write(Some(condition)).await).await??,
-        false => write(None).await?,
+    if is_tenant {
+        with_lock(host, domain, async |condition| write(Some(condition)).await).await??
+    } else {
+        write(None).await?
     }
     announce(host, domain, field, json).await
 }

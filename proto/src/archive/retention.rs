@@ -40,13 +40,14 @@ pub(crate) struct Limits {
 impl Limits {
     /// The limits of one archive. An archive under a legal hold has none.
     pub(crate) fn of(options: &Options, owner: &BareJid) -> Self {
-        match options.is_held(owner) {
-            true => Self {
+        if options.is_held(owner) {
+            Self {
                 days_max: u64::MAX,
                 entries_max: u64::MAX,
                 bytes_max: u64::MAX,
-            },
-            false => Self::of_host(options, owner.domain().as_str()),
+            }
+        } else {
+            Self::of_host(options, owner.domain().as_str())
         }
     }
 
@@ -225,9 +226,10 @@ impl Check {
                     return *machine.retention_check_running() = false;
                 };
                 self.size.add(newer);
-                match newer.entries < COUNTED_MAX as u64 {
-                    true => self.shrink(machine, step),
-                    false => self.count(machine, step),
+                if newer.entries < COUNTED_MAX as u64 {
+                    self.shrink(machine, step)
+                } else {
+                    self.count(machine, step)
                 }
             },
         );
@@ -300,15 +302,16 @@ impl Check {
                     self.size.reset();
                     return self.count(machine, step);
                 }
-                match oldest.entries > 1 && oldest.bytes > excess.bytes && self.take_step() {
-                    true => self.measure(
+                if oldest.entries > 1 && oldest.bytes > excess.bytes && self.take_step() {
+                    self.measure(
                         Excess {
                             entries: oldest.entries / 2,
                             ..excess
                         },
                         step,
-                    ),
-                    false => self.remove(oldest, step),
+                    )
+                } else {
+                    self.remove(oldest, step)
                 }
             },
         );

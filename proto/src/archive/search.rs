@@ -355,9 +355,10 @@ impl ArchiveQuery {
             }
             let is_filtered =
                 self.has_content_filter() || self.after.is_some() || self.before.is_some();
-            return match self.max == 0 && !is_filtered {
-                true => self.count_all(machine, step),
-                false => self.read(machine, step),
+            return if self.max == 0 && !is_filtered {
+                self.count_all(machine, step)
+            } else {
+                self.read(machine, step)
             };
         };
         // Entries that the query names by id must exist (§4.1.3, §4.3.2).
@@ -429,13 +430,14 @@ impl ArchiveQuery {
     /// In a room, a real address matches only the messages whose author the
     /// requester may see (§4.1.1).
     fn matches(&self, id: u64, xml: &[u8], machine: &impl Archiving, env: &Env<'_>) -> bool {
-        let is_with =
-            |with: &Jid| match self.is_of_room() && with.to_bare().as_str() != &*self.key.owner {
-                true => self
-                    .visible(id, xml, machine, env)
-                    .is_some_and(|message| is_author(&message, with)),
-                false => is_with(xml, with, &self.key),
-            };
+        let is_with = |with: &Jid| {
+            if self.is_of_room() && with.to_bare().as_str() != &*self.key.owner {
+                self.visible(id, xml, machine, env)
+                    .is_some_and(|message| is_author(&message, with))
+            } else {
+                is_with(xml, with, &self.key)
+            }
+        };
         // A search must not reveal the words of a message that a rule hides.
         let is_shown = || {
             !self.is_of_room()
@@ -517,9 +519,10 @@ impl ArchiveQuery {
                 entries.reverse();
             }
             for (id, xml) in entries {
-                match self.backwards {
-                    true => self.before = Some(id),
-                    false => self.after = Some(id),
+                if self.backwards {
+                    self.before = Some(id)
+                } else {
+                    self.after = Some(id)
                 }
                 if !self.matches(id, &xml, machine, step) {
                     self.is_sparse = true;
@@ -608,14 +611,14 @@ impl ArchiveQuery {
         // A node waits for one stanza, so the response contains the results.
         if step.options.is_node_request(&self.iq) {
             let mut response = self.iq.result(Some(&fin));
-            results.iter().for_each(|result| {
+            for result in results.iter() {
                 response.splice(&result.without_internal().inner, Facts::empty())
-            });
+            }
             return step.route(response);
         }
-        results
-            .into_iter()
-            .for_each(|result| machine.send_result(result, step));
+        for result in results {
+            machine.send_result(result, step);
+        }
         machine.send_result(self.iq.result(Some(&fin)), step);
     }
 

@@ -24,9 +24,10 @@ pub(super) fn is_with(xml: &[u8], with: &Jid, archive: &Key) -> bool {
             with,
         )
     };
-    match with.as_str() == &*archive.owner && archive.collection == ARCHIVE.name {
-        true => names("from") && names("to"),
-        false => names("from") || names("to"),
+    if with.as_str() == &*archive.owner && archive.collection == ARCHIVE.name {
+        names("from") && names("to")
+    } else {
+        names("from") || names("to")
     }
 }
 

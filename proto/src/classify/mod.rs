@@ -157,12 +157,11 @@ fn message_content(message: &Stanza, kind: MessageType) -> Content {
 /// has no payload beside it.
 fn payload_facts(message: &Stanza) -> Facts {
     let mut facts = message.facts;
-    let may_have_void = match facts.contains(Facts::BODY) {
-        true => facts.intersects(SIGNALS) && !begins_with_text(message),
-        false => {
-            facts.contains(Facts::ENCRYPTED)
-                && memchr::memmem::find(&message.inner, EME.as_bytes()).is_some()
-        }
+    let may_have_void = if facts.contains(Facts::BODY) {
+        facts.intersects(SIGNALS) && !begins_with_text(message)
+    } else {
+        facts.contains(Facts::ENCRYPTED)
+            && memchr::memmem::find(&message.inner, EME.as_bytes()).is_some()
     };
     if !may_have_void {
         return facts;

@@ -180,9 +180,10 @@ impl Protocol for ComponentConnection {
             return domain.detach(sid, step);
         }
         for stanza in unconfirmed {
-            match refuses {
-                true => refuse(&stanza, Self::unavailable(&domain.address), step),
-                false => Self::send(domain, stanza, step),
+            if refuses {
+                refuse(&stanza, Self::unavailable(&domain.address), step)
+            } else {
+                Self::send(domain, stanza, step)
             }
         }
     }

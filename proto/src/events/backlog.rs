@@ -73,9 +73,10 @@ fn sender_name(address: &str, content: &str, options: &Options) -> String {
     } else {
         ""
     };
-    match resource.is_empty() || options.domain(host_of(bare)).is_some() {
-        true => format!("{mark}{bare}"),
-        false => format!("{mark}{:.HASH_DIGITS$}:{bare}", event_id("", address)),
+    if resource.is_empty() || options.domain(host_of(bare)).is_some() {
+        format!("{mark}{bare}")
+    } else {
+        format!("{mark}{:.HASH_DIGITS$}:{bare}", event_id("", address))
     }
 }
 
@@ -111,9 +112,12 @@ pub(super) fn sender_at<'a>(owner: &BareJid, sender: &'a str, options: &Options)
 pub(super) fn field_suffix(address: &BareJid, record: &mut Members, options: &Options) -> String {
     let is_own = record.remove(IS_OWN).is_some_and(|it| it == true);
     let member = |name| record.get(name)?.as_str();
-    let entrant = member("room").and_then(|room| match room == address.as_str() {
-        true => member("user").map(str::to_owned),
-        false => Some(format!("{room}/{}", member("nick").unwrap_or_default())),
+    let entrant = member("room").and_then(|room| {
+        if room == address.as_str() {
+            member("user").map(str::to_owned)
+        } else {
+            Some(format!("{room}/{}", member("nick").unwrap_or_default()))
+        }
     });
     let sender = member("sender")
         .or(member("from"))

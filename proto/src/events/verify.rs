@@ -191,9 +191,12 @@ impl Verifier {
 
 impl Chain {
     fn problems(&self, end: u64) -> Vec<String> {
-        let missing = |first: u64, last: u64| match first == last {
-            true => format!("record {first} is missing"),
-            false => format!("records {first} to {last} are missing"),
+        let missing = |first: u64, last: u64| {
+            if first == last {
+                format!("record {first} is missing")
+            } else {
+                format!("records {first} to {last} are missing")
+            }
         };
         let mut problems = vec![];
         let mut last = self.start.number;

@@ -177,9 +177,9 @@ impl<P: Protocol> ExternalDomain<P> {
     ) {
         let unconfirmed = self.unconfirmed(sid);
         self.commit(Change::Removed(sid), step);
-        unconfirmed
-            .iter()
-            .for_each(|stanza| refuse(stanza, error.clone(), step));
+        for stanza in unconfirmed.iter() {
+            refuse(stanza, error.clone(), step);
+        }
     }
 
     /// Ends the stream of a connection.

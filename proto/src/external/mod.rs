@@ -314,13 +314,13 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
     }
 
     fn next_timer(&self) -> Option<ClusterTime> {
-        match self.connections.is_empty() {
-            true => self.budgets.full_at,
-            false => self
-                .connections
+        if self.connections.is_empty() {
+            self.budgets.full_at
+        } else {
+            self.connections
                 .iter()
                 .filter_map(|connection| Some(connection.queue.detached?.until))
-                .min(),
+                .min()
         }
     }
 

@@ -152,9 +152,9 @@ impl Table {
     /// Updates the groups of an account. `member` is its entry in the group, if it has one.
     fn index_member(&mut self, id: &Arc<GroupId>, address: BareJid, member: Option<Arc<Member>>) {
         let mut account = self.accounts.remove(&address);
-        account
-            .iter_mut()
-            .for_each(|account| account.groups.retain(|other| other != id));
+        for account in account.iter_mut() {
+            account.groups.retain(|other| other != id);
+        }
         if let Some(member) = member {
             let mut groups = account.map(|account| account.groups).unwrap_or_default();
             groups.reserve_exact(1);
@@ -198,14 +198,17 @@ impl LiveGroups {
 
     /// Visits the groups of an account.
     pub(crate) fn for_each_of(&self, account: &BareJid, mut visit: impl FnMut(&GroupId)) {
-        self.0
+        for id in self
+            .0
             .table
             .read()
             .accounts
             .get(account)
             .into_iter()
             .flat_map(|it| &it.groups)
-            .for_each(|id| visit(id));
+        {
+            visit(id);
+        }
     }
 
     /// The members of all groups that give a role.
@@ -396,9 +399,9 @@ impl LiveGroups {
         let [old_bytes, new_bytes] =
             [&old, &new].map(|loaded| loaded.as_ref().map_or(0, Loaded::bytes));
         let mut table = self.0.table.write();
-        entries
-            .into_iter()
-            .for_each(|(address, member)| table.index_member(&id, address, member));
+        for (address, member) in entries {
+            table.index_member(&id, address, member);
+        }
         for (loaded, is_new) in [(&old, false), (&new, true)] {
             let Some(Loaded { group, list, .. }) = loaded.as_ref().filter(|_| is_changed) else {
                 continue;
@@ -414,7 +417,9 @@ impl LiveGroups {
                 .get(&id.domain)
                 .into_iter()
                 .flat_map(|it| it.linked(&id.id, group));
-            linked.for_each(|other| affected.add(&other.list));
+            for other in linked {
+                affected.add(&other.list);
+            }
         }
         let DomainGroups { groups, bytes, .. } =
             table.domains.entry(id.domain.clone()).or_default();

@@ -189,10 +189,9 @@ impl MemberList {
                 .iter()
                 .map(|it| (&it.address, it.clone()))
                 .collect();
-            patch
-                .removed
-                .iter()
-                .for_each(|address| drop(members.remove(address)));
+            for address in patch.removed.iter() {
+                drop(members.remove(address));
+            }
             members.extend(
                 patch
                     .set

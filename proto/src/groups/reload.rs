@@ -110,9 +110,10 @@ async fn reload_changed(
             BTreeMap::new()
         };
         for id in differing(&live.revisions(&domain), &stored) {
-            match stored.contains_key(&id) {
-                true => read(host, &GroupId::new(&domain, id), affected).await?,
-                false => set(host, &GroupId::new(&domain, id), None, affected),
+            if stored.contains_key(&id) {
+                read(host, &GroupId::new(&domain, id), affected).await?
+            } else {
+                set(host, &GroupId::new(&domain, id), None, affected)
             }
         }
         live.set_revision(&domain, revision);

@@ -280,7 +280,9 @@ impl Features {
     /// Registers these features. If two features handle the same request, the first one wins.
     pub fn new(all: Vec<Box<dyn Feature>>) -> Self {
         let mut hooks = Hooks::default();
-        all.iter().for_each(|feature| feature.register(&mut hooks));
+        for feature in all.iter() {
+            feature.register(&mut hooks);
+        }
         hooks.announced.sort_unstable_by_key(|(_, name)| *name);
         hooks.announced.dedup();
         Self { hooks }
@@ -466,9 +468,9 @@ impl Features {
 
     /// Runs the hooks for an event.
     pub fn run_hooks(&self, cx: &mut Cx<'_, '_>, event: &Event<'_>) {
-        self.hooks.events[event.hook_point() as usize]
-            .iter()
-            .for_each(|hook| hook(cx, event));
+        for hook in self.hooks.events[event.hook_point() as usize].iter() {
+            hook(cx, event);
+        }
     }
 
     /// Whether no client of the account may get this stanza.

@@ -241,9 +241,9 @@ impl Features {
 
     /// Runs the hooks for an event of a room.
     pub(crate) fn run_room_hooks(&self, cx: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
-        self.hooks.room.events[event.hook_point() as usize]
-            .iter()
-            .for_each(|hook| hook(cx, event));
+        for hook in self.hooks.room.events[event.hook_point() as usize].iter() {
+            hook(cx, event);
+        }
     }
 
     /// The registrations for rooms.

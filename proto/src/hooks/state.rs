@@ -316,9 +316,9 @@ impl States {
         *self = Self::collect(&fields.into_iter().filter_map(text).collect::<Vec<_>>());
         self.0
             .retain(|entry| kind(entry.name()).is_none_or(|kind| !kind.is_transient));
-        self.0
-            .extract_if(.., |entry| entry.is_damaged())
-            .for_each(|entry| report(entry.name()));
+        for entry in self.0.extract_if(.., |entry| entry.is_damaged()) {
+            report(entry.name());
+        }
         result
     }
 
@@ -434,9 +434,10 @@ impl<'de> Deserialize<'de> for States {
         let all = Vec::<(String, String)>::deserialize(deserializer)?;
         let states = Self::collect(&all);
         // The backup node would decode the kept JSON without the checks for other sites.
-        match jid::is_untrusted() && states.0.iter().any(Entry::is_damaged) {
-            true => Err(D::Error::custom("the state of a feature is malformed")),
-            false => Ok(states),
+        if jid::is_untrusted() && states.0.iter().any(Entry::is_damaged) {
+            Err(D::Error::custom("the state of a feature is malformed"))
+        } else {
+            Ok(states)
         }
     }
 }

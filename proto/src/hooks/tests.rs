@@ -170,13 +170,14 @@ impl Feature for BannedWord {
     fn register(&self, hooks: &mut Hooks) {
         hooks.room_setting(crate::form::Field::text("word"), |word| !word.contains(' '));
         hooks.room_filter(RoomFilter::Outgoing, |cx, message| {
-            match cx
+            if cx
                 .room
                 .setting("word")
                 .is_some_and(|word| message.child_text("body").as_deref() == Some(word))
             {
-                true => Verdict::Refuse(Condition::PolicyViolation.into()),
-                false => Verdict::Pass,
+                Verdict::Refuse(Condition::PolicyViolation.into())
+            } else {
+                Verdict::Pass
             }
         });
     }

@@ -251,9 +251,10 @@ impl Search {
             found: BTreeMap::new(),
             summary: Summary::default(),
         };
-        match index::is_complete(store, &self.list()).await? {
-            true => scan.use_index().await?,
-            false => scan.read_all().await?,
+        if index::is_complete(store, &self.list()).await? {
+            scan.use_index().await?
+        } else {
+            scan.read_all().await?
         }
         let summary = serde_json::to_string(&scan.summary).expect("a summary is plain data");
         scan.found.insert(format!("{SUMMARY}{summary}"), vec![]);

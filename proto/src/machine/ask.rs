@@ -113,9 +113,10 @@ impl<M: Machine> Step<'_, M> {
     where
         F: FnOnce(&mut M, Outcome, &mut Step<'_, M>) + Send + 'static,
     {
-        match self.begin_write() {
-            true => self.operate_again(account, operation, LOCK_WAITS_MAX, Box::new(then)),
-            false => self.ask(|to| Ask::Operate(account, operation, to), then),
+        if self.begin_write() {
+            self.operate_again(account, operation, LOCK_WAITS_MAX, Box::new(then))
+        } else {
+            self.ask(|to| Ask::Operate(account, operation, to), then)
         }
     }
 

@@ -189,20 +189,18 @@ impl Progress {
                 .map_or("", |it| it.name());
             let text =
                 format!("This change may be saved. After a failover, its repetition got {cause}.");
-            request
-                .error(unknown_outcome().text(text))
-                .into_iter()
-                .for_each(|error| *response = error);
+            if let Some(error) = request.error(unknown_outcome().text(text)) {
+                *response = error;
+            }
         }
     }
 }
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        self.entry
-            .take()
-            .into_iter()
-            .for_each(|entry| (entry.on_loss)());
+        if let Some(entry) = self.entry.take() {
+            (entry.on_loss)();
+        }
     }
 }
 
@@ -264,7 +262,9 @@ impl<M: Machine> Step<'_, M> {
             self.enter(request, is_iq)
         });
         work(self);
-        outer.into_iter().for_each(|outer| self.exit(outer));
+        if let Some(outer) = outer {
+            self.exit(outer);
+        }
     }
 
     /// A continuation that belongs to the current request.
@@ -322,11 +322,9 @@ impl<M: Machine> Step<'_, M> {
                 .for_each(drop);
         }
         if progress.run == Run::Repeating {
-            self.out
-                .effects
-                .iter_mut()
-                .skip(outer.first_effect)
-                .for_each(|it| progress.replace_refusal(it));
+            for it in self.out.effects.iter_mut().skip(outer.first_effect) {
+                progress.replace_refusal(it);
+            }
         }
         let mut effects = self.out.effects.iter().skip(outer.first_effect);
         progress.is_answered =

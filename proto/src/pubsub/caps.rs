@@ -55,9 +55,10 @@ impl Caps {
         let [hash, node, ver, ext] =
             ["hash", "node", "ver", "ext"].map(|name| caps.attr(name).unwrap_or_default());
         let is_known = HASHES.iter().any(|(name, _)| *name == hash);
-        let id = match is_known && ver.len() <= VER_BYTES_MAX && !ver.contains('#') {
-            true => format!("{hash} {ver}"),
-            false => unverifiable_id(&[hash, node, ver, ext].join("\n")),
+        let id = if is_known && ver.len() <= VER_BYTES_MAX && !ver.contains('#') {
+            format!("{hash} {ver}")
+        } else {
+            unverifiable_id(&[hash, node, ver, ext].join("\n"))
         };
         // In the legacy format, the node of the version lacks the features of the extensions (§13).
         Some(Self {

@@ -93,8 +93,9 @@ pub(super) fn read<C: NodeContainer>(
                         found.elements(),
                         inner,
                     );
-                    set.iter()
-                        .for_each(|set| writer::element(set, inherited, inner));
+                    for set in set.iter() {
+                        writer::element(set, inherited, inner);
+                    }
                 });
                 let mut result = iq.result(Some(&pubsub));
                 result.inner = inner.into();
@@ -125,13 +126,14 @@ fn permitted<'a>(
         };
         traffic.decide(env.options).stops()
     });
-    match hidden.is_empty() {
-        true => items.into(),
-        false => items
+    if hidden.is_empty() {
+        items.into()
+    } else {
+        items
             .iter()
             .filter(|it| it.by.as_ref().is_none_or(|by| !hidden.contains(by)))
             .cloned()
-            .collect(),
+            .collect()
     }
 }
 
@@ -172,9 +174,10 @@ fn page(
         .min(end);
     let is_backwards = set.is_none() || before.is_some();
     let takes = fits_page(number("max")?.unwrap_or(usize::MAX), bytes_max);
-    let taken = match is_backwards {
-        true => all[start..end].iter().rev().take_while(takes).count(),
-        false => all[start..end].iter().take_while(takes).count(),
+    let taken = if is_backwards {
+        all[start..end].iter().rev().take_while(takes).count()
+    } else {
+        all[start..end].iter().take_while(takes).count()
     };
     let is_cut = taken < end - start;
     if is_backwards {

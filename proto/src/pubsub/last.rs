@@ -242,10 +242,12 @@ pub fn to_client(cx: &mut Cx<'_, '_>, client: &Jid, wanted: &[String], trigger: 
         .map(|it| it.sid)
     {
         let features = cx.step.features;
-        wanted
+        for send in wanted
             .iter()
             .filter_map(|name| features.node(name).last_item)
-            .for_each(|send| send(cx, sid));
+        {
+            send(cx, sid);
+        }
     }
     let is_wanted = |name: &str, node: &Node| wanted.contains(name) && !is_subscribed(node, client);
     let names = select(cx.session, trigger, is_wanted);

@@ -138,11 +138,10 @@ pub(super) fn from_node<C: NodeContainer>(
 
 /// The same event for clients that are online and want it. No server stores it for later.
 pub(super) fn for_interested(event: Stanza) -> Stanza {
-    match event.kind == Kind::Message(MessageType::Headline)
-        || event.facts.contains(Facts::NO_STORE)
-    {
-        true => event,
-        false => event.with(&el("no-store", ns::HINTS)),
+    if event.kind == Kind::Message(MessageType::Headline) || event.facts.contains(Facts::NO_STORE) {
+        event
+    } else {
+        event.with(&el("no-store", ns::HINTS))
     }
 }
 
@@ -277,23 +276,21 @@ impl Notifications {
         self.is_from_stranger = self.is_paid
             && account.is_some_and(|account| account.relation(Some(by)) == Relation::Stranger);
         let is_free = !self.is_paid || bytes < EVENT_BYTES_FREE;
-        match is_free || cx.session.charge_events(&by.to_bare(), bytes, cx.step) {
-            true => Ok(()),
-            false => {
-                let text =
-                    "You have sent too much to the many subscribers here. Please wait a minute.";
-                Err(Condition::ResourceConstraint
-                    .text(text)
-                    .of_type(ErrorType::Wait))
-            }
+        if is_free || cx.session.charge_events(&by.to_bare(), bytes, cx.step) {
+            Ok(())
+        } else {
+            let text = "You have sent too much to the many subscribers here. Please wait a minute.";
+            Err(Condition::ResourceConstraint
+                .text(text)
+                .of_type(ErrorType::Wait))
         }
     }
 
     /// Names the user for whom the events are sent.
     pub(super) fn add_author(&mut self, user: &Jid) {
-        self.events
-            .iter_mut()
-            .for_each(|event| author::add(event, user));
+        for event in self.events.iter_mut() {
+            author::add(event, user);
+        }
     }
 
     fn bytes(&self) -> usize {

@@ -43,9 +43,10 @@ fn subscription<'a, C: NodeContainer>(
     let name = name_attribute(request, "node")?;
     let jid = subscriber(iq, request)?;
     let node = cx.session.node(&name).ok_or_else(|| not_found(&name))?;
-    match node.subscribers.contains_key(&jid) {
-        true => Ok((name, jid, node)),
-        false => Err(not_subscribed().of_type(ErrorType::Modify)),
+    if node.subscribers.contains_key(&jid) {
+        Ok((name, jid, node))
+    } else {
+        Err(not_subscribed().of_type(ErrorType::Modify))
     }
 }
 

@@ -21,9 +21,9 @@ impl Origins {
     /// The sums of a node.
     pub(super) fn of(node: Option<&Node>, options: &Options) -> Self {
         let mut origins = Self::default();
-        node.iter()
-            .flat_map(|node| node.subscribers.keys())
-            .for_each(|jid| origins.count(jid, true, options));
+        for jid in node.iter().flat_map(|node| node.subscribers.keys()) {
+            origins.count(jid, true, options);
+        }
         origins
     }
 

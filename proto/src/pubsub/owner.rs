@@ -58,9 +58,10 @@ pub fn read<C: NodeContainer>(
     let request = request(iq)?;
     let answer = if request.name() == "default" {
         require_leaf(request.attr("type"))?;
-        let config = match cx.session.is_service() {
-            true => Config::of_service(sender(iq)?.to_bare()),
-            false => Config::default(),
+        let config = if cx.session.is_service() {
+            Config::of_service(sender(iq)?.to_bare())
+        } else {
+            Config::default()
         };
         el("default", ns::PUBSUB_OWNER).child(form(cx, iq, &config)?)
     } else {
@@ -108,9 +109,10 @@ fn subscription_page<C: NodeContainer>(
         .transpose()?;
     let cursor = cursor.map_or(Bound::Unbounded, Bound::Excluded);
     let is_backwards = text("before").is_some();
-    let following: Box<dyn Iterator<Item = _>> = match is_backwards {
-        true => Box::new(node.subscribers.range((Bound::Unbounded, cursor)).rev()),
-        false => Box::new(node.subscribers.range((cursor, Bound::Unbounded))),
+    let following: Box<dyn Iterator<Item = _>> = if is_backwards {
+        Box::new(node.subscribers.range((Bound::Unbounded, cursor)).rev())
+    } else {
+        Box::new(node.subscribers.range((cursor, Bound::Unbounded)))
     };
     let mut bytes = 0;
     let bytes_max = page_bytes_max(sender(iq)?, cx.step);
@@ -160,9 +162,10 @@ fn form<C: NodeContainer>(
 }
 
 fn affiliations<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node) -> Vec<Element> {
-    let owner = match cx.session.is_service() {
-        true => node.config.creator.as_ref(),
-        false => Some(cx.session.address()),
+    let owner = if cx.session.is_service() {
+        node.config.creator.as_ref()
+    } else {
+        Some(cx.session.address())
     };
     let members = node
         .members

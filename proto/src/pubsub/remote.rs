@@ -206,9 +206,9 @@ fn is_contact(session: &Session, contact: &BareJid) -> bool {
 }
 
 fn remove_all(cx: &mut Cx<'_, '_>, contact: &BareJid) {
-    clients_of(cx.session, contact)
-        .iter()
-        .for_each(|(jid, _)| set(cx, jid, None));
+    for (jid, _) in clients_of(cx.session, contact).iter() {
+        set(cx, jid, None);
+    }
 }
 
 /// Follows the presence of remote contacts, and the end of their subscriptions.
@@ -418,9 +418,10 @@ fn use_list(cx: &mut Cx<'_, '_>, jid: &Jid, client: Client, list: String, nodes:
         .transient()
         .existing::<Queries>()
         .and_then(|it| it.approved.get(&contact));
-    let trigger = match approval.is_some_and(|at| now.saturating_sub(*at) < APPROVAL_MILLIS) {
-        true => SendLast::OnSubscription,
-        false => SendLast::OnPresence,
+    let trigger = if approval.is_some_and(|at| now.saturating_sub(*at) < APPROVAL_MILLIS) {
+        SendLast::OnSubscription
+    } else {
+        SendLast::OnPresence
     };
     if cx.session.roster.is_from(&contact) {
         last::to_client(cx, jid, &new, trigger);
@@ -437,9 +438,9 @@ fn add_list(cx: &mut Cx<'_, '_>, key: &str, nodes: Vec<String>) -> bool {
             .filter(|key| !used.contains(key))
             .cloned()
             .collect();
-        unused
-            .into_iter()
-            .for_each(|key| commit(cx, &Change::List(key, None)));
+        for key in unused {
+            commit(cx, &Change::List(key, None));
+        }
     }
     let names = state(cx.session).lists.values().flatten().chain(&nodes);
     let fits = names

@@ -189,9 +189,10 @@ fn publish<C: NodeContainer>(
         .enumerate();
     let random = cx.step.random;
     let published = items.map(|(place, item)| {
-        let id = match item.attr("id").is_none_or(str::is_empty) {
-            true => format!("{:016x}", random.wrapping_add(place as u64)),
-            false => name_attribute(item, "id")?,
+        let id = if item.attr("id").is_none_or(str::is_empty) {
+            format!("{:016x}", random.wrapping_add(place as u64))
+        } else {
+            name_attribute(item, "id")?
         };
         Ok((id, payload(item, &config)?))
     });

@@ -35,16 +35,15 @@ fn is_implicit_owner<C: NodeContainer>(
     node: &Node,
     user: &Requester,
 ) -> bool {
-    match session.is_service() {
-        true => {
-            let options = env.options;
-            let service = session.address().domain().as_str();
-            node.config.creator.as_ref() == Some(&user.account)
+    if session.is_service() {
+        let options = env.options;
+        let service = session.address().domain().as_str();
+        node.config.creator.as_ref() == Some(&user.account)
                 || options.administers(user, service)
                 // The server deletes the nodes of a removed domain.
                 || (options.unavailability(service).is_some() && options.is_host_address(user))
-        }
-        false => user.account == *session.address(),
+    } else {
+        user.account == *session.address()
     }
 }
 
@@ -236,9 +235,10 @@ pub(super) fn may_create<C: NodeContainer>(
 ) -> Result<Option<BareJid>, StanzaError> {
     let from = iq.from.as_ref().ok_or(Condition::BadRequest)?;
     if let Some(account) = cx.session.account() {
-        return match account.is_own(from) && !account.anonymous {
-            true => Ok(None),
-            false => Err(Condition::Forbidden.text("Only the user of this account can do this.")),
+        return if account.is_own(from) && !account.anonymous {
+            Ok(None)
+        } else {
+            Err(Condition::Forbidden.text("Only the user of this account can do this."))
         };
     }
     match cx.step.options.domain(from.domain().as_str()) {

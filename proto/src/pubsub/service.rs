@@ -97,9 +97,10 @@ pub fn answer(cx: &mut Cx<'_, '_, impl Machine>, iq: &Stanza) -> Result<IqAnswer
         limit,
         is_paged: set.is_some(),
     };
-    let page = match lists_all {
-        true => PUBSUB_NODES.names(&list.service, names),
-        false => PUBSUB_MEMBERSHIPS.names(&list.user, names),
+    let page = if lists_all {
+        PUBSUB_NODES.names(&list.service, names)
+    } else {
+        PUBSUB_MEMBERSHIPS.names(&list.user, names)
     };
     list.read(page, cx.step);
     Ok(IqAnswer::Deferred)

@@ -176,9 +176,9 @@ pub fn report(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     }
     if from.is_bare() {
         let user = from.clone();
-        names(cx, |node| node.config.purges_offline)
-            .iter()
-            .for_each(|name| purge(cx, name, &user));
+        for name in names(cx, |node| node.config.purges_offline).iter() {
+            purge(cx, name, &user);
+        }
     }
 }
 

@@ -187,13 +187,13 @@ impl Protocol for Direction {
             .map(|it| &it.queue)
             .filter(|it| it.detached.is_none_or(|it| it.until > step.now));
         let oldest = queue.and_then(|it| it.queue.front());
-        let error = match oldest.is_some_and(|oldest| step.now.0 <= oldest.at.0 + RETRY_MILLIS_MAX)
-        {
-            true => Condition::ResourceConstraint.text(format!(
+        let error = if oldest.is_some_and(|oldest| step.now.0 <= oldest.at.0 + RETRY_MILLIS_MAX) {
+            Condition::ResourceConstraint.text(format!(
                 "This was not delivered: too much is waiting for the server of {}.",
                 domain.address
-            )),
-            false => Self::unavailable(&domain.address),
+            ))
+        } else {
+            Self::unavailable(&domain.address)
         };
         let failure = Unreachable {
             from: from.into(),
@@ -233,7 +233,9 @@ impl Protocol for Direction {
             .connections
             .iter()
             .filter(|connection| !connection.queue.is_attached());
-        waiting.for_each(|it| domain.connect(it.sid, false, step));
+        for it in waiting {
+            domain.connect(it.sid, false, step);
+        }
     }
 }
 
@@ -332,9 +334,10 @@ impl RemoteDomain {
         let first = waiting.first().and_then(sender);
         self.commit(Change::Removed(sid), step);
         for stanza in waiting {
-            match sender(&stanza) == first {
-                true => refuse(&stanza, error.clone(), step),
-                false => Direction::send(self, stanza, step),
+            if sender(&stanza) == first {
+                refuse(&stanza, error.clone(), step)
+            } else {
+                Direction::send(self, stanza, step)
             }
         }
     }

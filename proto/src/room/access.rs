@@ -88,11 +88,11 @@ impl Room {
     /// Whether a user sees the real addresses of occupants: now, or after entering if
     /// the user is absent.
     pub fn shows_addresses(&self, user: &Requester, env: &Env<'_>) -> bool {
-        match self.is_inside(user, env) {
-            true => self
-                .occupants_of(user, env)
-                .any(|occupant| self.sees_jids(occupant.role)),
-            false => self.sees_jids(self.affiliation(user, env).default_role(&self.config)),
+        if self.is_inside(user, env) {
+            self.occupants_of(user, env)
+                .any(|occupant| self.sees_jids(occupant.role))
+        } else {
+            self.sees_jids(self.affiliation(user, env).default_role(&self.config))
         }
     }
 
@@ -122,13 +122,14 @@ impl Room {
     /// # Errors
     /// `forbidden`, with a text for the user.
     pub fn may_read(&self, iq: &Stanza, env: &Env<'_>) -> Result<(), StanzaError> {
-        match iq
+        if iq
             .from
             .as_ref()
             .is_some_and(|from| self.shows_content(&Requester::of(from), env))
         {
-            true => Ok(()),
-            false => Err(Condition::Forbidden.text("You may not read the history of this room.")),
+            Ok(())
+        } else {
+            Err(Condition::Forbidden.text("You may not read the history of this room."))
         }
     }
 }

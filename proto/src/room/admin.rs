@@ -337,9 +337,9 @@ impl Room {
                 step,
             );
             // Only local members get a nickname. The affiliation does not depend on it.
-            managed
-                .iter()
-                .for_each(|user| drop(self.assign_nick(user, step)));
+            for user in managed.iter() {
+                drop(self.assign_nick(user, step));
+            }
             if let Some((user, old)) = absent.filter(|_| are_few) {
                 self.broadcast_absent_affiliation(&user, old, version, step);
             }

@@ -135,16 +135,14 @@ impl Room {
     where
         F: FnOnce(&mut Self, Result<Entries, StanzaError>, &mut Step<'_, Self>) + Send + 'static,
     {
-        let is_recent = self
-            .history
-            .iter()
-            .next()
-            .is_some_and(|oldest| match page.newest {
-                true => page.before.is_none_or(|before| oldest.id < before),
-                false => page
-                    .after
-                    .is_some_and(|after| oldest.id <= after.saturating_add(1)),
-            });
+        let is_recent = self.history.iter().next().is_some_and(|oldest| {
+            if page.newest {
+                page.before.is_none_or(|before| oldest.id < before)
+            } else {
+                page.after
+                    .is_some_and(|after| oldest.id <= after.saturating_add(1))
+            }
+        });
         if is_recent || !self.config.persistent {
             let entries = self.history.page(&page);
             return then(self, Ok(entries), step);

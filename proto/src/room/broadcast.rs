@@ -221,11 +221,9 @@ impl Room {
         stanza.id = if own { notice.id.clone() } else { None };
         stanza.from = Some(occupant.jid.clone().into());
         self.add_author(&occupant.user, &mut stanza, env);
-        env.features
-            .room()
-            .presence
-            .iter()
-            .for_each(|build| build(self, occupant, &mut stanza));
+        for build in env.features.room().presence.iter() {
+            build(self, occupant, &mut stanza);
+        }
         // The element is written as text because a new occupant gets one for each other occupant.
         let mut x = Vec::with_capacity(256);
         x.extend_from_slice(b"<x xmlns='http://jabber.org/protocol/muc#user'><item");
@@ -249,20 +247,18 @@ impl Room {
             x.extend_from_slice(b"/>");
         } else {
             x.push(b'>');
-            actor
-                .iter()
-                .chain(&reason)
-                .for_each(|child| writer::element(child, ns::MUC_USER, &mut x));
+            for child in actor.iter().chain(&reason) {
+                writer::element(child, ns::MUC_USER, &mut x);
+            }
             x.extend_from_slice(b"</item>");
         }
         let versions = notice.versions.as_ref().map(Versions::to_element);
-        versions
-            .iter()
-            .for_each(|versions| writer::element(versions, ns::MUC_USER, &mut x));
-        notice
-            .destroy
-            .iter()
-            .for_each(|destroy| writer::element(destroy, ns::MUC_USER, &mut x));
+        for versions in versions.iter() {
+            writer::element(versions, ns::MUC_USER, &mut x);
+        }
+        for destroy in notice.destroy.iter() {
+            writer::element(destroy, ns::MUC_USER, &mut x);
+        }
         let own_codes = own.then(|| [110].into_iter().chain(notice.own_codes.iter().copied()));
         let mut codes: Vec<u16> = notice
             .codes
@@ -271,9 +267,9 @@ impl Room {
             .chain(own_codes.into_iter().flatten())
             .collect();
         codes.sort_unstable();
-        codes
-            .iter()
-            .for_each(|code| x.extend_from_slice(format!("<status code='{code}'/>").as_bytes()));
+        for code in codes.iter() {
+            x.extend_from_slice(format!("<status code='{code}'/>").as_bytes());
+        }
         x.extend_from_slice(b"</x>");
         stanza.splice(&x, Facts::MUC_USER);
         stanza

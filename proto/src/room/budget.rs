@@ -202,15 +202,16 @@ impl Budget {
 impl Room {
     /// The common budgets of the user's group. Moderators count as members.
     fn group_budget(&mut self, user: &BareJid, env: &Env<'_>) -> &mut GroupBudget {
-        match self.is_unlisted(user)
+        if self.is_unlisted(user)
             && !env.options.is_host_address(user)
             && self
                 .occupants
                 .of_user(user)
                 .all(|occupant| occupant.role != Role::Moderator)
         {
-            true => &mut self.budget.strangers,
-            false => &mut self.budget.members,
+            &mut self.budget.strangers
+        } else {
+            &mut self.budget.members
         }
     }
 
@@ -227,9 +228,12 @@ impl Room {
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
         let now = Duration::from_millis(step.now.0);
-        let passes = |bucket: &mut TokenBucket, rate| match is_wrong {
-            true => bucket.take(1, rate, now),
-            false => bucket.wait_time(1, rate, now).is_zero(),
+        let passes = |bucket: &mut TokenBucket, rate| {
+            if is_wrong {
+                bucket.take(1, rate, now)
+            } else {
+                bucket.wait_time(1, rate, now).is_zero()
+            }
         };
         let group = if is_guest && !step.options.is_foreign(user) {
             ""

@@ -62,9 +62,9 @@ impl Room {
             step,
             move |room, iq, step| {
                 room.reconfigure(config, None, step);
-                owner
-                    .iter()
-                    .for_each(|owner| drop(room.assign_nick(owner, step)));
+                for owner in owner.iter() {
+                    drop(room.assign_nick(owner, step));
+                }
                 step.route(iq.result(None));
             },
         );

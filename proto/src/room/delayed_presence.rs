@@ -79,7 +79,9 @@ impl Room {
             (stanza.extra, stanza.lang) = (None, None);
         }
         stanza.remove(Facts::MUC, |child| child.is("x", ns::MUC));
-        enters.iter().for_each(|x| stanza.push(x));
+        for x in enters.iter() {
+            stanza.push(x);
+        }
         if stanza.content_bytes() > 2 * LARGE_ROOM_PRESENCE_BYTES_MAX {
             stanza.id = None;
             stanza.set_children(enters.map(|_| el("x", ns::MUC)).iter());
@@ -123,9 +125,9 @@ impl Room {
                 allowed -= 1;
                 let stanza = self.delayed_presence(&from);
                 self.cancel_delayed_presence(&from, step);
-                stanza
-                    .into_iter()
-                    .for_each(|stanza| self.show_update(&from, &stanza, step));
+                if let Some(stanza) = stanza {
+                    self.show_update(&from, &stanza, step);
+                }
             }
         }
     }

@@ -212,9 +212,10 @@ impl Room {
         if shown != *from {
             author::add(&mut message, &shown);
         }
-        match self.shows_addresses(&Requester::of(&to.to_bare()), step) {
-            true => author::add(&mut message, from),
-            false => author::add_once(&mut message, from, &to, step.options),
+        if self.shows_addresses(&Requester::of(&to.to_bare()), step) {
+            author::add(&mut message, from)
+        } else {
+            author::add_once(&mut message, from, &to, step.options)
         }
         self.note_private(&to.to_bare(), &message, step);
         events::rooms::on_invitation(self, &message, from, step);
@@ -260,10 +261,9 @@ impl Room {
             .with_to(inviter.clone())
             .with(&el("x", ns::MUC_USER).child(decline));
         message.id = stanza.id.clone();
-        stanza
-            .from
-            .iter()
-            .for_each(|from| author::add(&mut message, from));
+        for from in stanza.from.iter() {
+            author::add(&mut message, from);
+        }
         self.note_private(&inviter, &message, step);
         events::rooms::on_invitation(self, &message, &invitee, step);
         self.send_for(&invitee, message, step);
@@ -279,12 +279,12 @@ impl Room {
             return None;
         }
         let is_alias = to.to_bare() == self.address;
-        let named = match is_alias {
-            true => to
-                .resource()
+        let named = if is_alias {
+            to.resource()
                 .and_then(|nick| self.occupants.by_nickname(nick.as_str()))
-                .map(|occupant| occupant.user.clone()),
-            false => Some(to.to_bare()),
+                .map(|occupant| occupant.user.clone())
+        } else {
+            Some(to.to_bare())
         };
         let open = self
             .invitations

@@ -98,9 +98,12 @@ impl Room {
             }
             None => {
                 let from = from.clone();
-                self.with_domain_quota(stanza, step, move |room, stanza, step| match room.exists {
-                    true => room.available(&from, stanza, step),
-                    false => room.enter(&from, jid, &stanza, step),
+                self.with_domain_quota(stanza, step, move |room, stanza, step| {
+                    if room.exists {
+                        room.available(&from, stanza, step)
+                    } else {
+                        room.enter(&from, jid, &stanza, step)
+                    }
                 });
             }
         }
@@ -362,9 +365,10 @@ impl Room {
     /// everything again (§17.3).
     fn update(&mut self, from: &FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
         // An error would tell the client that it is not in the room any more.
-        match self.has_delayed_presence(from) || self.charge_presence(from, step).is_err() {
-            true => self.delay_presence(from, stanza, step),
-            false => self.show_update(from, stanza, step),
+        if self.has_delayed_presence(from) || self.charge_presence(from, step).is_err() {
+            self.delay_presence(from, stanza, step)
+        } else {
+            self.show_update(from, stanza, step)
         }
     }
 
@@ -375,9 +379,9 @@ impl Room {
         stanza: &Stanza,
         step: &mut Step<'_, Self>,
     ) {
-        Self::addressee(stanza)
-            .into_iter()
-            .for_each(|nick| self.reveal(nick, step));
+        if let Some(nick) = Self::addressee(stanza) {
+            self.reveal(nick, step);
+        }
         let again = stanza.facts.contains(Facts::MUC);
         let Some(occupant) = self.occupants.by_session(from) else {
             return;
@@ -503,9 +507,9 @@ impl Room {
             return;
         };
         self.keep_chosen_nick(&new, step);
-        new.sessions
-            .iter()
-            .for_each(|session| self.update_kept_session(&session.jid, step));
+        for session in new.sessions.iter() {
+            self.update_kept_session(&session.jid, step);
+        }
         let notice = Notice {
             id: stanza.id.clone(),
             ..Notice::default()

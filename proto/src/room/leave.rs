@@ -81,9 +81,9 @@ impl Room {
             );
             gone.extend(occupant.sessions.iter().map(|session| session.jid.clone()));
         }
-        gone.iter()
-            .filter(|_| !is_inactive)
-            .for_each(|session| self.mark_lost(session, step));
+        for session in gone.iter().filter(|_| !is_inactive) {
+            self.mark_lost(session, step);
+        }
         self.remove_sessions(gone, 332, step);
     }
 

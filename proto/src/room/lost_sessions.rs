@@ -134,9 +134,9 @@ impl Room {
             _ => return self.apply(change),
         };
         self.apply(change);
-        sessions
-            .iter()
-            .for_each(|jid| self.set_lost(jid, None, step));
+        for jid in sessions.iter() {
+            self.set_lost(jid, None, step);
+        }
         self.store_sessions(&sessions, step);
         // A session that has ended with its own site has sent no unavailable presence. Its account
         // answers this check with one.
@@ -179,7 +179,9 @@ impl Room {
             .filter(|jid| jid.to_bare() == *user)
             .cloned()
             .collect();
-        own.iter().for_each(|jid| self.set_lost(jid, None, step));
+        for jid in own.iter() {
+            self.set_lost(jid, None, step);
+        }
     }
 
     /// Follows the presence of a client that is no occupant. A replayed request to enter only

@@ -40,12 +40,12 @@ impl State for KeptNicks {
     const IS_RESTORED: bool = true;
 
     fn apply(&mut self, (user, nicks): Self::Change) {
-        self.by_user
-            .remove(&user)
-            .iter()
-            .flatten()
-            .for_each(|nick| self.index.remove(nick, &user));
-        nicks.iter().for_each(|nick| self.index.add(nick, &user));
+        for nick in self.by_user.remove(&user).iter().flatten() {
+            self.index.remove(nick, &user);
+        }
+        for nick in nicks.iter() {
+            self.index.add(nick, &user);
+        }
         self.by_user
             .extend((!nicks.is_empty()).then_some((user, nicks)));
     }

@@ -64,9 +64,9 @@ impl Room {
     }
 
     fn message_bounced(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
-        self.private_failure(stanza)
-            .into_iter()
-            .for_each(|error| step.route(error));
+        if let Some(error) = self.private_failure(stanza) {
+            step.route(error);
+        }
         match stanza.from.clone().map(FullJid::try_from) {
             Some(Ok(from)) if self.has_client(&from) => self.bounced(&from, stanza, step),
             _ => self.invitation_bounced(stanza, step),
@@ -119,9 +119,10 @@ impl Room {
             (true, true) | (false, _) => Role::Participant,
         };
         if role < least {
-            let text = match is_subject {
-                true => "You may not change the subject of this room.",
-                false => "You may not write in this room: you have no voice.",
+            let text = if is_subject {
+                "You may not change the subject of this room."
+            } else {
+                "You may not write in this room: you have no voice."
             };
             return step.refuse(&stanza, Condition::Forbidden.text(text));
         }
@@ -152,9 +153,9 @@ impl Room {
             self.add_to_history(&said, id, step);
             events::rooms::on_message(self, &said, is_kept.then_some(id), None, step);
             // The delivery rules can hide the subject from later occupants.
-            self.sender(&original)
-                .into_iter()
-                .for_each(|it| author::add(&mut said, &it.user));
+            if let Some(it) = self.sender(&original) {
+                author::add(&mut said, &it.user);
+            }
             self.commit(
                 Change::Subject(Subject {
                     message: Some(said),
@@ -279,9 +280,10 @@ impl Room {
         private.from = Some(sender.jid.clone().into());
         private.push(&el("x", ns::MUC_USER));
         if let Some(from) = stanza.from.as_ref().filter(|_| target.user != sender.user) {
-            match self.sees_jids(target.role) {
-                true => author::add(&mut private, from),
-                false => author::add_once(&mut private, from, &target.user, step.options),
+            if self.sees_jids(target.role) {
+                author::add(&mut private, from)
+            } else {
+                author::add_once(&mut private, from, &target.user, step.options)
             }
         }
         self.mark(&mut private, self.author(&sender.user, step), None, step);

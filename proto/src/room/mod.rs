@@ -470,9 +470,10 @@ impl Room {
         if (kind, payload) == (IqType::Set, Some((ns::INSPECTION, "room")))
             && step.options.is_host_address(from)
         {
-            return match self.exists {
-                true => self.create_by_admin(iq, step),
-                false => self.with_domain_quota(iq, step, Self::create_by_admin),
+            return if self.exists {
+                self.create_by_admin(iq, step)
+            } else {
+                self.with_domain_quota(iq, step, Self::create_by_admin)
             };
         }
         // For everybody except its owner a locked room does not exist (§7.2.10).

@@ -42,12 +42,12 @@ impl NickIndex {
     {
         let index = self.0.get_or_init(|| {
             let mut index: HashMap<_, Vec<_>> = HashMap::new();
-            all().for_each(|(nick, user)| {
+            for (nick, user) in all() {
                 index
                     .entry(comparable(nick))
                     .or_default()
                     .push(user.clone())
-            });
+            }
             index
         });
         index.get(nick).map(Vec::as_slice).unwrap_or_default()

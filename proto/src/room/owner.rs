@@ -126,14 +126,13 @@ impl Room {
         let change = move |room: &mut Self, iq: Stanza, step: &mut Step<'_, Self>| {
             room.change_config(iq, config, settings, items, step);
         };
-        match becomes_persistent {
-            true => {
-                let user = user.clone();
-                self.with_domain_quota(iq, step, move |room, iq, step| {
-                    room.with_quota(&user, iq, step, change);
-                });
-            }
-            false => change(self, iq, step),
+        if becomes_persistent {
+            let user = user.clone();
+            self.with_domain_quota(iq, step, move |room, iq, step| {
+                room.with_quota(&user, iq, step, change);
+            });
+        } else {
+            change(self, iq, step)
         }
     }
 
@@ -231,9 +230,9 @@ impl Room {
         let was_locked = self.locked;
         let was_listed = self.is_listed();
         self.commit(Change::Configured(config), step);
-        settings
-            .iter()
-            .for_each(|settings| self.change_state::<Settings>(settings, step));
+        for settings in settings.iter() {
+            self.change_state::<Settings>(settings, step);
+        }
         self.notify_features(&RoomEvent::Configured(&old), step);
         self.trim(step);
         let is_listing_unchanged =
@@ -263,18 +262,17 @@ impl Room {
         for (occupant, role) in affected(&self.occupants, old, &self.config) {
             let affiliation = occupant.affiliation;
             let was_shown = old.broadcasts(occupant.role);
-            let change = match role == occupant.role {
-                true => OccupantUpdate::of(occupant, was_shown),
-                false => {
-                    let codes: &[u16] = if role == Role::None { &[322] } else { &[] };
-                    self.set_affiliation_and_role(
-                        occupant,
-                        affiliation,
-                        role,
-                        Notice::codes(codes),
-                        step,
-                    )
-                }
+            let change = if role == occupant.role {
+                OccupantUpdate::of(occupant, was_shown)
+            } else {
+                let codes: &[u16] = if role == Role::None { &[322] } else { &[] };
+                self.set_affiliation_and_role(
+                    occupant,
+                    affiliation,
+                    role,
+                    Notice::codes(codes),
+                    step,
+                )
             };
             updates.push(OccupantUpdate {
                 was_shown,

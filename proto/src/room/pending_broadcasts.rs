@@ -64,7 +64,9 @@ impl State for PendingBroadcasts {
     const IS_TRANSIENT: bool = true;
 
     fn apply(&mut self, step: BroadcastStep) {
-        (0..step.told).for_each(|_| drop(self.people.pop_first()));
+        for _ in 0..step.told {
+            drop(self.people.pop_first());
+        }
         self.people.extend(step.added);
         self.next = if self.people.is_empty() {
             ClusterTime::default()
@@ -107,10 +109,9 @@ impl Room {
         let mut updates = updates
             .into_iter()
             .filter(|update| !update.occupant.is_hidden);
-        updates
-            .by_ref()
-            .take(self.changes_per_step())
-            .for_each(|change| self.broadcast_change(&change, step));
+        for change in updates.by_ref().take(self.changes_per_step()) {
+            self.broadcast_change(&change, step);
+        }
         let concerns_others = |change: &OccupantUpdate| {
             change.was_shown || self.config.broadcasts(change.occupant.role)
         };
@@ -261,9 +262,8 @@ impl Room {
 
     /// A moderator sees the real addresses of the occupants (XEP-0045 §8).
     fn show_addresses(&self, moderator: &Occupant, step: &mut Step<'_, Self>) {
-        moderator
-            .sessions
-            .iter()
-            .for_each(|session| self.send_occupant_list(moderator, &session.jid, step));
+        for session in moderator.sessions.iter() {
+            self.send_occupant_list(moderator, &session.jid, step);
+        }
     }
 }

@@ -208,9 +208,9 @@ impl Room {
             persistent: true,
             ..Config::default()
         };
-        self.affiliations
-            .values_mut()
-            .for_each(|entry| *entry = Entry::default());
+        for entry in self.affiliations.values_mut() {
+            *entry = Entry::default();
+        }
     }
 
     /// Whether an administrator of the service asks to destroy the room.

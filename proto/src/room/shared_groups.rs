@@ -275,9 +275,9 @@ impl Room {
                     .collect(),
             );
         }
-        ended
-            .iter()
-            .for_each(|user| self.set_affiliation(user, None, None, step));
+        for user in ended.iter() {
+            self.set_affiliation(user, None, None, step);
+        }
     }
 
     /// Whether a group grants this room, the room does not exist, and a user asks for it or enters

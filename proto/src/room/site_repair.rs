@@ -24,9 +24,10 @@ impl State for RestoredSessions {
     const NAME: &'static str = "restored-sessions";
 
     fn apply(&mut self, (jid, is_restored): Self::Change) {
-        match is_restored {
-            true => self.0.insert(jid),
-            false => self.0.remove(&jid),
+        if is_restored {
+            self.0.insert(jid)
+        } else {
+            self.0.remove(&jid)
         };
     }
 }

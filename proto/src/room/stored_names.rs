@@ -49,18 +49,20 @@ impl Serialize for Config {
             slow_mode_seconds: seconds,
             forward_mentions: flag > 0,
         };
-        match serializer.is_human_readable() {
-            true => Flat { config, values }.serialize(serializer),
-            false => (config, values).serialize(serializer),
+        if serializer.is_human_readable() {
+            Flat { config, values }.serialize(serializer)
+        } else {
+            (config, values).serialize(serializer)
         }
     }
 }
 
 impl<'de> Deserialize<'de> for Config {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let (Rest(config), values) = match deserializer.is_human_readable() {
-            true => Flat::deserialize(deserializer).map(|flat| (flat.config, flat.values))?,
-            false => Deserialize::deserialize(deserializer)?,
+        let (Rest(config), values) = if deserializer.is_human_readable() {
+            Flat::deserialize(deserializer).map(|flat| (flat.config, flat.values))?
+        } else {
+            Deserialize::deserialize(deserializer)?
         };
         let numbers = IN_CONFIG
             .into_iter()

@@ -213,9 +213,9 @@ pub fn changed(
     }
     let mut xml = Vec::new();
     let mut new = message.clone();
-    content
-        .iter()
-        .for_each(|it| writer::element(it, ns::CLIENT, &mut xml));
+    for it in content.iter() {
+        writer::element(it, ns::CLIENT, &mut xml);
+    }
     new.set_children(read_children(&xml, limits)?.iter().chain(&kept));
     Some(new).filter(|new| new.inner.len() <= limits.stanza_bytes_max.max(message.inner.len()))
 }

@@ -34,7 +34,9 @@ impl SparseBits {
     }
 
     fn add_to(&self, all: &mut Bits) {
-        self.0.iter().for_each(|(word, bits)| all[*word] |= bits);
+        for (word, bits) in self.0.iter() {
+            all[*word] |= bits;
+        }
     }
 }
 
@@ -113,9 +115,9 @@ impl RuleList {
             }
             list.add(position, rule)
                 .map_err(|problem| format!("rule {:?}: {problem}", rule.name))?;
-            rule.text
-                .iter()
-                .for_each(|it| texts.entry(text::fold(it)).or_default().push(position));
+            for it in rule.text.iter() {
+                texts.entry(text::fold(it)).or_default().push(position);
+            }
         }
         if !texts.is_empty() {
             let mut builder = NFA::builder();
@@ -139,9 +141,9 @@ impl RuleList {
             bits[position / 64] |= u64::from(is_set) << (position % 64)
         };
         for (side, patterns) in [&rule.from, &rule.to].into_iter().enumerate() {
-            self.by_hosted
-                .iter_mut()
-                .for_each(|sides| set(&mut sides[side], patterns.is_empty()));
+            for sides in self.by_hosted.iter_mut() {
+                set(&mut sides[side], patterns.is_empty());
+            }
             for text in patterns {
                 let forms =
                     "a bare address, DOMAIN, *.DOMAIN, group:DOMAIN/ID, any:hosted or any:external";
@@ -213,8 +215,9 @@ impl RuleList {
             .filter(|name| *name != host)
             .and_then(|name| self.addresses.get(name)));
         if !self.subdomains.is_empty() {
-            host.match_indices('.')
-                .for_each(|(dot, _)| add(self.subdomains.get(&host[dot + 1..])));
+            for (dot, _) in host.match_indices('.') {
+                add(self.subdomains.get(&host[dot + 1..]));
+            }
         }
         if !self.groups.is_empty() && party.domain() == Some(host) {
             party
@@ -238,10 +241,9 @@ impl RuleList {
             .enumerate()
             .filter(|(kind, _)| traffic.kinds >> kind & 1 == 1)
         {
-            found
-                .iter_mut()
-                .zip(rules)
-                .for_each(|(found, rules)| *found |= rules);
+            for (found, rules) in found.iter_mut().zip(rules) {
+                *found |= rules;
+            }
         }
         let sender = self.sides(from);
         let receiver = self.sides(to);
@@ -258,9 +260,9 @@ impl RuleList {
         if let (Some((search, rules)), Some(stanza), 1..) =
             (&self.texts, traffic.stanza, needs_text)
         {
-            occurring(search, &text::of(stanza, to.is_room()))
-                .into_iter()
-                .for_each(|it| rules[it].add_to(&mut by_text));
+            for it in occurring(search, &text::of(stanza, to.is_room())) {
+                rules[it].add_to(&mut by_text);
+            }
         }
         let mut positions = vec![];
         for word in 0..self.rules.len().div_ceil(64) {

@@ -230,13 +230,14 @@ impl<'a> Traffic<'a> {
         let mut matches = vec![];
         let room = self.room.map(|room| Party::of(room, options));
         let applies = |name: &&str| room.as_ref().is_none_or(|room| room.domain() == Some(name));
-        let owners = match from.shares_domain(to) {
-            true => [Some(ALL_DOMAINS), from.domain(), None],
-            false => [
+        let owners = if from.shares_domain(to) {
+            [Some(ALL_DOMAINS), from.domain(), None]
+        } else {
+            [
                 Some(ALL_DOMAINS),
                 from.domain().filter(applies),
                 to.domain().filter(applies),
-            ],
+            ]
         };
         for list in owners.into_iter().filter_map(|owner| lists.get(owner?)) {
             for position in list.matches(self, from, to) {

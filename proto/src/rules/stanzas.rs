@@ -120,9 +120,10 @@ pub fn of_incoming(session: &Session, stanza: &Stanza, env: &Env<'_>) -> Decisio
             room: room.as_ref(),
             ..traffic
         };
-        match stanza.facts.contains(Facts::INVITE) {
-            true => session.decide(traffic, env),
-            false => traffic.decide(env.options),
+        if stanza.facts.contains(Facts::INVITE) {
+            session.decide(traffic, env)
+        } else {
+            traffic.decide(env.options)
         }
     };
     let mut direct = session.decide(traffic, env);
@@ -193,21 +194,20 @@ pub fn of_room(room: &Room, stanza: &Stanza, env: &Env<'_>) -> Decision {
         return Decision::default();
     };
     let host = host_of(traffic.from, env.options);
-    let to_room = match host.is_some() && is_decided(stanza, traffic.from, host, env) {
-        true => Decision::default(),
-        false => {
-            let is_member = !env.options.block_lists.is_empty()
-                && room.own_affiliation(&traffic.from.to_bare()) >= Affiliation::Member;
-            first_or_stopping(
-                Traffic {
-                    is_member,
-                    ..traffic
-                }
-                .decide(env.options),
-                traffic.from,
-                host,
-            )
-        }
+    let to_room = if host.is_some() && is_decided(stanza, traffic.from, host, env) {
+        Decision::default()
+    } else {
+        let is_member = !env.options.block_lists.is_empty()
+            && room.own_affiliation(&traffic.from.to_bare()) >= Affiliation::Member;
+        first_or_stopping(
+            Traffic {
+                is_member,
+                ..traffic
+            }
+            .decide(env.options),
+            traffic.from,
+            host,
+        )
     };
     // A room needs the errors of its occupants, and a refusal must not reveal an
     // occupant to an outsider.

@@ -74,10 +74,9 @@ pub(super) fn of(stanza: &Stanza, is_to_room: bool) -> Cow<'_, [u8]> {
         Kind::Presence(_) if stanza.tags("status").next().is_some() => {}
         Kind::Presence(_) | Kind::Iq(_) => return Cow::default(),
     }
-    stanza
-        .children()
-        .iter()
-        .for_each(|child| collect(child, false, &mut text));
+    for child in stanza.children().iter() {
+        collect(child, false, &mut text);
+    }
     readings(&text).into()
 }
 

@@ -346,9 +346,9 @@ impl Exchange {
     /// Notes the device password of this login. The client must not set keys of the main password.
     fn note_device_password(&mut self, id: Option<String>) {
         if let Some(id) = id {
-            self.owner
-                .iter_mut()
-                .for_each(|owner| owner.bind_to_device_password(&id));
+            for owner in self.owner.iter_mut() {
+                owner.bind_to_device_password(&id);
+            }
             (
                 self.device_password,
                 self.upgrade,

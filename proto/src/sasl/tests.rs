@@ -407,9 +407,10 @@ fn a_plain_password_is_derived_and_compared() {
             panic!()
         };
         let step = exchange.handle_derived(derivation.run());
-        match right {
-            true => assert!(matches!(step, Step::Success { data: None, .. })),
-            false => assert_eq!(failure(&step), Failure::NotAuthorized),
+        if right {
+            assert!(matches!(step, Step::Success { data: None, .. }))
+        } else {
+            assert_eq!(failure(&step), Failure::NotAuthorized)
         }
     }
     for message in [

@@ -387,10 +387,9 @@ mod tests {
                 Timestamp(now),
                 30,
             );
-            stored
-                .into_iter()
-                .flatten()
-                .for_each(|stored| *tokens = stored);
+            for stored in stored.into_iter().flatten() {
+                *tokens = stored;
+            }
             given.map(|(token, _)| token)
         };
         assert_eq!(logs_in(&mut tokens, &old, DAY + 1), None);

@@ -48,7 +48,9 @@ impl Session {
         let unwritten = clients.entry(sid).or_default();
         let reports = (*unwritten % REPORT_BYTES + bytes) / REPORT_BYTES;
         *unwritten += bytes;
-        (0..reports).for_each(|_| step.socket(socket, ToSocket::ReportWritten(REPORT_ID)));
+        for _ in 0..reports {
+            step.socket(socket, ToSocket::ReportWritten(REPORT_ID));
+        }
     }
 
     /// The connection of a client has written a part of a backlog.
@@ -178,7 +180,9 @@ mod tests {
             (session.offline.count, session.backlog_pause(&env)),
             (0, Duration::ZERO)
         );
-        (0..90).for_each(|_| session.handle(message("headline"), &mut step));
+        for _ in 0..90 {
+            session.handle(message("headline"), &mut step);
+        }
         session.handle(message("chat"), &mut step);
         assert_eq!(
             (session.offline.count, session.backlog_pause(&env)),

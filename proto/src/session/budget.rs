@@ -157,11 +157,12 @@ impl Budget {
             .is_some_and(|extra| extra.is_refusing[which]);
         // An account that continues to send is refused until much of its budget has recovered.
         // Otherwise it would be slowed down without end.
-        let is_refusing = match was_refusing {
-            true => !bucket
+        let is_refusing = if was_refusing {
+            !bucket
                 .wait_time(rate.tokens / RECOVERY_DIVISOR, rate, now)
-                .is_zero(),
-            false => wait > DEBT_MAX,
+                .is_zero()
+        } else {
+            wait > DEBT_MAX
         };
         if is_refusing != was_refusing {
             self.extra.get_or_insert_default().is_refusing[which] = is_refusing;
@@ -282,9 +283,10 @@ impl Session {
             Kind::Message(_) | Kind::Iq(IqType::Result | IqType::Error)
         );
         let now = Duration::from_millis(step.now.0);
-        let (cost, rate) = match is_message {
-            true => (stanza.content_bytes() as u64, message_rate(limits)),
-            false => (self.work_cost(sid, stanza, address_kind), work_rate(limits)),
+        let (cost, rate) = if is_message {
+            (stanza.content_bytes() as u64, message_rate(limits))
+        } else {
+            (self.work_cost(sid, stanza, address_kind), work_rate(limits))
         };
         if is_message && !self.fits_daily_quota(cost, step) {
             return self.throttle_or_refuse(sid, DAILY_LIMIT, Duration::MAX, step);

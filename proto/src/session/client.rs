@@ -87,9 +87,10 @@ impl Session {
             return self.bounce(sid, &stanza, error, step);
         }
         let address_kind = self.address_kind(stanza.to.as_ref(), step);
-        let charged = match is_closing {
-            true => self.charge_at_close(sid, &stanza, address_kind, step),
-            false => self.charge(sid, &stanza, address_kind, step),
+        let charged = if is_closing {
+            self.charge_at_close(sid, &stanza, address_kind, step)
+        } else {
+            self.charge(sid, &stanza, address_kind, step)
         };
         if let Err(error) = charged.and_then(|()| self.restrict_guest(&mut stanza, step)) {
             return self.bounce(sid, &stanza, error, step);

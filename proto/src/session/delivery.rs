@@ -280,8 +280,9 @@ impl Session {
                 {
                     self.commit(Change::InputRecorded, step);
                 }
-                sids.iter()
-                    .for_each(|sid| self.track_nickname(*sid, &stanza, step));
+                for sid in sids.iter() {
+                    self.track_nickname(*sid, &stanza, step);
+                }
                 if step.options.sites.is_enabled() && !self.track_presence(&sids, &stanza, step) {
                     return;
                 }

@@ -157,9 +157,9 @@ impl Session {
             if !is_tracked && !others.is_empty() {
                 self.commit(Change::Directed(sid, occupant.clone(), true), step);
             }
-            others
-                .into_iter()
-                .for_each(|other| self.commit(Change::Directed(sid, other, false), step));
+            for other in others {
+                self.commit(Change::Directed(sid, other, false), step);
+            }
         } else if is_tracked && (!others.is_empty() || is_conflict()) {
             self.commit(Change::Directed(sid, occupant.clone(), false), step);
         }

@@ -71,9 +71,9 @@ fn route(presence: Stanza, hidden: &[FullJid], step: &mut Step<'_, Session>) {
     else {
         return;
     };
-    resources
-        .into_iter()
-        .for_each(|jid| step.route(gone.clone().with_to(jid.clone())));
+    for jid in resources {
+        step.route(gone.clone().with_to(jid.clone()));
+    }
 }
 
 /// Removes the names of hidden resources from a presence. Returns whether this

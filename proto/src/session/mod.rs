@@ -272,10 +272,9 @@ impl Machine for Session {
         self.last_archive_id = newest_id(archive)?;
         self.features.restore(owner, states.into_map()?)?;
         journal::restore(&mut self.features, owner, heads)?;
-        credentials
-            .iter()
-            .filter_map(removal::generation)
-            .for_each(|change| self.features.apply(change));
+        for change in credentials.iter().filter_map(removal::generation) {
+            self.features.apply(change);
+        }
         if credentials.is_some_and(|found| found.disabled) {
             self.features
                 .apply(FeatureChange::new::<suspension::Disabled>(&true));
@@ -393,9 +392,10 @@ impl Machine for Session {
             self.commit(Change::InputRecorded, step);
             step.persist(heads);
         }
-        match self.offline.is_unconfirmed() && !self.message_receivers().is_empty() {
-            true => self.await_written(self.offline.last_sent, step),
-            false => self.requeue_unconfirmed(step),
+        if self.offline.is_unconfirmed() && !self.message_receivers().is_empty() {
+            self.await_written(self.offline.last_sent, step)
+        } else {
+            self.requeue_unconfirmed(step)
         }
         self.deliver_offline(step);
         self.follow_groups(step);

@@ -206,9 +206,9 @@ impl Session {
             self.commit(Change::OfflineBypassed, step);
             step.persist(vec![OFFLINE.remove(&self.address, id)]);
             self.with_shared_delivery(step, |session, step| {
-                readers
-                    .iter()
-                    .for_each(|sid| session.deliver(*sid, message.clone(), step));
+                for sid in readers.iter() {
+                    session.deliver(*sid, message.clone(), step);
+                }
             });
         }
     }

@@ -206,9 +206,9 @@ impl Session {
         let error = Condition::NotAuthorized.text(
             "This was not done, because your session was ended. Please log in and repeat it.",
         );
-        stanzas
-            .iter()
-            .for_each(|stanza| self.bounce(sid, stanza, error.clone(), step));
+        for stanza in stanzas.iter() {
+            self.bounce(sid, stanza, error.clone(), step);
+        }
     }
 
     /// Removes the deferred stanzas of a client, and returns them.
@@ -220,7 +220,9 @@ impl Session {
         let stanzas = (0..count)
             .filter_map(|index| deferred.stanza(index))
             .collect();
-        (0..count).for_each(|_| self.change_deferred(sid, &DeferredChange::Remove(0), step));
+        for _ in 0..count {
+            self.change_deferred(sid, &DeferredChange::Remove(0), step);
+        }
         stanzas
     }
 

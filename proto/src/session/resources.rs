@@ -160,9 +160,10 @@ impl Session {
                     inline,
                     oldest: None,
                 };
-                match request.inline.is_some() {
-                    true => self.bind_inline(socket, request, step),
-                    false => self.bind(socket, request, step),
+                if request.inline.is_some() {
+                    self.bind_inline(socket, request, step)
+                } else {
+                    self.bind(socket, request, step)
                 }
             }
             SessionRequest::Resume { id, h } => self.resume(socket, &id, h, step),

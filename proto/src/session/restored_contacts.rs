@@ -20,9 +20,10 @@ impl Session {
             .map(|generation| generation.0);
 
         if self.exists && generation == restored.receiver_generation {
-            match restored.account == self.address {
-                true => self.repeat_requests(step),
-                false => self.reconnect(restored, step),
+            if restored.account == self.address {
+                self.repeat_requests(step)
+            } else {
+                self.reconnect(restored, step)
             }
         }
         step.persist(vec![

@@ -58,9 +58,9 @@ impl Session {
             // the answer was lost with a node.
             (_, SmEvent::Enable { resume, max }) => {
                 let answer = self.enable(sid, resume, max, step);
-                answer
-                    .into_iter()
-                    .for_each(|answer| step.socket(socket, answer));
+                if let Some(answer) = answer {
+                    step.socket(socket, answer);
+                }
             }
             (Some(managed), event) if managed.is_attached() => {
                 self.handle_managed_event(sid, event, step)
@@ -170,11 +170,12 @@ impl Session {
         let id = managed
             .is_resumable()
             .then(|| stream_management::resumption_id(sid, managed.nonce));
-        let id = id.map(|id| match self.anonymous {
-            true => {
+        let id = id.map(|id| {
+            if self.anonymous {
                 stream_management::guest_id(&id, &self.address, &step.options.sasl_secret.current())
+            } else {
+                id
             }
-            false => id,
         });
         ToSocket::Enabled {
             id,
@@ -224,11 +225,11 @@ impl Session {
             let resource = self.resource(sid)?;
             let managed = resource.managed.as_ref()?;
             // A guest or a restricted login must not gain the rights of another credential.
-            let has_credential = match id.contains(GUEST_SEPARATOR) {
-                true => self.anonymous,
-                false => id
-                    .rfind(ID_START)
-                    .is_none_or(|at| id_of(&resource.jid) == Some(&id[at..])),
+            let has_credential = if id.contains(GUEST_SEPARATOR) {
+                self.anonymous
+            } else {
+                id.rfind(ID_START)
+                    .is_none_or(|at| id_of(&resource.jid) == Some(&id[at..]))
             };
             (managed.nonce == nonce && managed.is_resumable() && has_credential)
                 .then_some((resource, managed))

@@ -140,9 +140,9 @@ impl Session {
             step,
         );
         restored.retain(|contact| self.roster.is_from(contact));
-        restored
-            .iter()
-            .for_each(|contact| self.send_presence_to(contact, step));
+        for contact in restored.iter() {
+            self.send_presence_to(contact, step);
+        }
         if !step.options.rules.is_empty() {
             let env = step.env;
             self.end_directed_presence(|session, to| session.is_separated_from(to, &env), step);
@@ -154,9 +154,9 @@ impl Session {
                 .stops()
             };
             let stopped: Vec<_> = self.requests.keys().filter(is_stopped).cloned().collect();
-            stopped
-                .into_iter()
-                .for_each(|from| self.discard_request(from, step));
+            for from in stopped {
+                self.discard_request(from, step);
+            }
         }
     }
 }

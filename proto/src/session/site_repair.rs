@@ -38,9 +38,10 @@ impl State for JoinedRooms {
 
     fn apply(&mut self, (room, is_joined): Self::Change) {
         let rooms = self.0.get_or_insert_default();
-        match is_joined {
-            true => rooms.insert(room),
-            false => rooms.remove(&room),
+        if is_joined {
+            rooms.insert(room)
+        } else {
+            rooms.remove(&room)
         };
     }
 }
@@ -70,9 +71,10 @@ impl State for SkippedProbes {
     const NAME: &'static str = "skipped-probes";
 
     fn apply(&mut self, (site, is_skipped): Self::Change) {
-        match is_skipped {
-            true => self.0.insert(site),
-            false => self.0.remove(&site),
+        if is_skipped {
+            self.0.insert(site)
+        } else {
+            self.0.remove(&site)
         };
     }
 }
@@ -129,9 +131,9 @@ impl Session {
                 self.doubt_clients(site, &*is_selected, step.options.sites.is_down(site), step);
             }
             RepairStep::Refresh => {
-                self.resources
-                    .iter()
-                    .for_each(|client| self.refresh(client, site, step));
+                for client in self.resources.iter() {
+                    self.refresh(client, site, step);
+                }
                 self.notify_features(None, &Event::SiteRefresh(site), step);
             }
             RepairStep::Probe => self.send_skipped_probes(site, step),
@@ -353,9 +355,9 @@ impl Session {
                 .chain([(room, is_joined)])
                 .collect();
             self.begin_joined_rooms(sid, step);
-            changes
-                .iter()
-                .for_each(|change| self.change_client::<JoinedRooms>(sid, change, step));
+            for change in changes.iter() {
+                self.change_client::<JoinedRooms>(sid, change, step);
+            }
         }
         is_available || was_joined || presence.id.as_deref() != Some(CHECK_ID)
     }
@@ -386,9 +388,9 @@ impl Session {
             .filter(|to| !client.directed.contains(to))
             .map(|to| (to.clone(), None));
         let changes: Vec<_> = ended.chain([(to.clone(), xml)]).collect();
-        changes
-            .iter()
-            .for_each(|change| self.change_client::<SentPresence>(sid, change, step));
+        for change in changes.iter() {
+            self.change_client::<SentPresence>(sid, change, step);
+        }
     }
 
     /// Whether a client must skip its probe to a contact, because the link to that site is down.

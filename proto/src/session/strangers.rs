@@ -66,9 +66,10 @@ impl Session {
             return Relation::Contact;
         }
         let mut directed = self.resources.iter().flat_map(|client| &client.directed);
-        match directed.any(|to| to.node() == other.node() && to.domain() == other.domain()) {
-            true => Relation::Room,
-            false => Relation::Stranger,
+        if directed.any(|to| to.node() == other.node() && to.domain() == other.domain()) {
+            Relation::Room
+        } else {
+            Relation::Stranger
         }
     }
 

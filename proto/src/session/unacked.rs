@@ -57,9 +57,9 @@ impl Session {
             .as_mut()
             .filter(|_| matches!(stanza.kind, Kind::Message(_)));
         let Some(managed) = &resource.managed else {
-            copy_group
-                .into_iter()
-                .for_each(|copy_group| copy_group.read |= !resource.is_closing());
+            if let Some(copy_group) = copy_group {
+                copy_group.read |= !resource.is_closing();
+            }
             let socket = resource.socket;
             let bytes = stanza.bytes();
             step.socket(socket, ToSocket::Stanza(stanza));
@@ -124,9 +124,9 @@ impl Session {
             bytes: 0,
             ..*managed
         };
-        others
-            .into_iter()
-            .for_each(|queued| shorter.push(queued.clone()));
+        for queued in others {
+            shorter.push(queued.clone());
+        }
         self.commit(Change::Managed(sid, shorter), step);
     }
 
@@ -217,13 +217,14 @@ impl Session {
                 continue;
             }
             let UnackedStanza { stanza, at, .. } = queued;
-            let stanza = match stanza.facts.contains(Facts::CARBON) {
-                false => stanza,
+            let stanza = if stanza.facts.contains(Facts::CARBON) {
                 // The client that the copy was addressed to has ended too.
-                true => match carbon_original(&stanza, &self.address) {
+                match carbon_original(&stanza, &self.address) {
                     Some(original) => original,
                     None => continue,
-                },
+                }
+            } else {
+                stanza
             };
             match self.delivery_kind(&stanza, step) {
                 Kind::Message(_) if step.features.withholds(self, &stanza, step) => {}
@@ -251,9 +252,10 @@ impl Session {
         let mut copy_groups = BTreeSet::new();
         let domain = self.address.domain().as_str();
         let message = |queued: &UnackedStanza| {
-            let stanza = match queued.stanza.facts.contains(Facts::CARBON) {
-                true => carbon_original(&queued.stanza, &self.address)?,
-                false => queued.stanza.clone(),
+            let stanza = if queued.stanza.facts.contains(Facts::CARBON) {
+                carbon_original(&queued.stanza, &self.address)?
+            } else {
+                queued.stanza.clone()
             };
             let is_first = queued.copy_group == 0 || copy_groups.insert(queued.copy_group);
             is_first.then(|| with_delay(stanza, domain, clocks.date_of(queued.at)))

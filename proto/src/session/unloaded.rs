@@ -51,12 +51,13 @@ impl Unloaded {
         };
         let is_from_account =
             from.node().is_some() && options.domain(from.domain().as_str()).is_some();
-        match is_from_account
+        if is_from_account
             && !is_blacklisted(from, to, options)
             && !options.may_be_elsewhere(&to.to_bare())
         {
-            true => Self::Skip(answer),
-            false => Self::Load,
+            Self::Skip(answer)
+        } else {
+            Self::Load
         }
     }
 }

@@ -149,16 +149,18 @@ impl Session {
             if session.offline.confirmed > confirmed {
                 session.continue_delivery(confirmed, step);
             }
-            lost.into_iter().for_each(|sid| session.close(sid, step));
+            for sid in lost {
+                session.close(sid, step);
+            }
             session.finish_step(0, step);
         })
     }
 
     /// `None`: stanzas are missing between the replica and the copy.
     fn apply_copy(&mut self, sid: SessionId, copy: SocketCopy) -> Option<()> {
-        copy.acked
-            .into_iter()
-            .for_each(|h| self.apply(Change::Acked(sid, h)));
+        if let Some(h) = copy.acked {
+            self.apply(Change::Acked(sid, h));
+        }
         let managed = self
             .resources
             .iter_mut()

@@ -255,9 +255,10 @@ async fn groups_of(site: &impl CopyEnvironment, domain: &str) -> Result<bool, St
             }
             site.write(vec![GROUP_REVISIONS.set(domain, &id.id, &vec![])])
                 .await?;
-            match revisions.contains_key(&id.id) && after.contains_key(&id.id) {
-                true => store_group(site, &id, &after, &members).await?,
-                false => store_group(site, &id, &Fields::new(), &Fields::new()).await?,
+            if revisions.contains_key(&id.id) && after.contains_key(&id.id) {
+                store_group(site, &id, &after, &members).await?
+            } else {
+                store_group(site, &id, &Fields::new(), &Fields::new()).await?
             }
             site.write(vec![GROUP_REVISIONS.set_or_remove(
                 domain,

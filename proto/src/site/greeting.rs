@@ -235,13 +235,14 @@ impl SiteTable {
             // A site that this table lacks is new. The certificate of an earlier site of that name
             // does not prove this.
             let mut earlier = self.sites.iter().filter(|site| site.name == *name);
-            return match certificate
+            return if certificate
                 .is_some_and(|it| earlier.any(|site| it.serial <= site.certificate))
             {
-                true => wrong_name(format!(
+                wrong_name(format!(
                     "a node claims to be a new site {name}, and has an older certificate"
-                )),
-                false => Ok(()),
+                ))
+            } else {
+                Ok(())
             };
         };
         if known.is_removed {

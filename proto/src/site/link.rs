@@ -94,9 +94,9 @@ impl Batch {
             .collect();
         let mut frame = serde_json::to_vec(&self).unwrap_or_default();
         frame.push(b'\n');
-        entries
-            .iter()
-            .for_each(|(_, entry)| frame.extend_from_slice(entry));
+        for (_, entry) in entries.iter() {
+            frame.extend_from_slice(entry);
+        }
         frame
     }
 

@@ -345,11 +345,13 @@ fn a_stalled_connection_adds_to_the_age_and_a_slow_clock_does_not() {
 #[test]
 fn an_inbox_keeps_its_window_and_passes_a_slow_receiver() {
     let mut inbox = Inbox::default();
-    (1..=300).for_each(|number| receive(&mut inbox, at(1, number), chat("a")));
+    for number in 1..=300 {
+        receive(&mut inbox, at(1, number), chat("a"));
+    }
     assert_eq!(route(&mut inbox, START), Vec::from_iter(1..=64));
-    (1..=64)
-        .filter(|number| *number != 3)
-        .for_each(|number| inbox.settle(number));
+    for number in (1..=64).filter(|number| *number != 3) {
+        inbox.settle(number);
+    }
     assert_eq!(
         (route(&mut inbox, START), inbox.unstored()),
         (vec![65, 66], Some(at(1, 2)))
@@ -395,9 +397,9 @@ fn a_notice_and_a_new_producer_wait_for_earlier_entries_and_for_the_stored_curso
     store.persist(&[SITE_INBOX.put(owner(TOKYO, Partition(0)), &inbox.cursors().to_vec())]);
     let select = || Inbox::select(TOKYO, Partition(0));
     let mut next = store.select(select());
-    [at(1, 3), at(2, 9), at(2, 10), at(2, 10)]
-        .into_iter()
-        .for_each(|cursor| receive(&mut next, cursor, chat("d")));
+    for cursor in [at(1, 3), at(2, 9), at(2, 10), at(2, 10)] {
+        receive(&mut next, cursor, chat("d"));
+    }
     assert_eq!(route(&mut next, START), [10]);
     store.persist(&[Write::Put(select().query.key().clone(), b"?".to_vec())]);
     assert!(store.select(select()).cursors().is_empty());

@@ -120,9 +120,10 @@ impl Sites {
 
     /// Records the state of a link. Returns whether the state has changed.
     pub fn set_down(&self, site: SiteId, is_down: bool) -> bool {
-        let before = match is_down {
-            true => self.0.down.fetch_or(bit(site), Ordering::AcqRel),
-            false => self.0.down.fetch_and(!bit(site), Ordering::AcqRel),
+        let before = if is_down {
+            self.0.down.fetch_or(bit(site), Ordering::AcqRel)
+        } else {
+            self.0.down.fetch_and(!bit(site), Ordering::AcqRel)
         };
         (before & bit(site) != 0) != is_down
     }

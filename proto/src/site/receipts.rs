@@ -67,7 +67,9 @@ pub fn record<M: Machine>(effects: &mut [Effect<M>], receiver: &str, arrival: &A
         return false;
     };
 
-    others.iter_mut().for_each(|later| first.append(later));
+    for later in others.iter_mut() {
+        first.append(later);
+    }
     first.push(table.set(
         receiver,
         &field(arrival.site, arrival.partition),

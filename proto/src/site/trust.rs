@@ -156,9 +156,10 @@ impl Options {
                 .sites
                 .table()
                 .is_some_and(|table| table.get(record.home).is_some())
-            && match self.has_role(address) {
-                true => was_here && is_here && record.state != HomeState::Removed,
-                false => was_here || is_here,
+            && if self.has_role(address) {
+                was_here && is_here && record.state != HomeState::Removed
+            } else {
+                was_here || is_here
             }
     }
 

@@ -153,9 +153,10 @@ impl Stream {
         self.pings += 1;
         let id = format!("idle-{}", self.pings);
         let mut ping = Stanza::iq(IqType::Get, &id, Some(&el("ping", ns::PING)));
-        (ping.to, ping.from) = match self.is_client() {
-            true => (Some(jid.clone().into()), Some(jid.to_domain().into())),
-            false => (Some(jid.to_domain().into()), own_domain(step)),
+        (ping.to, ping.from) = if self.is_client() {
+            (Some(jid.clone().into()), Some(jid.to_domain().into()))
+        } else {
+            (Some(jid.to_domain().into()), own_domain(step))
         };
         step.stanza(&ping);
         (self.is_pinged, self.awaits_keepalive) = (true, true);

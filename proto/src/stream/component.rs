@@ -165,9 +165,10 @@ impl Stream {
         env: &Env<'_>,
     ) -> Result<State, StreamError> {
         Framing::Document.stanza(stanza, &mut self.pending);
-        match self.pending.len() > env.options.limits.stanza_bytes_max {
-            true => Err(StreamCondition::NotAuthorized.into()),
-            false => Ok(State::AwaitingHandshake(domain)),
+        if self.pending.len() > env.options.limits.stanza_bytes_max {
+            Err(StreamCondition::NotAuthorized.into())
+        } else {
+            Ok(State::AwaitingHandshake(domain))
         }
     }
 }

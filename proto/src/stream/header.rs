@@ -184,9 +184,9 @@ pub fn offered_hashes(found: Option<&Credentials>) -> Vec<Hash> {
 pub(super) fn write_features(features: &[Element], step: &mut StreamStep<'_>) {
     step.write(|framing, bytes| {
         framing.stream_element("features", bytes, |bytes| {
-            features
-                .iter()
-                .for_each(|feature| writer::element(feature, ns::CLIENT, bytes));
+            for feature in features.iter() {
+                writer::element(feature, ns::CLIENT, bytes);
+            }
         });
     });
 }

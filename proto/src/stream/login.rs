@@ -330,9 +330,10 @@ impl Stream {
             .and_then(|name| env.options.domain(name));
         let domain = domain.as_deref().ok_or(Failure::TemporaryAuthFailure)?;
         let name = element.attr("mechanism").unwrap_or_default();
-        let mechanism = match element.has_child("fast", ns::FAST) {
-            true => self.choose_for_token(name, domain, env)?,
-            false => self.choose_mechanism(name, domain, env)?,
+        let mechanism = if element.has_child("fast", ns::FAST) {
+            self.choose_for_token(name, domain, env)?
+        } else {
+            self.choose_mechanism(name, domain, env)?
         };
         let initial = initial(element)?;
         let is_bound =
@@ -559,9 +560,10 @@ impl Stream {
 
     /// Returns the state for the next attempt, unless too many have failed.
     pub(super) fn count_failure(&mut self, is_free: bool) -> Result<State, StreamError> {
-        match is_free && self.free_failures < FREE_FAILURES_MAX {
-            true => self.free_failures += 1,
-            false => self.failures += 1,
+        if is_free && self.free_failures < FREE_FAILURES_MAX {
+            self.free_failures += 1
+        } else {
+            self.failures += 1
         }
         if self.failures >= FAILURES_MAX {
             return Err(StreamError::with_text(

@@ -443,10 +443,9 @@ impl Stream {
     pub(super) fn enable_acks(&mut self) {
         if let Some(counters) = &mut self.sm_counters {
             (counters.is_unacknowledged, counters.base) = (false, counters.written);
-            counters
-                .egress
-                .iter_mut()
-                .for_each(|egress| egress.skipped.clear());
+            for egress in counters.egress.iter_mut() {
+                egress.skipped.clear();
+            }
         }
         self.start_counting();
     }

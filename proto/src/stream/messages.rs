@@ -74,20 +74,19 @@ impl Stream {
                 return Err(bad_format("a WebSocket message must begin with <"));
             }
             if messages.is_complete {
-                match text.iter().all(u8::is_ascii_whitespace) {
-                    true => break,
-                    false => {
-                        return Err(bad_format("a WebSocket message must hold one element only"));
-                    }
+                if text.iter().all(u8::is_ascii_whitespace) {
+                    break;
+                } else {
+                    return Err(bad_format("a WebSocket message must hold one element only"));
                 }
             }
             let is_complete = self.advance(&mut text, step);
             if matches!(self.state, State::PeerDone(_) | State::Closed) {
                 return Ok(());
             }
-            self.messages
-                .iter_mut()
-                .for_each(|messages| messages.is_complete = is_complete);
+            for messages in self.messages.iter_mut() {
+                messages.is_complete = is_complete;
+            }
         }
         if let (Some(messages), true) = (&mut self.messages, is_last) {
             messages.has_begun = false;

@@ -130,9 +130,10 @@ impl Stream {
                 reason,
             });
         }
-        match stanza.is_answer() && (self.is_client() || stanza.to.is_some()) {
-            true => self.handle_stanza(jid, failed_answer(&stanza, &error), step),
-            false => self.refuse_stanza(jid, stanza, error, step),
+        if stanza.is_answer() && (self.is_client() || stanza.to.is_some()) {
+            self.handle_stanza(jid, failed_answer(&stanza, &error), step)
+        } else {
+            self.refuse_stanza(jid, stanza, error, step)
         }
     }
 }

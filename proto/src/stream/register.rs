@@ -176,9 +176,10 @@ fn check_not_reserved(
     env: &Env<'_>,
 ) -> Result<(BareJid, String), StanzaError> {
     let request = (env.options.canonical(request.0), request.1);
-    match env.options.is_reserved(&request.0) {
-        true => Err(Condition::Conflict.text("This user name is taken.")),
-        false => Ok(request),
+    if env.options.is_reserved(&request.0) {
+        Err(Condition::Conflict.text("This user name is taken."))
+    } else {
+        Ok(request)
     }
 }
 

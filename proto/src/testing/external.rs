@@ -109,9 +109,9 @@ impl World {
             let counted = counted(&input);
             machine.handle(input, step);
             // Effects are performed at once here, so the stanza counts as handled.
-            counted
-                .into_iter()
-                .for_each(|(sid, number)| machine.count(sid, number, step));
+            if let Some((sid, number)) = counted {
+                machine.count(sid, number, step);
+            }
         });
         for effect in out.effects {
             match effect {

@@ -32,7 +32,9 @@ impl World {
     pub(super) fn route_to_account(&mut self, account: BareJid, stanza: Stanza) {
         match Unloaded::decide(&stanza, &self.options) {
             Unloaded::Skip(answer) if !self.sessions.contains_key(&account) => {
-                answer.into_iter().for_each(|answer| self.route(answer));
+                if let Some(answer) = answer {
+                    self.route(answer);
+                }
             }
             _ => self
                 .events

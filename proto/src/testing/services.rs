@@ -55,8 +55,9 @@ impl World {
                 }
                 Effect::Persist(writes, then) => {
                     self.store.persist(&writes);
-                    then.into_iter()
-                        .for_each(|then| self.answer(event(table, address, then, ())));
+                    if let Some(then) = then {
+                        self.answer(event(table, address, then, ()));
+                    }
                 }
                 Effect::Ask(ask, then) => {
                     let answer = self.ask(*ask);

@@ -16,9 +16,9 @@ impl World {
                 self.session_step(address.clone(), |machine, step| {
                     machine.handle(input, step);
                     // Effects are performed at once here, so the stanza counts as handled.
-                    counted
-                        .into_iter()
-                        .for_each(|(sid, number)| machine.mark_handled(sid, number, step));
+                    if let Some((sid, number)) = counted {
+                        machine.mark_handled(sid, number, step);
+                    }
                 });
             }
             Event::Service(step) => step(self),
@@ -144,8 +144,9 @@ impl World {
                 }
                 Effect::Persist(writes, then) => {
                     self.store.persist(&writes);
-                    then.into_iter()
-                        .for_each(|then| self.answer(Event::RoomPersisted(address.clone(), then)));
+                    if let Some(then) = then {
+                        self.answer(Event::RoomPersisted(address.clone(), then));
+                    }
                 }
                 Effect::Route(stanza) => self.route(stanza),
                 Effect::Fanout { stanza, to } => self.fanout(&stanza, to),

@@ -213,7 +213,9 @@ impl MemoryStore {
     /// Performs writes that are repeated until they succeed.
     pub fn persist(&mut self, writes: &[Write]) {
         self.batches += 1;
-        writes.iter().for_each(|write| self.write_one(write));
+        for write in writes.iter() {
+            self.write_one(write);
+        }
     }
 
     fn check_available(&self) -> Result<(), StoreError> {

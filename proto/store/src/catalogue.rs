@@ -72,8 +72,9 @@ pub fn has_flag(name: &str, flag: Flag) -> bool {
 static TABLES: LazyLock<Vec<&Table>> = LazyLock::new(|| {
     let mut all: Vec<_> = inventory::iter::<Entry>().map(|entry| entry.0).collect();
     all.sort_by_key(|table| table.name);
-    all.windows(2)
-        .for_each(|pair| assert_ne!(pair[0].name, pair[1].name, "two tables have one name"));
+    for pair in all.windows(2) {
+        assert_ne!(pair[0].name, pair[1].name, "two tables have one name");
+    }
     all
 });
 

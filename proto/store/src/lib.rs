@@ -227,9 +227,10 @@ impl FieldRange {
         }
         let names = map.range::<str, _>((start, Bound::Excluded(end.as_str())));
         let names = names.map(|(name, _)| (name.clone(), vec![]));
-        Reply::Map(match is_backwards {
-            true => names.rev().take(self.limit).collect(),
-            false => names.take(self.limit).collect(),
+        Reply::Map(if is_backwards {
+            names.rev().take(self.limit).collect()
+        } else {
+            names.take(self.limit).collect()
         })
     }
 }

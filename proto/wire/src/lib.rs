@@ -100,9 +100,10 @@ impl<const N: u8> Since<N> {
         value: &T,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        match serializer.is_human_readable() || version() >= N {
-            true => value.serialize(serializer),
-            false => serializer.serialize_unit(),
+        if serializer.is_human_readable() || version() >= N {
+            value.serialize(serializer)
+        } else {
+            serializer.serialize_unit()
         }
     }
 
@@ -115,9 +116,10 @@ impl<const N: u8> Since<N> {
         T: Deserialize<'de> + Default,
         D: Deserializer<'de>,
     {
-        match deserializer.is_human_readable() || version() >= N {
-            true => T::deserialize(deserializer),
-            false => Ok(T::default()),
+        if deserializer.is_human_readable() || version() >= N {
+            T::deserialize(deserializer)
+        } else {
+            Ok(T::default())
         }
     }
 }
@@ -134,9 +136,10 @@ impl<const N: u8> VariantSince<N> {
         value: &T,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        match version() >= N {
-            true => value.serialize(serializer),
-            false => Err(S::Error::custom("the reader is older than this variant")),
+        if version() >= N {
+            value.serialize(serializer)
+        } else {
+            Err(S::Error::custom("the reader is older than this variant"))
         }
     }
 

@@ -281,11 +281,12 @@ impl Cost {
     /// Checks a stanza of this size from another site. A result can list many items, each with
     /// its own allowance.
     pub(super) fn check_for_site(&self, bytes: usize, is_result: bool) -> Result<(), StreamError> {
-        match self.tree > SITE_TREE_BYTES_MAX || !is_result && self.exceeds_stored(bytes) {
-            true => Err(limit_exceeded(
+        if self.tree > SITE_TREE_BYTES_MAX || !is_result && self.exceeds_stored(bytes) {
+            Err(limit_exceeded(
                 "too many elements, attributes or namespaces",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

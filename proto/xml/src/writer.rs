@@ -33,7 +33,9 @@ pub fn list(
     out: &mut Vec<u8>,
 ) {
     enclosing(parent, inherited, out, |ns, out| {
-        children.for_each(|child| element(&child, ns, out))
+        for child in children {
+            element(&child, ns, out);
+        }
     });
 }
 

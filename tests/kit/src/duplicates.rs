@@ -335,7 +335,9 @@ mod tests {
         ] {
             let mut probe =
                 DuplicateProbe::new("a".into(), "a@b/c".into(), "d@b".into(), "e@f".into());
-            (0..340).for_each(|_| drop(probe.compose()));
+            for _ in 0..340 {
+                drop(probe.compose());
+            }
             probe.compose_last();
             probe.open.retain(|open, _| open == "[a-7]" || open == id);
 

@@ -194,11 +194,12 @@ impl Model for Views {
     type Action = Event;
 
     fn init_states(&self) -> Vec<World> {
-        match self.has_drift {
-            true => (0..self.nodes)
+        if self.has_drift {
+            (0..self.nodes)
                 .map(|slow| World::new(*self, Some(slow)))
-                .collect(),
-            false => vec![World::new(*self, None)],
+                .collect()
+        } else {
+            vec![World::new(*self, None)]
         }
     }
 

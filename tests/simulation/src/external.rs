@@ -268,9 +268,10 @@ impl Sender {
     async fn talk(&mut self, node: HostId) -> Result<std::convert::Infallible, DisconnectReason> {
         let network = &self.scene.network;
         let is_managed = self.user == SERVER && self.peers.is_managed(&mut self.rng);
-        let mut connection = match is_managed {
-            true => connect(network, self.user, node).await?,
-            false => log_in(network, self.user, node).await?,
+        let mut connection = if is_managed {
+            connect(network, self.user, node).await?
+        } else {
+            log_in(network, self.user, node).await?
         };
         self.repeats = is_managed || self.peers.promise != Promise::Settled;
         let session = self.peers.next_session();
@@ -365,7 +366,9 @@ impl Sender {
         }
         let is_promised = self.user == SERVER || self.peers.promise != Promise::Acknowledged;
         let confirmed = self.unconfirmed.drain(..count).filter(|_| is_promised);
-        confirmed.for_each(|message| self.oracle.acknowledged(&message, session));
+        for message in confirmed {
+            self.oracle.acknowledged(&message, session);
+        }
         count
     }
 

@@ -357,9 +357,13 @@ impl ScheduledFault {
                 }
             }
             Fault::KillAll => {
-                all.iter().for_each(|place| nodes.kill(*place, false));
+                for place in all.iter() {
+                    nodes.kill(*place, false);
+                }
                 sleep(self.lasts).await;
-                all.iter().for_each(|place| start(nodes, *place));
+                for place in all.iter() {
+                    start(nodes, *place);
+                }
             }
             Fault::StoreAway => for_a_time(self.lasts, |is_on| store.set_unavailable(is_on)).await,
             Fault::DiskFull => {
@@ -439,8 +443,9 @@ async fn stop_all(nodes: &Nodes, interval: Duration, lasts: Duration, mut rng: R
 
 async fn cut(network: &Network, ways: &[(HostId, HostId)], lasts: Duration) {
     for_a_time(lasts, |is_on| {
-        ways.iter()
-            .for_each(|(from, to)| network.cut(*from, *to, is_on))
+        for (from, to) in ways.iter() {
+            network.cut(*from, *to, is_on);
+        }
     })
     .await;
 }

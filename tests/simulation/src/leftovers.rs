@@ -56,10 +56,9 @@ pub(crate) async fn check(scene: &FaultTargets, oracle: &Oracle) {
             &format!("entities and replicas: {:?}", count(scene)),
         );
     }
-    unpaired_events(scene)
-        .await
-        .iter()
-        .for_each(|what| oracle.fault(Invariant::SessionsEnd, what));
+    for what in unpaired_events(scene).await.iter() {
+        oracle.fault(Invariant::SessionsEnd, what);
+    }
 }
 
 /// The events that break the alternation of beginnings and ends, and the stored

@@ -248,13 +248,16 @@ impl Network {
 
     /// Interrupts or restores one direction.
     pub fn cut(&self, from: HostId, to: HostId, is_cut: bool) {
-        let changed = match is_cut {
-            true => self.0.state.lock().cut.insert((from, to)),
-            false => self.0.state.lock().cut.remove(&(from, to)),
+        let changed = if is_cut {
+            self.0.state.lock().cut.insert((from, to))
+        } else {
+            self.0.state.lock().cut.remove(&(from, to))
         };
         if changed && !is_cut {
             self.0.changed.notify_waiters();
-            self.wires().iter().for_each(|wire| wire.wake());
+            for wire in self.wires().iter() {
+                wire.wake();
+            }
         }
     }
 
@@ -289,17 +292,19 @@ impl Network {
 
     /// Delays one direction.
     pub fn slow(&self, from: HostId, to: HostId, by: Duration) {
-        match by.is_zero() {
-            true => self.0.state.lock().slow.remove(&(from, to)),
-            false => self.0.state.lock().slow.insert((from, to), by),
+        if by.is_zero() {
+            self.0.state.lock().slow.remove(&(from, to))
+        } else {
+            self.0.state.lock().slow.insert((from, to), by)
         };
     }
 
     /// Removes all faults.
     pub fn heal(&self) {
         let cut: Vec<_> = self.0.state.lock().cut.iter().copied().collect();
-        cut.into_iter()
-            .for_each(|(from, to)| self.cut(from, to, false));
+        for (from, to) in cut {
+            self.cut(from, to, false);
+        }
         self.0.state.lock().slow.clear();
     }
 

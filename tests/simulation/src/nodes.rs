@@ -456,10 +456,9 @@ impl NodesState {
 
     fn gone(&self, place: HostId, silently: bool) {
         self.network.gone(place, silently);
-        self.setting
-            .uplink
-            .iter()
-            .for_each(|uplink| uplink.gone(place, silently));
+        for uplink in self.setting.uplink.iter() {
+            uplink.gone(place, silently);
+        }
     }
 }
 

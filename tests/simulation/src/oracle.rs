@@ -423,9 +423,9 @@ impl Oracle {
                 ));
             }
         }
-        found
-            .iter()
-            .for_each(|(invariant, what)| self.fault(*invariant, what));
+        for (invariant, what) in found.iter() {
+            self.fault(*invariant, what);
+        }
     }
 }
 

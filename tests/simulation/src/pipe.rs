@@ -107,7 +107,9 @@ impl PipeState {
 
     /// Wakes both ends.
     pub fn wake(&self) {
-        self.lanes.iter().for_each(|lane| lane.lock().wake());
+        for lane in self.lanes.iter() {
+            lane.lock().wake();
+        }
     }
 
     /// Resets the connection. Data in transit is lost.
@@ -299,9 +301,9 @@ impl AsyncWrite for End {
             first.get_or_insert(at);
         }
         lane.bytes += bytes.len();
-        lane.recording
-            .iter()
-            .for_each(|recording| recording.lock().extend_from_slice(bytes));
+        for recording in lane.recording.iter() {
+            recording.lock().extend_from_slice(bytes);
+        }
         lane.flying.push_back((at, Bytes::copy_from_slice(bytes)));
         lane.reader.take().into_iter().for_each(Waker::wake);
         Poll::Ready(Ok(bytes.len()))

@@ -153,14 +153,12 @@ impl Platform {
             sleep(Duration::from_millis(200)).await;
         }
         for probe in self.probes.iter().map(|probe| probe.borrow()) {
-            probe
-                .wall_violations()
-                .iter()
-                .for_each(|what| oracle.fault(Invariant::WallHolds, what));
-            probe
-                .unread_violations()
-                .iter()
-                .for_each(|what| oracle.fault(Invariant::UnreadCounts, what));
+            for what in probe.wall_violations().iter() {
+                oracle.fault(Invariant::WallHolds, what);
+            }
+            for what in probe.unread_violations().iter() {
+                oracle.fault(Invariant::UnreadCounts, what);
+            }
         }
         let mut records = match &self.tasks {
             Some(tasks) => sent_records(&**tasks, stores).await,
@@ -258,7 +256,9 @@ fn check_chains(records: Vec<Value>, stores: &[Store], oracle: &Oracle) {
     let mut verifier = Verifier::default();
     let addresses =
         BTreeSet::from_iter(records.iter().map(|record| record["address"].to_string())).len();
-    records.into_iter().for_each(|record| verifier.add(record));
+    for record in records {
+        verifier.add(record);
+    }
     for store in stores {
         store.scan(|record| {
             if record.collection == JOURNAL_HEADS.name {

@@ -246,10 +246,9 @@ pub(crate) fn simulate<F: Future + 'static>(
         if script.ends_empty {
             nodes.configure(leftovers::configure);
         }
-        script
-            .tasks
-            .iter()
-            .for_each(|tasks| nodes.set_tasks(tasks.clone()));
+        for tasks in script.tasks.iter() {
+            nodes.set_tasks(tasks.clone());
+        }
         clusters.borrow_mut().push(nodes.clone());
         direct(
             FaultTargets {
@@ -305,7 +304,9 @@ pub(crate) fn run<F: Future + 'static>(
         let directed = outside.spawn_local(direct(clusters.clone(), network, history, rng));
         let mut directed = pin!(directed);
         let outcome = poll_fn(|cx| {
-            clusters.borrow().iter().for_each(|nodes| nodes.poll(cx));
+            for nodes in clusters.borrow().iter() {
+                nodes.poll(cx);
+            }
             let _: Poll<()> = Pin::new(&mut outside).poll(cx);
             directed.as_mut().poll(cx)
         });
@@ -313,7 +314,9 @@ pub(crate) fn run<F: Future + 'static>(
         // panic can deadlock.
         let outcome = outcome.await;
         for nodes in clusters.take() {
-            (0..nodes.count()).for_each(|place| nodes.kill(place, true));
+            for place in 0..nodes.count() {
+                nodes.kill(place, true);
+            }
         }
         drop(outside);
         drop(inside);
@@ -472,7 +475,9 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     }
     if script.external {
         let awake = roles.iter_mut().filter(|role| !role.peers.is_empty());
-        awake.for_each(|role| role.peers.extend([COMPONENT, SERVER]));
+        for role in awake {
+            role.peers.extend([COMPONENT, SERVER]);
+        }
         external::start(
             &scene,
             &oracle,
@@ -677,9 +682,9 @@ pub(crate) async fn look_under_way(scene: &FaultTargets, oracle: &Oracle) {
         sleep(Duration::from_millis(130)).await;
         found.retain(|(place, _)| busy(*place).is_some());
     }
-    found
-        .iter()
-        .for_each(|(_, what)| oracle.fault(Invariant::NothingUnderWay, what));
+    for (_, what) in found.iter() {
+        oracle.fault(Invariant::NothingUnderWay, what);
+    }
 }
 
 /// Checks that all nodes are ready in one view. Returns its epoch.

@@ -110,9 +110,10 @@ impl Store {
 
     /// Stops or restores the answers to one node.
     pub fn cut(&self, from: HostId, cut: bool) {
-        match cut {
-            true => self.0.cut.lock().insert(from),
-            false => self.0.cut.lock().remove(&from),
+        if cut {
+            self.0.cut.lock().insert(from)
+        } else {
+            self.0.cut.lock().remove(&from)
         };
     }
 

@@ -165,9 +165,12 @@ fn rehearse(scene: fn(&mut Stage)) -> Vec<Traffic> {
         all.borrow_mut().push(Traffic::default());
         Box::new(ObservedPipe(
             inner.dial(),
-            move |is_write: bool, text: &str| match is_write {
-                true => all.borrow_mut()[number].writes.push(text.to_owned()),
-                false => all.borrow_mut()[number].received.push_str(text),
+            move |is_write: bool, text: &str| {
+                if is_write {
+                    all.borrow_mut()[number].writes.push(text.to_owned())
+                } else {
+                    all.borrow_mut()[number].received.push_str(text)
+                }
             },
         ))
     };

@@ -56,7 +56,9 @@ impl StageBackend for SitesBackend {
     }
 
     fn group(&mut self, group: &SharedGroup) {
-        self.sites.iter_mut().for_each(|site| site.group(group));
+        for site in self.sites.iter_mut() {
+            site.group(group);
+        }
     }
 
     fn wait_until_quiet(&mut self) {

@@ -148,12 +148,11 @@ impl Machines {
 
     fn register(&mut self, number: usize, newcomer: &Registrant) {
         let account = newcomer.account.as_str();
-        let made = match self.world.store.has(CREDENTIALS.name, account) {
-            true => Err(Condition::Conflict.into()),
-            false => {
-                put_account(&mut self.world, account, &newcomer.password);
-                Ok(())
-            }
+        let made = if self.world.store.has(CREDENTIALS.name, account) {
+            Err(Condition::Conflict.into())
+        } else {
+            put_account(&mut self.world, account, &newcomer.password);
+            Ok(())
         };
         self.feed(number, Input::Registered(made));
     }

@@ -117,17 +117,18 @@ impl SharedGroup {
 
     /// Only the primary site changes groups. Another site copies them.
     async fn apply(&self, system: &System) {
-        match system
+        if system
             .options()
             .sites
             .table()
             .is_some_and(|table| table.me != SiteId::PRIMARY)
         {
-            true => assert!(
+            assert!(
                 system.site().copy.copy_shared().await,
                 "the other site has the group"
-            ),
-            false => self.store(&system.accounts()).await,
+            )
+        } else {
+            self.store(&system.accounts()).await
         }
     }
 }

@@ -72,7 +72,9 @@ impl Nodes {
     /// They do not start.
     pub fn start(count: usize, settings: &str) -> Self {
         let nodes = Self::prepare(count, settings);
-        (0..count).for_each(|number| nodes.run(number));
+        for number in 0..count {
+            nodes.run(number);
+        }
         nodes.wait_for(count);
         nodes
     }
@@ -300,9 +302,10 @@ impl Nodes {
         let request = headers.iter().fold(request, |request, (name, value)| {
             request.header(*name, *value)
         });
-        let answer = match body.is_null() {
-            true => agent.run(request.body(()).expect("a request")),
-            false => agent.run(request.body(body.to_string()).expect("a request")),
+        let answer = if body.is_null() {
+            agent.run(request.body(()).expect("a request"))
+        } else {
+            agent.run(request.body(body.to_string()).expect("a request"))
         };
         let mut answer = answer.expect("the admin API answers");
         (

@@ -80,7 +80,9 @@ impl SimulatedNodes {
     }
 
     fn prepared(self, count: usize) -> Self {
-        (0..count).for_each(|number| self.start_tasks(number));
+        for number in 0..count {
+            self.start_tasks(number);
+        }
         self.wait_for(count);
         self
     }

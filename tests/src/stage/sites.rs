@@ -49,10 +49,9 @@ impl Nodes {
             let (status, answer) = sites.join(site, &sites.token(site));
             assert_eq!(status, 200, "{answer}");
         }
-        sites
-            .links
-            .keys()
-            .for_each(|&(from, to)| drop(sites.wait_for_link(from, to, "up")));
+        for &(from, to) in sites.links.keys() {
+            drop(sites.wait_for_link(from, to, "up"));
+        }
         sites
     }
 }
@@ -74,13 +73,17 @@ impl SiteNodes {
             }
             let mut nodes = Nodes::prepare(*count, settings);
             nodes.site_addresses = Some(addresses);
-            (0..*count).for_each(|number| nodes.run(number));
+            for number in 0..*count {
+                nodes.run(number);
+            }
             sites.push(Arc::new(nodes));
         }
-        sites.iter().for_each(|nodes| nodes.wait_for(nodes.most()));
-        links
-            .iter()
-            .for_each(|((_, to), link)| link.lock().target = Arc::downgrade(&sites[*to]));
+        for nodes in sites.iter() {
+            nodes.wait_for(nodes.most());
+        }
+        for ((_, to), link) in links.iter() {
+            link.lock().target = Arc::downgrade(&sites[*to]);
+        }
         Self { sites, links }
     }
 
@@ -177,9 +180,9 @@ impl Drop for SiteNodes {
             link.lock().cut();
             drop(link);
             // A proxy ends with its next connection.
-            addresses
-                .into_iter()
-                .for_each(|address| drop(TcpStream::connect(address)));
+            for address in addresses {
+                drop(TcpStream::connect(address));
+            }
         }
     }
 }
@@ -187,10 +190,9 @@ impl Drop for SiteNodes {
 impl ProxiedLink {
     fn cut(&mut self) {
         self.is_cut = true;
-        self.sockets
-            .drain(..)
-            .filter_map(|it| it.upgrade())
-            .for_each(|socket| drop(socket.shutdown(Shutdown::Both)));
+        for socket in self.sockets.drain(..).filter_map(|it| it.upgrade()) {
+            drop(socket.shutdown(Shutdown::Both));
+        }
     }
 }
 

@@ -380,9 +380,9 @@ impl Testbed {
                 })
                 .collect()
         });
-        numbers
-            .iter()
-            .for_each(|number| self.network.process(*number, None));
+        for number in numbers.iter() {
+            self.network.process(*number, None);
+        }
         stopped
     }
 
@@ -454,10 +454,12 @@ impl Testbed {
     /// Something does not start.
     pub fn heal(&mut self) -> anyhow::Result<()> {
         self.network.heal();
-        self.wan.iter().for_each(|wan| wan.set_cuts(&[]));
-        self.balancer
-            .iter()
-            .for_each(|balancer| balancer.hold(false));
+        for wan in self.wan.iter() {
+            wan.set_cuts(&[]);
+        }
+        for balancer in self.balancer.iter() {
+            balancer.hold(false);
+        }
         if let Some(server) = &mut self.server {
             server.heal()?;
         }

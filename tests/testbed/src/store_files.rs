@@ -27,9 +27,9 @@ impl Testbed {
             .collect();
         paths.extend(self.server.as_ref().map(|server| server.data()));
         let mut missing = texts.to_vec();
-        paths
-            .iter()
-            .for_each(|path| remove_found(path, &mut missing));
+        for path in paths.iter() {
+            remove_found(path, &mut missing);
+        }
         texts
             .iter()
             .filter(|text| !missing.contains(text))

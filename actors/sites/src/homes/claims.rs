@@ -123,9 +123,10 @@ impl Homes {
         address: &BareJid,
         is_room: bool,
     ) -> Outcome {
-        match !is_room && self.providers.exists(address).await?.is_none() {
-            true => self.claim_account(address).await,
-            false => self.become_home(address, is_room).await,
+        if !is_room && self.providers.exists(address).await?.is_none() {
+            self.claim_account(address).await
+        } else {
+            self.become_home(address, is_room).await
         }
     }
 
@@ -209,11 +210,12 @@ impl Homes {
     /// Fails if this site still has the data of an address that has moved, and was
     /// removed at its new home.
     fn check_cleaned(&self, address: &BareJid, found: &StoredHome) -> Result<(), HomeError> {
-        match found.decision.moving.is_some() && self.record_in_use(address).is_none() {
-            true => Err(HomeError::busy(
+        if found.decision.moving.is_some() && self.record_in_use(address).is_none() {
+            Err(HomeError::busy(
                 "This site has not finished a move of this name.",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -235,9 +237,10 @@ impl Homes {
         if known.is_some_and(|known| known.is_in_use(&table)) {
             return Ok(known);
         }
-        let registrar = match sabotage::is_on(sabotage::SITE_GRANTS_TWICE) {
-            true => table.me,
-            false => table.registrar(localpart(address)),
+        let registrar = if sabotage::is_on(sabotage::SITE_GRANTS_TWICE) {
+            table.me
+        } else {
+            table.registrar(localpart(address))
         };
         let claim = Claim {
             address: address.clone(),
@@ -408,9 +411,10 @@ impl Homes {
 /// The error for a claim that its registrar has not decided.
 fn unanswered(table: &SiteTable, registrar: SiteId, creates: bool, error: SiteError) -> HomeError {
     let prefix = table.get(table.me).map_or("", |site| &site.prefix);
-    let advice = match creates && !prefix.is_empty() {
-        true => format!(" A name that begins with \"{prefix}\" can be created at this site."),
-        false => String::new(),
+    let advice = if creates && !prefix.is_empty() {
+        format!(" A name that begins with \"{prefix}\" can be created at this site.")
+    } else {
+        String::new()
     };
     match error {
         SiteError::Unreachable(_) => HomeError::Unreachable(format!(

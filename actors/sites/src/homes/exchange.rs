@@ -48,9 +48,10 @@ impl Request for ReadDigests {
 
     async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<Vec<u64>, String> {
         let registry = homes.options.sites.homes();
-        match homes.is_loaded.load(Ordering::Acquire) && !registry.is_adopting() {
-            true => Ok(registry.digests()),
-            false => Err("The site is still preparing its home registry.".into()),
+        if homes.is_loaded.load(Ordering::Acquire) && !registry.is_adopting() {
+            Ok(registry.digests())
+        } else {
+            Err("The site is still preparing its home registry.".into())
         }
     }
 }
@@ -96,10 +97,9 @@ pub(super) fn start(homes: Arc<Homes>) {
         .follow(TASK, RETRY, &node.exchange_due, async move |_| {
             if Instant::now() >= next_round {
                 next_round = Instant::now() + INTERVAL;
-                homes
-                    .other_sites()
-                    .into_iter()
-                    .for_each(|site| homes.mark_outdated(site));
+                for site in homes.other_sites() {
+                    homes.mark_outdated(site);
+                }
             }
             let failure = homes.exchange_records(&mut merged).await?;
             Ok(failure.map_or(Next::Interval, |failure| Next::Retry(RETRY, failure)))

@@ -172,7 +172,9 @@ impl Homes {
         let read_bucket = async |bucket| {
             let mut pages = stored::pages(bucket, RECORDS_PER_PAGE);
             while let Some(entries) = pages.next_names(&*self.storage).await? {
-                entries.iter().for_each(|entry| self.learn_record(entry));
+                for entry in entries.iter() {
+                    self.learn_record(entry);
+                }
             }
             Ok::<_, StoreError>(())
         };

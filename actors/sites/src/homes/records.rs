@@ -223,10 +223,9 @@ impl Homes {
         address: &BareJid,
         found: StoredHome,
     ) -> Result<StoredHome, HomeError> {
-        found
-            .listed
-            .iter()
-            .for_each(|entry| self.learn_record(entry));
+        for entry in found.listed.iter() {
+            self.learn_record(entry);
+        }
         if let Some(record) = found.unpublished() {
             let entry = HomeEntry {
                 address: address.clone(),
@@ -462,18 +461,15 @@ impl Homes {
 
     pub(super) fn apply_home_changes(self: &Arc<Self>, changes: &HomeChanges) {
         let registry = self.options.sites.homes();
-        changes
-            .kept
-            .iter()
-            .for_each(|entry| self.learn_record(entry));
-        changes
-            .forgotten
-            .iter()
-            .for_each(|entry| registry.forget(entry));
-        changes
-            .progress
-            .into_iter()
-            .for_each(|progress| self.set_progress(progress));
+        for entry in changes.kept.iter() {
+            self.learn_record(entry);
+        }
+        for entry in changes.forgotten.iter() {
+            registry.forget(entry);
+        }
+        if let Some(progress) = changes.progress {
+            self.set_progress(progress);
+        }
     }
 
     /// Sends a request to all nodes of this site, and fails unless each has carried it out.
@@ -482,11 +478,12 @@ impl Homes {
         request: &NodeRequest,
     ) -> Result<(), HomeError> {
         let answers = self.requests.ask_all(request).await;
-        match answers.into_iter().all(|answer| answer == Ok(true)) {
-            true => Ok(()),
-            false => Err(HomeError::busy(
+        if answers.into_iter().all(|answer| answer == Ok(true)) {
+            Ok(())
+        } else {
+            Err(HomeError::busy(
                 "A node has not answered, or its log for another site has a backlog.",
-            )),
+            ))
         }
     }
 

@@ -188,9 +188,10 @@ impl Homes {
         is_room: bool,
     ) -> Result<Usage, HomeError> {
         // The command stores the address, and then removes the mark. So the mark is read first.
-        match self.is_in_maintenance(address).await? {
-            true => Ok(Usage::Temporary),
-            false => self.usage_of(address, is_room).await,
+        if self.is_in_maintenance(address).await? {
+            Ok(Usage::Temporary)
+        } else {
+            self.usage_of(address, is_room).await
         }
     }
 
@@ -199,9 +200,10 @@ impl Homes {
         address: &BareJid,
         is_room: bool,
     ) -> Result<Usage, HomeError> {
-        let is_stored = match is_room {
-            true => self.is_stored_room(address).await?,
-            false => self.providers.exists(address).await?.is_some(),
+        let is_stored = if is_room {
+            self.is_stored_room(address).await?
+        } else {
+            self.providers.exists(address).await?.is_some()
         };
         if is_stored {
             return Ok(Usage::Stored);
@@ -291,16 +293,15 @@ impl Homes {
             return Ok(());
         }
         self.release_unused(address, &found, removed).await?;
-        match self.read_home(address).await?.record() == Some(removed) {
-            true => {
-                self.confirm_record(&HomeEntry {
-                    address: address.clone(),
-                    is_room: false,
-                    record: removed,
-                })
-                .await
-            }
-            false => Ok(()),
+        if self.read_home(address).await?.record() == Some(removed) {
+            self.confirm_record(&HomeEntry {
+                address: address.clone(),
+                is_room: false,
+                record: removed,
+            })
+            .await
+        } else {
+            Ok(())
         }
     }
 

@@ -226,11 +226,9 @@ fn is_draining(local: &LocalSite) -> bool {
 /// Lets the idle inboxes of a draining node notice the drain.
 pub(crate) fn wake_if_draining(local: &LocalSite) {
     if is_draining(local) {
-        local
-            .inboxes
-            .lock()
-            .values()
-            .for_each(|inbox| inbox.routable.notify_one());
+        for inbox in local.inboxes.lock().values() {
+            inbox.routable.notify_one();
+        }
     }
 }
 
@@ -286,11 +284,12 @@ impl InboxTask {
     fn check_open(&self) -> io::Result<()> {
         let is_replaced = self.handle.is_closed.load(Ordering::Acquire)
             || self.incarnation != self.local.membership.me();
-        match is_replaced || !can_run_inbox(&self.local) {
-            true => Err(io::Error::other(
+        if is_replaced || !can_run_inbox(&self.local) {
+            Err(io::Error::other(
                 "a newer connection exists, an entry was lost, or this node cannot route",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

@@ -40,13 +40,14 @@ impl GuardedStream {
                 site.generation <= self.generation && site.certificate <= self.serial
             }) && table.stop_reason().is_none()
         });
-        match is_current
+        if is_current
             || muster_actors::sabotage::is_on(muster_actors::sabotage::SITE_ANY_GENERATION)
         {
-            true => Ok(Pin::new(&mut self.stream)),
-            false => Err(io::Error::other(
+            Ok(Pin::new(&mut self.stream))
+        } else {
+            Err(io::Error::other(
                 "one of the sites was recovered, was removed or has a new certificate",
-            )),
+            ))
         }
     }
 }

@@ -153,15 +153,14 @@ impl SiteLink {
             return;
         }
         self.is_down.send_replace(is_down);
-        match is_down {
-            true => {
-                tracing::warn!(
-                    site = self.name,
-                    reason = self.report().reason,
-                    "the link to a site is down"
-                )
-            }
-            false => tracing::info!(site = self.name, "the link to a site is up again"),
+        if is_down {
+            tracing::warn!(
+                site = self.name,
+                reason = self.report().reason,
+                "the link to a site is down"
+            )
+        } else {
+            tracing::info!(site = self.name, "the link to a site is up again")
         }
         if let Some(local) = links.local.upgrade() {
             local.repairs.repair_after_link_change(self.site, is_down);

@@ -132,11 +132,12 @@ impl SiteJoinRequest {
                 .peer_certificate()
                 .map(|it| it.digest(MessageDigest::sha256()))
                 .transpose()?;
-            match found.is_some_and(|found| *found == digest[..]) {
-                true => Ok(stream),
-                false => Err(io::Error::other(
+            if found.is_some_and(|found| *found == digest[..]) {
+                Ok(stream)
+            } else {
+                Err(io::Error::other(
                     "the certificate is not the one that the token names",
-                )),
+                ))
             }
         };
         let mut failures = Vec::new();

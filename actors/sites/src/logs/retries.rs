@@ -275,7 +275,7 @@ mod tests {
                     .unwrap();
                 String::from_utf8_lossy(&answer.inner).contains("resource-constraint")
             };
-            (0..ENTRIES_MAX).for_each(|_| _ = retries.push(entry("a".into()), DeliveryContext::default()));
+            for _ in 0..ENTRIES_MAX { _ = retries.push(entry("a".into()), DeliveryContext::default()); }
             assert_eq!(local.logs.until_appended(Completion::settle).await, Err(RequestError::Busy));
             assert!(is_refused_by_room().await);
             retries.pop(LOG).unwrap().settle();

@@ -428,9 +428,9 @@ impl OutboxTask {
             ));
         }
         // Only a damaged entry is longer. The inbox sets its beginning aside.
-        entries
-            .iter_mut()
-            .for_each(|(_, entry)| entry.truncate(CONTENT_BYTES_MAX + BATCH_BYTES));
+        for (_, entry) in entries.iter_mut() {
+            entry.truncate(CONTENT_BYTES_MAX + BATCH_BYTES);
+        }
         let mean = entries.iter().map(|(_, entry)| entry.len()).sum::<usize>() / entries.len();
         *page_entries =
             (BATCH_BYTES / mean.max(1)).clamp(1, PAGE_ENTRIES_MAX.min(*page_entries * 2));

@@ -138,9 +138,10 @@ impl Repairs {
             && self.handovers.arriving_count() == 0
             && table.epoch() == epoch;
 
-        match is_settled && !stores_sessions && !self.cluster.is_fenced() {
-            true => Ok(()),
-            false => Err("sessions are moving".into()),
+        if is_settled && !stores_sessions && !self.cluster.is_fenced() {
+            Ok(())
+        } else {
+            Err("sessions are moving".into())
         }
     }
 

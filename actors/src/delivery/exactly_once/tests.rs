@@ -30,8 +30,9 @@ fn stanza(xml: &str) -> Stanza {
 
 fn tracker(keys: &[IdempotencyKey]) -> DeliveryTracker {
     let mut tracker = DeliveryTracker::default();
-    keys.iter()
-        .for_each(|key| assert!(!tracker.record(*key, NOW)));
+    for key in keys.iter() {
+        assert!(!tracker.record(*key, NOW));
+    }
     tracker
 }
 
@@ -345,7 +346,9 @@ fn a_new_owner_skips_the_sessions_that_have_the_input() {
             SessionId(2),
             || false,
         )));
-        (0..deaths).for_each(|_| tracker.count_death());
+        for _ in 0..deaths {
+            tracker.count_death();
+        }
         assert_eq!(
             delivered_before(key, &tracker, (1..=3).map(SessionId), || now.into()),
             expected,
@@ -473,9 +476,9 @@ fn a_request_is_settled_when_the_replica_has_it_or_its_response() {
         (query(0), "response", false, Some(KEY)),
     ] {
         let mut effects = effects(names);
-        keyed_responses(1, &delivery, (is_open, 0), &effects)
-            .into_iter()
-            .for_each(|(at, it)| effects[at] = it);
+        for (at, it) in keyed_responses(1, &delivery, (is_open, 0), &effects) {
+            effects[at] = it;
+        }
         assert_eq!(
             step_key(&delivery, &effects, is_open),
             expected,
@@ -659,10 +662,9 @@ fn an_effect_is_numbered_among_those_for_its_receiver() {
         ] {
             let mut names = EffectNumbering::default();
             let earlier = (0..others).map(|it| it.to_string()).chain(["a".into()]);
-            earlier
-                .clone()
-                .chain(earlier)
-                .for_each(|it| _ = names.next(7, &delivery, Some(Sequence::to(&it))));
+            for it in earlier.clone().chain(earlier) {
+                _ = names.next(7, &delivery, Some(Sequence::to(&it)));
+            }
             assert_eq!(
                 names.next(7, &delivery, receiver.map(Sequence::to)),
                 KeySource::Effect { actor: 7, name },

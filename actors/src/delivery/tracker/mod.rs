@@ -749,9 +749,9 @@ impl DeliveryTracker {
             it.members != 0
         };
         self.sources.retain_mut(stays);
-        self.large
-            .iter_mut()
-            .for_each(|large| large.sources.retain(|_, it| stays(it)));
+        for large in self.large.iter_mut() {
+            large.sources.retain(|_, it| stays(it));
+        }
     }
 
     fn source(&self, name: u64) -> Option<&Source> {

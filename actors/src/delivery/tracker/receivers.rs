@@ -124,10 +124,13 @@ impl ReceiverLog {
 
     /// The fan-outs of this step are safe.
     pub(super) fn done(&mut self, number: u32) {
-        self.entries
+        for entry in self
+            .entries
             .iter_mut()
             .filter(|entry| entry.0 == Some(number))
-            .for_each(|entry| entry.0 = None);
+        {
+            entry.0 = None;
+        }
         while let Some((None, difference)) = self.entries.front() {
             let newest = self.newest.clone().filter(|_| self.entries.len() == 1);
             self.base = newest.unwrap_or_else(|| difference.apply(self.base.clone()));

@@ -463,7 +463,9 @@ fn a_hosted_domain_fills_only_its_share_of_the_queue_of_writes() {
             "other domains can still write"
         );
         let held = store.held.lock().take();
-        held.into_iter().flatten().for_each(|answer| answer(Ok(())));
+        for answer in held.into_iter().flatten() {
+            answer(Ok(()));
+        }
         written.await.unwrap();
         romeo.write_all(message).await.unwrap();
         assert!(

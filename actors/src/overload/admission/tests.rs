@@ -258,7 +258,9 @@ async fn many_admitted_logins_that_wait_for_their_hashes_are_load() {
     }
 
     // Guests can cause this wait.
-    logins.iter_mut().for_each(|turn| turn.begin_wait(None));
+    for turn in logins.iter_mut() {
+        turn.begin_wait(None);
+    }
     assert_eq!(queue.longest_wait(), Duration::ZERO);
 
     logins.iter_mut().for_each(LoginTurn::begin_wait_for_hash);

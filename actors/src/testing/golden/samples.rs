@@ -350,9 +350,9 @@ pub(super) fn session_changes() -> Vec<session::Change> {
 /// A session after all sample changes.
 pub(super) fn session() -> Session {
     let mut session = Session::new(bare(JULIET));
-    session_changes()
-        .into_iter()
-        .for_each(|change| session.apply(change));
+    for change in session_changes() {
+        session.apply(change);
+    }
     session
 }
 
@@ -425,9 +425,9 @@ pub(super) fn room_changes() -> Vec<room::Change> {
 /// A room after all sample changes.
 pub(super) fn room() -> Room {
     let mut room = Room::new(bare(ROOM));
-    room_changes()
-        .into_iter()
-        .for_each(|change| room.apply(change));
+    for change in room_changes() {
+        room.apply(change);
+    }
     room
 }
 

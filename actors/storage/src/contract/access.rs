@@ -25,8 +25,11 @@ pub(crate) async fn open_nodes(config: &Config) -> Vec<Arc<dyn Storage>> {
     for log in &logs {
         let logs = logs.clone();
         log.on_write(move |changes| {
-            logs.iter()
-                .for_each(|log| changes.iter().for_each(|change| log.insert(change.clone())));
+            for log in logs.iter() {
+                for change in changes.iter() {
+                    log.insert(change.clone());
+                }
+            }
         });
     }
     nodes

@@ -70,9 +70,10 @@ async fn read(store: &StoreUnderTest, log: &Key, terms: &str, mut page: Page) ->
             panic!("not a page")
         };
         assert!(entries.is_sorted_by(|a, b| a.0 < b.0) && entries.len() <= page.limit);
-        match page.newest {
-            true => page.before = entries.first().map(|(id, _)| *id),
-            false => page.after = entries.last().map(|(id, _)| *id),
+        if page.newest {
+            page.before = entries.first().map(|(id, _)| *id)
+        } else {
+            page.after = entries.last().map(|(id, _)| *id)
         }
         returned += entries.len();
         found.extend(

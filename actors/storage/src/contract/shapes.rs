@@ -432,9 +432,10 @@ async fn an_archive_gives_all_messages_of_one_conversation(store: &StoreUnderTes
                 panic!("not a page")
             };
             assert!(entries.is_sorted_by_key(|(id, _)| *id));
-            match newest {
-                true => page.before = entries.first().map(|(id, _)| *id),
-                false => page.after = entries.last().map(|(id, _)| *id),
+            if newest {
+                page.before = entries.first().map(|(id, _)| *id)
+            } else {
+                page.after = entries.last().map(|(id, _)| *id)
             }
             let is_last = entries.len() < page.limit;
             found.extend(

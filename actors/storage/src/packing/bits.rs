@@ -105,9 +105,9 @@ impl HuffmanCode {
             .rev()
             .filter(|(_, (_, bits))| *bits <= 8)
         {
-            (word..256)
-                .step_by(1 << bits)
-                .for_each(|start| shortcuts[start] = node as u16);
+            for start in (word..256).step_by(1 << bits) {
+                shortcuts[start] = node as u16;
+            }
         }
         words.truncate(symbols);
         Self {

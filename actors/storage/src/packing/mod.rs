@@ -295,9 +295,9 @@ pub(super) fn unpack(owner: &str, id: u64, packed: &[u8]) -> Option<Vec<u8>> {
             }
             UUID => {
                 HEX.read(32, &mut packed, &mut xml)?;
-                UUID_HYPHENS
-                    .iter()
-                    .for_each(|at| xml.insert(start + at, b'-'));
+                for at in UUID_HYPHENS.iter() {
+                    xml.insert(start + at, b'-');
+                }
             }
             REPEAT => {
                 let length = packed.read(LENGTH_BITS)?;
@@ -362,9 +362,9 @@ mod tests {
             }
         }
         for length in (0..300).chain([XML_BYTES_MAX]) {
-            [b'f', b'z', b'Z', u8::MAX]
-                .iter()
-                .for_each(|byte| check("x", &vec![*byte; length]));
+            for byte in [b'f', b'z', b'Z', u8::MAX].iter() {
+                check("x", &vec![*byte; length]);
+            }
         }
         let many_runs: Vec<_> = (0..580).map(|n| format!("{:06}", n % 290)).collect();
         check("x", many_runs.join(" ").as_bytes());
@@ -397,10 +397,9 @@ mod tests {
         let stream = |symbols: &[usize], argument_bits: usize| {
             let mut packed = BitWriter::default();
             let mut context = Context::START;
-            symbols
-                .iter()
-                .map(|symbol| context.encode(*symbol))
-                .for_each(|(word, bits)| packed.write(word, bits));
+            for (word, bits) in symbols.iter().map(|symbol| context.encode(*symbol)) {
+                packed.write(word, bits);
+            }
             packed.write((1 << argument_bits) - 1, argument_bits);
             packed.finish()
         };

@@ -190,9 +190,9 @@ pub(super) static CODES: LazyLock<[HuffmanCode; 9]> = LazyLock::new(|| {
         .map(estimate)
         .map(|(class, weight)| (class as usize, weight));
     let mut totals = [0; 8];
-    estimates
-        .clone()
-        .for_each(|(class, weight)| totals[class] += weight);
+    for (class, weight) in estimates.clone() {
+        totals[class] += weight;
+    }
     TRANSITIONS.map(|row| {
         HuffmanCode::new(
             estimates

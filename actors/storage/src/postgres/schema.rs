@@ -133,9 +133,10 @@ pub(super) async fn prepare(server: &Server, has_index: bool) -> Result<bool, St
 
 /// The error of a connection that cannot be used.
 pub(super) fn unavailable(error: &Error) -> StartError {
-    match errors::is_login_refused(error) {
-        true => StartError::PostgresLoginRefused(errors::text(error)),
-        false => StartError::PostgresUnreachable(errors::text(error)),
+    if errors::is_login_refused(error) {
+        StartError::PostgresLoginRefused(errors::text(error))
+    } else {
+        StartError::PostgresUnreachable(errors::text(error))
     }
 }
 

@@ -301,17 +301,13 @@ async fn serve(session: &PostgresSession, group: &[Request]) -> Result<Vec<Outco
             });
         let asked: Vec<_> = asked.collect();
         let rows = queries::read(session, &asked).await?;
-        round
-            .queries
-            .iter()
-            .zip(rows)
-            .for_each(|(at, rows)| outcomes[*at] = Some(Outcome::Rows(rows)));
+        for (at, rows) in round.queries.iter().zip(rows) {
+            outcomes[*at] = Some(Outcome::Rows(rows));
+        }
         let written = write(session, group, &round.writes).await?;
-        round
-            .writes
-            .iter()
-            .zip(written)
-            .for_each(|(at, done)| outcomes[*at] = Some(Outcome::Written(done)));
+        for (at, done) in round.writes.iter().zip(written) {
+            outcomes[*at] = Some(Outcome::Written(done));
+        }
     }
     Ok(outcomes
         .into_iter()

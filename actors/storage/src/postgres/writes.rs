@@ -249,17 +249,18 @@ fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
         };
         calls.extend(numbered.into_iter().map(number));
         for write in &batch.writes {
-            match write.is_condition() {
-                true => calls.push(Call {
+            if write.is_condition() {
+                calls.push(Call {
                     request,
                     writer,
                     id,
                     ..call(write)
-                }),
-                false => records.push(Call {
+                })
+            } else {
+                records.push(Call {
                     request,
                     ..call(write)
-                }),
+                })
             }
         }
     }
@@ -275,9 +276,9 @@ fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
         rows.sort_by_key(|call| (call.field, call.id));
     }
     calls.append(&mut records);
-    calls
-        .chunk_by_mut(can_join)
-        .for_each(|run| run[0].joined = run.len() - 1);
+    for run in calls.chunk_by_mut(can_join) {
+        run[0].joined = run.len() - 1;
+    }
     calls
 }
 

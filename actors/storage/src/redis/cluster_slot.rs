@@ -51,7 +51,9 @@ mod tests {
     #[test]
     fn every_worker_has_its_share_of_the_slots() {
         let mut shares = [0; 16];
-        Slot::all().for_each(|slot| shares[worker(slot, 16)] += 1);
+        for slot in Slot::all() {
+            shares[worker(slot, 16)] += 1;
+        }
         assert!(
             shares.iter().all(|share| (900..1_150).contains(share)),
             "{shares:?}"

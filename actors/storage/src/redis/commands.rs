@@ -168,9 +168,10 @@ fn name_range(range: &FieldRange, is_backwards: bool) -> [String; 4] {
     };
     let high = format!("({end}");
     let limit = i64::try_from(range.limit).unwrap_or(-1).to_string();
-    match is_backwards {
-        true => ["ZREVRANGEBYLEX".to_owned(), high, low, limit],
-        false => ["ZRANGEBYLEX".to_owned(), low, high, limit],
+    if is_backwards {
+        ["ZREVRANGEBYLEX".to_owned(), high, low, limit]
+    } else {
+        ["ZRANGEBYLEX".to_owned(), low, high, limit]
     }
 }
 

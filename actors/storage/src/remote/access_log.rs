@@ -58,8 +58,9 @@ impl AccessLog {
     /// the first call has an effect.
     pub fn on_write(&self, written: impl Fn(Vec<AccessChange>) + Send + Sync + 'static) {
         let written: Listener = Arc::new(written);
-        self.parts()
-            .for_each(|part| drop(part.listener.set(written.clone())));
+        for part in self.parts() {
+            drop(part.listener.set(written.clone()));
+        }
     }
 
     /// Adds a change of another process. A known change has no effect.
@@ -212,9 +213,9 @@ impl AccessChanges {
             })
         };
         let mut changes = Vec::from_iter(ids.iter().filter_map(change));
-        changes
-            .iter()
-            .for_each(|change| self.insert(change.clone(), now));
+        for change in changes.iter() {
+            self.insert(change.clone(), now);
+        }
         changes.retain(|change| change.bytes() <= self.bytes_max);
         if let Some(listener) = self.listener.get() {
             listener(changes);
@@ -312,9 +313,10 @@ impl AccessChanges {
                 .iter()
                 .any(|it| has_flag(write.key().collection, *it));
             // The condition has held when the server acknowledged the batch.
-            match write.is_condition() || is_logged && is_covered(write) {
-                true => Write::RemoveEntry(Key::new("no-table", &*write.key().owner), 0),
-                false => write.clone(),
+            if write.is_condition() || is_logged && is_covered(write) {
+                Write::RemoveEntry(Key::new("no-table", &*write.key().owner), 0)
+            } else {
+                write.clone()
             }
         };
         Batch {
@@ -457,9 +459,9 @@ mod tests {
             let all = nodes.each_ref().map(Arc::downgrade);
             let share = move |changes: Vec<AccessChange>| {
                 for node in all.iter().filter_map(|node| node.upgrade()) {
-                    changes
-                        .iter()
-                        .for_each(|change| node.access.insert(change.clone(), Instant::now()));
+                    for change in changes.iter() {
+                        node.access.insert(change.clone(), Instant::now());
+                    }
                 }
             };
             assert!(node.access.listener.set(Arc::new(share)).is_ok());
@@ -566,9 +568,9 @@ mod tests {
         server
             .marks
             .extend([((slot(), ACCESS_WRITER), 1), ((slot(), 2), 2)]);
-        nodes
-            .iter()
-            .for_each(|node| replay(node, &mut server, Duration::ZERO));
+        for node in nodes.iter() {
+            replay(node, &mut server, Duration::ZERO);
+        }
         assert_eq!(
             (server.values, nodes.map(|node| node.losses())),
             (vec![1], [1, 0, 0])

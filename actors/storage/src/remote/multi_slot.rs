@@ -68,12 +68,13 @@ pub(super) fn write(
 fn take_next(parts: &mut Vec<Part>) -> Vec<Part> {
     let has_own_fence = |part: &Batch| part.fence.is_some_and(|fence| fence.source.is_none());
 
-    match parts
+    if parts
         .first()
         .is_some_and(|(_, part)| has_own_fence(part) || !locks_of(part).is_empty())
     {
-        true => vec![parts.remove(0)],
-        false => std::mem::take(parts),
+        vec![parts.remove(0)]
+    } else {
+        std::mem::take(parts)
     }
 }
 

@@ -154,9 +154,12 @@ impl Queue {
         } else {
             "it is overloaded"
         };
-        sent.iter()
+        for it in sent
+            .iter()
             .filter(|request| is_failing && is_expired(request))
-            .for_each(|it| it.fail(reason));
+        {
+            it.fail(reason);
+        }
         self.waiting.retain(|request| {
             let is_removed = is_expired(request) || request.is_abandoned();
             if is_removed {
@@ -228,12 +231,13 @@ impl Queue {
             self.state
                 .unanswered
                 .fetch_sub(group.len(), Ordering::SeqCst);
-            group.into_iter().for_each(|request| request.fail(&error));
+            for request in group {
+                request.fail(&error);
+            }
         } else {
-            group
-                .into_iter()
-                .rev()
-                .for_each(|request| self.waiting.push_front(request));
+            for request in group.into_iter().rev() {
+                self.waiting.push_front(request);
+            }
         }
         self.expire(&[]);
     }
@@ -242,9 +246,10 @@ impl Queue {
     pub(super) fn report_outage(&self) {
         let outage = &self.state.outage;
         let error = self.error.as_deref().unwrap_or(LATE);
-        match error.contains(self.server) {
-            true => outage::record_failure(outage, error),
-            false => outage::record_failure(outage, format_args!("{}: {error}", self.server)),
+        if error.contains(self.server) {
+            outage::record_failure(outage, error)
+        } else {
+            outage::record_failure(outage, format_args!("{}: {error}", self.server))
         }
     }
 }

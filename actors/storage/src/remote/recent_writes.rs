@@ -221,10 +221,11 @@ impl RecentWrites {
         self.record_loss(&lost);
         for (it, batch) in &mut batches {
             let ids = changes.get(it).map_or(&[][..], Vec::as_slice);
-            match ids.iter().any(|id| self.access.is_contested(id)) {
+            if ids.iter().any(|id| self.access.is_contested(id)) {
                 // The change is repeated after the other one, which its writer has not seen.
-                true => self.report_loss(1),
-                false => *batch = Arc::new(self.access.uncovered(batch, ids, it.created_at)),
+                self.report_loss(1)
+            } else {
+                *batch = Arc::new(self.access.uncovered(batch, ids, it.created_at))
             }
         }
         self.repeat(server, batches).await

@@ -283,9 +283,9 @@ impl Shared {
             let results = queue.handle_result(id, outcome, Instant::now());
             (self.start(&mut queue), results)
         };
-        results
-            .into_iter()
-            .for_each(|(answer, outcome)| answer.send(outcome));
+        for (answer, outcome) in results {
+            answer.send(outcome);
+        }
         self.await_results(sent);
         if unavailable && !self.has_waiting.swap(true, Ordering::AcqRel) {
             let timer_thread = self.timer_thread.lock();

@@ -119,12 +119,12 @@ pub(super) struct ExpiredRequests {
 impl ExpiredRequests {
     /// Sends the errors to the callers.
     pub(super) fn send_errors(self) {
-        self.writes
-            .into_iter()
-            .for_each(|(answer, error)| answer.send(Err(error)));
-        self.queries
-            .into_iter()
-            .for_each(|(answer, error)| answer.send(Err(error)));
+        for (answer, error) in self.writes {
+            answer.send(Err(error));
+        }
+        for (answer, error) in self.queries {
+            answer.send(Err(error));
+        }
     }
 }
 
@@ -573,10 +573,9 @@ impl Queue {
             }
         }
         if self.entries.is_empty() {
-            self.closed
-                .iter_mut()
-                .flat_map(std::mem::take)
-                .for_each(|idle| idle.send(Ok(())));
+            for idle in self.closed.iter_mut().flat_map(std::mem::take) {
+                idle.send(Ok(()));
+            }
         }
         Some(entry)
     }

@@ -198,7 +198,9 @@ fn the_delay_of_writes_is_that_of_the_oldest_unfinished_one() {
     let _newer = subject.write(append("b@x", 1));
     assert!(between.elapsed() <= subject.write_delay() && !subject.write_delay().is_zero());
     let answers = std::mem::take(&mut *store.held.lock());
-    answers.into_iter().for_each(|answer| answer.send(Ok(())));
+    for answer in answers {
+        answer.send(Ok(()));
+    }
     assert_eq!(subject.write_delay(), Duration::ZERO);
 }
 

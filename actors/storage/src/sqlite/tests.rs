@@ -179,16 +179,14 @@ fn several_stores_share_one_file() {
                 writes.push(store.0.write(Batch::unfenced(vec![entry])));
             }
             if n % 10 == 0 {
-                join_all(writes.drain(..))
-                    .await
-                    .into_iter()
-                    .for_each(|outcome| outcome.unwrap());
+                for outcome in join_all(writes.drain(..)).await {
+                    outcome.unwrap();
+                }
             }
         }
-        join_all(writes)
-            .await
-            .into_iter()
-            .for_each(|outcome| outcome.unwrap());
+        for outcome in join_all(writes).await {
+            outcome.unwrap();
+        }
         for store in &stores {
             assert_eq!(store.page("shared@capulet.lit", all()).await.len(), 900);
         }
@@ -434,10 +432,9 @@ fn the_process_that_is_killed() {
             let writes = std::iter::once(looked_at)
                 .chain(others)
                 .map(|batch| store.write(batch));
-            join_all(writes.collect::<Vec<_>>())
-                .await
-                .into_iter()
-                .for_each(|outcome| outcome.unwrap());
+            for outcome in join_all(writes.collect::<Vec<_>>()).await {
+                outcome.unwrap();
+            }
             println!("durable {n}");
         }
     });
@@ -512,10 +509,9 @@ fn a_query_is_answered_while_another_process_holds_the_write_lock() {
             .execute_batch("BEGIN IMMEDIATE; DELETE FROM documents")
             .unwrap();
         let answers = (0..500).map(|n| store.query(Query::Document(document(&format!("{n}@x")))));
-        join_all(answers.collect::<Vec<_>>())
-            .await
-            .into_iter()
-            .for_each(|answer| drop(answer.unwrap()));
+        for answer in join_all(answers.collect::<Vec<_>>()).await {
+            drop(answer.unwrap());
+        }
         assert!(
             StoreUnderTest(store).document("a@x").await.is_some(),
             "what is not committed is not seen"

@@ -53,9 +53,10 @@ pub(super) fn run(
         // The register and the other requests take turns.
         serves_register =
             !backlog.register.is_empty() && (!serves_register || backlog.requests.is_empty());
-        match serves_register {
-            true => group.append(&mut backlog.register),
-            false => backlog.fill(&mut group, limit.bytes()),
+        if serves_register {
+            group.append(&mut backlog.register)
+        } else {
+            backlog.fill(&mut group, limit.bytes())
         }
         let writes = group.iter().any(|request| match request {
             Request::Query { queries, .. } => queries
@@ -104,9 +105,9 @@ impl Backlog<'_> {
     }
 
     fn receive(&mut self) {
-        self.channel
-            .try_iter()
-            .for_each(|request| self.push(request));
+        for request in self.channel.try_iter() {
+            self.push(request);
+        }
     }
 
     /// Waits for a request, and returns false if none can come.
@@ -190,10 +191,9 @@ fn serve(
             }) {
                 shared.record_write(&Ok(()));
             }
-            group
-                .drain(..)
-                .zip(served)
-                .for_each(|(request, served)| answer(request, Ok(served), shared));
+            for (request, served) in group.drain(..).zip(served) {
+                answer(request, Ok(served), shared);
+            }
         }
         Err(error) if group.len() > 1 && !errors::affects_all_requests(&error) => {
             // One request caused the error, so each is executed alone.
@@ -211,9 +211,9 @@ fn serve(
             if alarm {
                 shared.record_write(&Err(error.clone()));
             }
-            group
-                .drain(..)
-                .for_each(|request| answer(request, Err(error.clone()), shared));
+            for request in group.drain(..) {
+                answer(request, Err(error.clone()), shared);
+            }
         }
     }
 }

@@ -94,8 +94,9 @@ fn check_account(
     let why = injection.poll(RECORD_TIME_MAX, |_| {
         nodes.iter().find_map(refusal).map(|why| format!("{why:#}"))
     })?;
-    why.into_iter()
-        .for_each(|why| injection.record_violation(ONE_HOME, why));
+    if let Some(why) = why {
+        injection.record_violation(ONE_HOME, why);
+    }
     Ok(())
 }
 

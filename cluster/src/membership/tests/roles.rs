@@ -6,8 +6,12 @@ use crate::Roles;
 #[test]
 fn owners_go_on_when_they_are_cut_off_from_many_that_own_nothing() {
     let mut world = World::new();
-    (1..=3).for_each(|owner| world.start(&format!("a{owner}"), owner));
-    (4..=9).for_each(|edge| world.start_with(Roles::EDGE, &format!("e{edge}"), edge));
+    for owner in 1..=3 {
+        world.start(&format!("a{owner}"), owner);
+    }
+    for edge in 4..=9 {
+        world.start_with(Roles::EDGE, &format!("e{edge}"), edge);
+    }
     world.run(Duration::from_secs(3));
     assert_eq!(world.acting().len(), 9);
     for (owner, edge) in (1..=3).flat_map(|owner| (4..=9).map(move |edge| (owner, edge))) {

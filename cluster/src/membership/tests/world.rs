@@ -128,12 +128,9 @@ impl World {
     }
 
     pub(super) fn wake_all(&mut self) {
-        self.paused
-            .keys()
-            .copied()
-            .collect::<Vec<_>>()
-            .into_iter()
-            .for_each(|node| self.wake(node));
+        for node in self.paused.keys().copied().collect::<Vec<_>>() {
+            self.wake(node);
+        }
     }
 
     /// Calls to the store take some time from now on.

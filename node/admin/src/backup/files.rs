@@ -95,9 +95,10 @@ impl FileStore {
             Self::Directory(directory) => {
                 directory.begin(location).and_then(|(upload, mut file)| {
                     directory.reinstate(location)?;
-                    match io::copy(content, &mut file)? == bytes {
-                        true => upload.publish(&file),
-                        false => Err(io::ErrorKind::UnexpectedEof.into()),
+                    if io::copy(content, &mut file)? == bytes {
+                        upload.publish(&file)
+                    } else {
+                        Err(io::ErrorKind::UnexpectedEof.into())
                     }
                 })
             }
@@ -109,9 +110,12 @@ impl FileStore {
                 let url = bucket.upload_url(location, &request, TRANSFER_TIME_MAX.as_secs(), now());
                 let answer =
                     client.upload(Request::put(url).header("content-length", bytes), content);
-                answer.and_then(|answer| match answer.status().is_success() {
-                    true => Ok(()),
-                    false => Err(unexpected(answer.status().as_u16(), &error_code(answer))),
+                answer.and_then(|answer| {
+                    if answer.status().is_success() {
+                        Ok(())
+                    } else {
+                        Err(unexpected(answer.status().as_u16(), &error_code(answer)))
+                    }
                 })
             }
         };

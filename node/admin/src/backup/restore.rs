@@ -64,11 +64,14 @@ async fn claim(storage: &dyn Storage, seen: Option<Vec<u8>>) -> Result<(), Backu
     let mut value = seen.clone().unwrap_or_default();
     value.resize(64, 0);
     value.extend(rand::random::<[u8; 16]>());
-    let replace = |old: Option<&Vec<u8>>| match old == seen.as_ref() {
-        true => Ok(Some(value.clone())),
-        false => Err(refused(
-            "another restore has begun to fill this store. Run only one",
-        )),
+    let replace = |old: Option<&Vec<u8>>| {
+        if old == seen.as_ref() {
+            Ok(Some(value.clone()))
+        } else {
+            Err(refused(
+                "another restore has begun to fill this store. Run only one",
+            ))
+        }
     };
     LOCK.raw()
         .update(storage, restore_marker::OWNER, replace)

@@ -58,12 +58,13 @@ pub(super) struct MessageId(String);
 
 impl MessageId {
     fn new(id: &str) -> Self {
-        match is_opaque(id) {
-            true => Self(id.to_owned()),
-            false => Self(format!(
+        if is_opaque(id) {
+            Self(id.to_owned())
+        } else {
+            Self(format!(
                 "#{}",
                 HEXLOWER.encode(&sha256(id.as_bytes())[..16])
-            )),
+            ))
         }
     }
 
@@ -92,9 +93,10 @@ impl Conversation<'_> {
     pub(super) fn of_account_entry(self, stanza: &Stanza, at: u64) -> Vec<Observation> {
         let is_outgoing =
             is_of(stanza.from.as_ref(), self.owner) && is_of(stanza.to.as_ref(), self.contact);
-        match is_outgoing || is_of(stanza.from.as_ref(), self.contact) {
-            true => observe(stanza, at, is_outgoing, Fact::Archived),
-            false => vec![],
+        if is_outgoing || is_of(stanza.from.as_ref(), self.contact) {
+            observe(stanza, at, is_outgoing, Fact::Archived)
+        } else {
+            vec![]
         }
     }
 
@@ -105,9 +107,10 @@ impl Conversation<'_> {
             let extension = stanza.child("x", ns::MUC_USER)?;
             Jid::stored(extension.get_child("item", ns::MUC_USER)?.attr("jid")?).ok()
         };
-        match is_of(author().as_ref(), self.contact) {
-            true => observe(stanza, at, false, Fact::Archived),
-            false => vec![],
+        if is_of(author().as_ref(), self.contact) {
+            observe(stanza, at, false, Fact::Archived)
+        } else {
+            vec![]
         }
     }
 
@@ -117,9 +120,10 @@ impl Conversation<'_> {
         let from = stanza.from.as_ref();
         let to = stanza.to.as_ref();
         matches!(stanza.kind, Kind::Message(_))
-            && match queue.is_outgoing() {
-                true => is_of(from, self.owner) && is_of(to, self.contact),
-                false => is_of(from, self.contact),
+            && if queue.is_outgoing() {
+                is_of(from, self.owner) && is_of(to, self.contact)
+            } else {
+                is_of(from, self.contact)
             }
     }
 
@@ -132,9 +136,10 @@ impl Conversation<'_> {
     ) -> Vec<Observation> {
         let class = classify(stanza);
         let is_other_error = class.content == Content::Error && !class.is_bounce();
-        match self.is_queued(stanza, queue) && !is_other_error {
-            true => observe(stanza, at, queue.is_outgoing(), Fact::Queued(queue)),
-            false => vec![],
+        if self.is_queued(stanza, queue) && !is_other_error {
+            observe(stanza, at, queue.is_outgoing(), Fact::Queued(queue))
+        } else {
+            vec![]
         }
     }
 }

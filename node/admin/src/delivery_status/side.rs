@@ -103,9 +103,10 @@ impl Side {
 
         // These requests wait for a failover, so the entity runs when the nodes are
         // asked for their memory.
-        let mut present = match is_room {
-            true => facts_of_room(system, owner).await?,
-            false => facts_of_account(system, conversation).await?,
+        let mut present = if is_room {
+            facts_of_room(system, owner).await?
+        } else {
+            facts_of_account(system, conversation).await?
         };
         present.extend(
             options
@@ -126,15 +127,12 @@ impl Side {
         // order does not miss it.
         let offline_confirmed = side.add_memory(system, conversation).await;
         let storage = system.storage();
-        match is_room {
-            true => {
-                side.add_room_archive(&*storage, conversation, after)
-                    .await?
-            }
-            false => {
-                side.add_account_logs(&*storage, conversation, after, offline_confirmed)
-                    .await?
-            }
+        if is_room {
+            side.add_room_archive(&*storage, conversation, after)
+                .await?
+        } else {
+            side.add_account_logs(&*storage, conversation, after, offline_confirmed)
+                .await?
         }
         side.add_outbox(system, conversation).await?;
         Ok(side)
@@ -375,9 +373,10 @@ async fn scan(
                 middle: None,
             });
         }
-        match page.newest {
-            true => page.before = entries.first().map(|(id, _)| *id),
-            false => page.after = entries.last().map(|(id, _)| *id),
+        if page.newest {
+            page.before = entries.first().map(|(id, _)| *id)
+        } else {
+            page.after = entries.last().map(|(id, _)| *id)
         }
     }
     Ok(Scan {

@@ -52,9 +52,10 @@ async fn check_domain(run: &Run<'_>, domain: &str, settings: &Settings) {
             );
         }
     };
-    let (level, effect) = match servers.iter().any(|(_, result)| result.is_ok()) {
-        true => (Severity::Warning, "Logins use the other servers."),
-        false => (Severity::Error, "Its users cannot log in with a password."),
+    let (level, effect) = if servers.iter().any(|(_, result)| result.is_ok()) {
+        (Severity::Warning, "Logins use the other servers.")
+    } else {
+        (Severity::Error, "Its users cannot log in with a password.")
     };
     for (url, result) in servers {
         let server = format!("The directory server {url} of {domain}");

@@ -234,12 +234,13 @@ async fn addresses(run: &Run<'_>, endpoint: &Endpoint) -> Vec<IpAddr> {
         // Users of this server do not need the records of its services.
         let domains = run.config.options.domains.configured();
         let mut services = domains.flat_map(|it| [it.conference.clone(), it.pubsub.clone()]);
-        let (level, effect) = match services.any(|service| jid::dns_name(&service) == *host) {
-            true => (
+        let (level, effect) = if services.any(|service| jid::dns_name(&service) == *host) {
+            (
                 Severity::Warning,
                 " Users of other servers cannot reach this service.",
-            ),
-            false => (Severity::Error, ""),
+            )
+        } else {
+            (Severity::Error, "")
         };
         run.add(
             Check::Dns,

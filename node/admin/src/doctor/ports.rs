@@ -284,12 +284,13 @@ async fn probe(
                 endpoint.port
             ))?;
             let response = http(stream, "GET", &url, "").await?;
-            return match response.body.contains(PROBE_ANSWER) {
-                true => Ok(None),
-                false => Err(io::Error::other(format!(
+            return if response.body.contains(PROBE_ANSWER) {
+                Ok(None)
+            } else {
+                Err(io::Error::other(format!(
                     "no listener with serves = [\"acme\"] answers (status {})",
                     response.status
-                ))),
+                )))
             };
         }
     };

@@ -186,13 +186,14 @@ async fn probe(
         }
         Transport::Stream(stream)
     };
-    let outcome = match server.is_relay() {
-        true => allocate(&mut transport, secret.unwrap_or_default()).await?,
-        false => transport
+    let outcome = if server.is_relay() {
+        allocate(&mut transport, secret.unwrap_or_default()).await?
+    } else {
+        transport
             .send(&request(BINDING, &[], None))
             .await?
             .error()
-            .map_or(Outcome::Answered, Outcome::Refused),
+            .map_or(Outcome::Answered, Outcome::Refused)
     };
     Ok((address.ip(), outcome))
 }

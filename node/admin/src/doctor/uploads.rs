@@ -239,9 +239,10 @@ async fn download(
     if let (302, Some(location)) = (response.status, response.location.take()) {
         response = send(network, None, true, "GET", &location, "").await?;
     }
-    match succeeded(response)?.body.contains(&file.content) {
-        true => Ok(()),
-        false => Err(io::Error::other("the answer is another file")),
+    if succeeded(response)?.body.contains(&file.content) {
+        Ok(())
+    } else {
+        Err(io::Error::other("the answer is another file"))
     }
 }
 

@@ -69,11 +69,12 @@ pub fn normal_name(text: &str) -> Result<String, DomainError> {
 
 /// Fails if the cluster cannot have another domain.
 pub(crate) fn check_count(options: &Options) -> Result<(), DomainError> {
-    match options.domains.count() < DOMAINS_MAX {
-        true => Ok(()),
-        false => Err(DomainError::Conflict(format!(
+    if options.domains.count() < DOMAINS_MAX {
+        Ok(())
+    } else {
+        Err(DomainError::Conflict(format!(
             "a cluster can have {DOMAINS_MAX} domains; remove one first"
-        ))),
+        )))
     }
 }
 

@@ -45,9 +45,9 @@ pub(super) fn apply(
             ));
         }
     }
-    patch
-        .iter_mut()
-        .for_each(|(key, value)| units::resolve(key, value));
+    for (key, value) in patch.iter_mut() {
+        units::resolve(key, value);
+    }
     let changed = WITH_SECRETS.map(|section| patch.contains_key(section));
     for section in WITH_SECRETS {
         if let Some(Value::Object(sources)) = patch.get_mut(section) {
@@ -133,9 +133,10 @@ fn take_secrets(
         let Some(table) = table.as_object_mut() else {
             // An array would also be read as the settings of a source, with paths
             // of files among them.
-            match table.is_null() {
-                true => continue,
-                false => return Err(Invalid(format!("{section}.{source} must be an object"))),
+            if table.is_null() {
+                continue;
+            } else {
+                return Err(Invalid(format!("{section}.{source} must be an object")));
             }
         };
         for key in Vec::from_iter(table.keys().cloned()) {

@@ -216,9 +216,10 @@ impl TokenRecord {
     }
 
     fn unused<'a>(&self, entries: &'a mut Entries) -> Result<&'a mut Entry, String> {
-        let (holder, command) = match self.is_for_site {
-            true => ("site", "`muster site add` at the primary site"),
-            false => ("node", "`muster cluster invite` on a running node"),
+        let (holder, command) = if self.is_for_site {
+            ("site", "`muster site add` at the primary site")
+        } else {
+            ("node", "`muster cluster invite` on a running node")
         };
         let why = match entries.get_mut(&self.id) {
             _ if self.expires <= now() => "has expired",

@@ -253,10 +253,9 @@ async fn unused_administrators(system: &System) -> Result<Vec<String>, String> {
     let names = local_names(system, "", ADMINISTRATORS_MAX + 1).await?;
     let options = &*system.options();
     let mut administrators = options.roles.admins.clone();
-    options
-        .domains
-        .configured()
-        .for_each(|domain| administrators.extend_from_slice(&domain.admins));
+    for domain in options.domains.configured() {
+        administrators.extend_from_slice(&domain.admins);
+    }
     let mut in_use = Vec::new();
     for name in &names {
         let is_unused = administrators.iter().any(|admin| admin.as_str() == name)

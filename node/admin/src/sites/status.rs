@@ -59,12 +59,12 @@ pub(crate) async fn links(system: &System) -> BTreeMap<SiteId, LinkReport> {
     let nodes = system.site().links.site_link_reports().await;
     let mut by_site = BTreeMap::<_, Vec<_>>::new();
     for (node, reports) in &nodes {
-        reports.iter().for_each(|report| {
+        for report in reports.iter() {
             by_site
                 .entry(report.site)
                 .or_default()
                 .push((node.as_str(), report))
-        });
+        }
     }
     let worst = |reports: Vec<(&str, &LinkReport)>| {
         let mut worst = reports

@@ -263,9 +263,10 @@ async fn ask(system: &System, member: Member) -> Result<NodePart, MissingPart> {
 /// The text of `README.txt`.
 fn readme(collector: &str, time: &str, missing: &[MissingPart]) -> String {
     let lines: Vec<_> = missing.iter().map(|part| format!("- {part}\n")).collect();
-    let gaps = match lines.is_empty() {
-        true => "No part is missing.\n".to_owned(),
-        false => format!("These parts are missing:\n{}", lines.concat()),
+    let gaps = if lines.is_empty() {
+        "No part is missing.\n".to_owned()
+    } else {
+        format!("These parts are missing:\n{}", lines.concat())
     };
 
     format!(

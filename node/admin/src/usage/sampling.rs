@@ -227,9 +227,10 @@ impl Measurement {
             return Ok(true);
         }
 
-        let listed = match self.position.is_in_rooms {
-            true => (self.domain.conference.as_str(), HostKind::Rooms),
-            false => (self.domain.name.as_str(), HostKind::Users),
+        let listed = if self.position.is_in_rooms {
+            (self.domain.conference.as_str(), HostKind::Rooms)
+        } else {
+            (self.domain.name.as_str(), HostKind::Users)
         };
         let read = async |read: Read| self.host.providers.read(read).await;
         let (addresses, next) = sweep::list(listed, self.position.after.clone(), read).await?;

@@ -167,15 +167,16 @@ impl Field {
                 .map(|text| text.parse().unwrap_or_else(|_| json!(text)));
         }
         let mut given = matches.get_many::<Value>(self.name)?;
-        match self.schema.is("array") || self.schema.is("object") {
-            true => Some(
+        if self.schema.is("array") || self.schema.is("object") {
+            Some(
                 given
                     .filter_map(Value::as_str)
                     .map(str::trim)
                     .filter(|it| !it.is_empty())
                     .collect(),
-            ),
-            false => given.next().cloned(),
+            )
+        } else {
+            given.next().cloned()
         }
     }
 }

@@ -187,9 +187,9 @@ pub(super) fn run(definition: &Definition, matches: &ArgMatches) -> Result<(), F
     let warnings = elements(&response["warnings"])
         .iter()
         .filter(|_| !definition.done.is_empty());
-    warnings
-        .filter_map(Value::as_str)
-        .for_each(|warning| eprintln!("warning: {warning}"));
+    for warning in warnings.filter_map(Value::as_str) {
+        eprintln!("warning: {warning}");
+    }
     require_complete(&response)
 }
 
@@ -251,7 +251,9 @@ fn show(definition: &Definition, mut values: Value, response: &Value) {
         .into_iter()
         .flatten()
         .filter(|(name, _)| *name != definition.list);
-    members.for_each(|(name, value)| values[name] = value.clone());
+    for (name, value) in members {
+        values[name] = value.clone();
+    }
     let entries = elements(&response[definition.list]);
     let entry = schema.member(definition.list).item();
     if !definition.hint.is_empty() {
@@ -264,12 +266,12 @@ fn show(definition: &Definition, mut values: Value, response: &Value) {
     } else if definition.list.is_empty() {
         say!("{}", render::details(response, schema));
     } else if !definition.piped.is_empty() && !std::io::stdout().is_terminal() {
-        entries.iter().for_each(|one| {
+        for one in entries.iter() {
             say!(
                 "{}",
                 render::fill(definition.piped, one, Schema(&Value::Null))
             )
-        });
+        }
     } else if entries.is_empty() && !definition.empty.is_empty() {
         say!("{}", definition.empty);
     } else if entries.is_empty() {

@@ -83,14 +83,13 @@ pub(super) fn details(object: &Value, schema: Schema) -> String {
     for (name, schema, _) in schema.members() {
         let label = name.replace('_', " ");
         let value = &object[name];
-        match value[0].is_object() {
-            true => {
-                tables += &format!(
-                    "\n\n{label}:\n{}",
-                    table(elements(value), schema.item(), "")
-                )
-            }
-            false => lines.push([label, cell(value, schema)]),
+        if value[0].is_object() {
+            tables += &format!(
+                "\n\n{label}:\n{}",
+                table(elements(value), schema.item(), "")
+            )
+        } else {
+            lines.push([label, cell(value, schema)])
         }
     }
     lines.retain(|[_, text]| !text.is_empty());

@@ -142,16 +142,17 @@ fn scram(server: &Diagnosis, settings: &Settings) -> Option<Step> {
             .filter(|_| !settings.scram.is_empty())?
             .1,
     );
-    let result = match settings
+    let result = if settings
         .scram
         .iter()
         .all(|scram| keys.keys(ldap::hash(*scram)).is_some())
     {
-        true => Ok("present for all mechanisms in scram".to_owned()),
-        false => Err(format!(
+        Ok("present for all mechanisms in scram".to_owned())
+    } else {
+        Err(format!(
             "{} lacks valid keys (RFC 5803) for a mechanism in scram, or the service account cannot read it; PLAIN still works",
             settings.keys_attribute
-        )),
+        ))
     };
     Some(Step {
         name: "SCRAM keys",

@@ -46,11 +46,12 @@ impl Domains {
             Some(domain) => vec![parse(node.get(&path(domain))?)?],
             None => parse::<DirectoryList>(node.get("/directories")?)?.directories,
         };
-        match all.is_empty() {
-            true => Err(to_failure(
+        if all.is_empty() {
+            Err(to_failure(
                 "no domain has a directory; see [domain.accounts.ldap] in docs/directory.md",
-            )),
-            false => Ok((node, all)),
+            ))
+        } else {
+            Ok((node, all))
         }
     }
 }
@@ -133,11 +134,12 @@ fn conclude(all: &[DirectoryStatus]) -> Result<(), Failure> {
             "a mass removal waits; repair the directory, or run `muster directory confirm`",
         ));
     }
-    match all.iter().any(|status| status.report.error.is_some()) {
-        true => Err(to_failure(
+    if all.iter().any(|status| status.report.error.is_some()) {
+        Err(to_failure(
             "the synchronisation fails; the line `error` above names the cause",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -156,10 +158,9 @@ fn show(
         "{domain}\n  node       {}",
         node.as_deref().unwrap_or("none at the moment")
     );
-    report
-        .server
-        .iter()
-        .for_each(|server| say!("  server     {server}"));
+    for server in report.server.iter() {
+        say!("  server     {server}");
+    }
     say!(
         "  last pass  {}{}",
         time(report.last_pass),
@@ -191,10 +192,9 @@ fn show(
         );
         say!("             for example {}", hold.examples.join(", "));
     }
-    report
-        .referrals
-        .iter()
-        .for_each(|url| say!("  referral   {url:?} was not followed"));
+    for url in report.referrals.iter() {
+        say!("  referral   {url:?} was not followed");
+    }
     for skipped in &report.skipped {
         say!(
             "  skipped    {:?}: {}",

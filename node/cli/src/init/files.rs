@@ -129,13 +129,12 @@ impl Drop for Transaction<'_> {
     fn drop(&mut self) {
         // The command reports the error that has ended the transaction. A file that stays is named
         // by the next attempt.
-        self.files
-            .iter()
-            .for_each(|file| drop(fs::remove_file(file)));
-        self.directories
-            .iter()
-            .rev()
-            .for_each(|directory| drop(fs::remove_dir(directory)));
+        for file in self.files.iter() {
+            drop(fs::remove_file(file));
+        }
+        for directory in self.directories.iter().rev() {
+            drop(fs::remove_dir(directory));
+        }
     }
 }
 

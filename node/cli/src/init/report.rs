@@ -23,9 +23,10 @@ pub(super) fn text(
     let admin = &plan.admin;
     let web_url = plan.url(&plan.host);
     let dashboard_url = format!("https://{}:{}", plan.host, plan.dashboard_port());
-    let (sudo, option) = match plan.is_system() {
-        true => ("sudo ", String::new()),
-        false => ("", format!(" --config {}", shell::quote(&config.file))),
+    let (sudo, option) = if plan.is_system() {
+        ("sudo ", String::new())
+    } else {
+        ("", format!(" --config {}", shell::quote(&config.file)))
     };
     let invite = plan
         .advertise
@@ -99,9 +100,9 @@ fn dns_records(plan: &Plan<'_>) -> Vec<String> {
         ));
     };
     add_service("client", host, ports.client_tls_port, ports.client_port);
-    names
-        .iter()
-        .for_each(|name| add_service("server", name, ports.server_tls_port, ports.server_port));
+    for name in names.iter() {
+        add_service("server", name, ports.server_tls_port, ports.server_port);
+    }
     let width = records
         .iter()
         .map(|(name, ..)| name.len())
@@ -191,9 +192,10 @@ fn commands(plan: &Plan<'_>) -> Vec<String> {
         ));
         commands.push("sudo systemctl restart coturn".into());
     }
-    commands.push(match plan.is_system() {
-        true => "sudo systemctl enable --now muster".to_owned(),
-        false => shell::serve(&plan.config_file()),
+    commands.push(if plan.is_system() {
+        "sudo systemctl enable --now muster".to_owned()
+    } else {
+        shell::serve(&plan.config_file())
     });
     commands
 }

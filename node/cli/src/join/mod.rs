@@ -175,9 +175,9 @@ pub(super) fn run(options: &Join) -> Result<(), Failure> {
         node.name(),
         offer.node
     );
-    written
-        .iter()
-        .for_each(|path| say!("   {}", path.display()));
+    for path in written.iter() {
+        say!("   {}", path.display());
+    }
     report(&Config::load(&file)?, advertise)
 }
 
@@ -268,9 +268,10 @@ fn report(config: &Config, advertise: IpAddr) -> Result<(), Failure> {
 }
 
 fn start_command(file: &Path, action: &str) -> String {
-    match file.parent() == Some(Path::new(SYSTEM_DIRECTORY)) {
-        true => format!("sudo systemctl {action} muster"),
-        false => shell::serve(file),
+    if file.parent() == Some(Path::new(SYSTEM_DIRECTORY)) {
+        format!("sudo systemctl {action} muster")
+    } else {
+        shell::serve(file)
     }
 }
 

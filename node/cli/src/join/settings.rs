@@ -58,9 +58,9 @@ impl NodeSettings {
                 .and_then(|(_, value)| value.as_str())
         };
         let data = given("node.data").unwrap_or(data_directory(&machine.directory));
-        OWN_KEYS
-            .into_iter()
-            .for_each(|key| drop(settings.remove(key)));
+        for key in OWN_KEYS {
+            drop(settings.remove(key));
+        }
         settings.set("node.id", options.name.clone().unwrap_or_else(host_name));
         settings.set("node.data", data);
         if let Some(zone) = &options.zone {

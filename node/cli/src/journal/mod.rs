@@ -90,11 +90,9 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         Command::Verify(input) => {
             let report = Journal::open(&input.name, &input.file, None)?.verify(&input, |_| ())?;
             output::print(&report, || {
-                report
-                    .uncovered
-                    .iter()
-                    .chain(&report.problems)
-                    .for_each(|line| say!("{line}"));
+                for line in report.uncovered.iter().chain(&report.problems) {
+                    say!("{line}");
+                }
                 say!("{} records in {} chains", report.records, report.chains);
             });
             require_intact(&input.name, &report)

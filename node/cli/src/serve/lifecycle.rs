@@ -99,10 +99,9 @@ pub(crate) async fn run(
     let serve = async {
         wait_for_homes(&system, &mut command_receiver).await?;
         let _answering = answer_requests(&system, &config, &shared);
-        clients
-            .0
-            .iter()
-            .for_each(|(_, _, listener)| system.add_listener(listener.clone()));
+        for (_, _, listener) in clients.0.iter() {
+            system.add_listener(listener.clone());
+        }
         let _directories = start_tasks(&system, &config, &shared).await?;
         join::server::serve(system.clone(), shared.admin.clone(), join_requests);
         listeners.extend(clients.accept(&system));
@@ -440,9 +439,9 @@ fn bind_http(
     config: &Config,
     certificates: &Arc<Certificates>,
 ) -> Result<Vec<(Arc<HttpListener>, StdListener)>, StartError> {
-    config
-        .origin_warnings()
-        .for_each(|warning| tracing::warn!("{warning}"));
+    for warning in config.origin_warnings() {
+        tracing::warn!("{warning}");
+    }
     let context = context(config, &[Kind::Http], || {
         tls::http_context(&config.tls, certificates)
     })?;

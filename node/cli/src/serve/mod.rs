@@ -90,9 +90,9 @@ pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
         checked => checked,
     };
     let checked = checked.map(|more| warnings.extend(more));
-    warnings
-        .iter()
-        .for_each(|warning| say!("warning: {warning}"));
+    for warning in warnings.iter() {
+        say!("warning: {warning}");
+    }
     checked?;
     check_machine(&config)?;
     super::output::print(&serde_json::json!({ "warnings": warnings }), || {
@@ -120,13 +120,13 @@ fn check_store(config: &Config) -> Result<Vec<String>, Failure> {
         .take_if(|archive| is_missing(archive));
     // A node waits for a store that is down, but not for one that refuses it.
     super::block_on(async {
-        let storage =
-            storage::open(&config.storage)
-                .await
-                .map_err(|error| match error.is_temporary() {
-                    true => to_failure(error),
-                    false => StartError::from(muster_actors::StartError::from(error)).into(),
-                })?;
+        let storage = storage::open(&config.storage).await.map_err(|error| {
+            if error.is_temporary() {
+                to_failure(error)
+            } else {
+                StartError::from(muster_actors::StartError::from(error)).into()
+            }
+        })?;
         storage.close().await;
         Ok::<_, Failure>(())
     })??;

@@ -44,15 +44,15 @@ impl AccountSources {
         if let Some(settings) = &self.ldap {
             ldap::check(settings, &format!("{path}.ldap"), errors);
         }
-        self.http
-            .iter()
-            .for_each(|it| it.check(&format!("{path}.http"), errors));
-        self.jwt
-            .iter()
-            .for_each(|it| it.check(&format!("{path}.jwt"), errors));
-        self.oidc
-            .iter()
-            .for_each(|it| it.check(&format!("{path}.oidc"), errors));
+        for it in self.http.iter() {
+            it.check(&format!("{path}.http"), errors);
+        }
+        for it in self.jwt.iter() {
+            it.check(&format!("{path}.jwt"), errors);
+        }
+        for it in self.oidc.iter() {
+            it.check(&format!("{path}.oidc"), errors);
+        }
     }
 
     /// The settings that name files on the node.
@@ -85,7 +85,9 @@ impl AccountSources {
 
     /// Makes the paths of files relative to this directory.
     pub(super) fn resolve_paths(&mut self, directory: &Path) {
-        self.files().for_each(|path| *path = directory.join(&*path));
+        for path in self.files() {
+            *path = directory.join(&*path);
+        }
     }
 }
 

@@ -218,7 +218,9 @@ fn merge(key: &str, old: &mut Value, new: Value) {
             }
         }
         (old @ Value::Array(_), Value::Array(new)) if new.iter().any(Value::is_table) => {
-            new.into_iter().for_each(|entry| merge(key, old, entry));
+            for entry in new {
+                merge(key, old, entry);
+            }
         }
         (old, new) => *old = new,
     }

@@ -211,9 +211,9 @@ async fn start(server: &dyn Server, up: &Up, plans: &[Plan], nodes: &mut Nodes) 
             processes::stop_nodes(&first.root).await;
             early.reap();
         }
-        storages
-            .iter_mut()
-            .for_each(|storage| storage.push_str(&ldap::table(slapd, first)));
+        for storage in storages.iter_mut() {
+            storage.push_str(&ldap::table(slapd, first));
+        }
     }
     start_nodes(server, plans, &storages, &passwords, nodes).await?;
     if slapd.is_some() {

@@ -151,12 +151,13 @@ impl<N: Node> Pass<'_, N> {
             let outcomes = join_all(batch.iter().map(|(address, user)| {
                 let is_foreign = self.is_foreign(address);
                 async move {
-                    match is_foreign {
+                    if is_foreign {
                         // The home changes the account. Only its groups change here.
-                        true => Ok(Some(user.clone())),
-                        false => mirror::apply(host, address, user)
+                        Ok(Some(user.clone()))
+                    } else {
+                        mirror::apply(host, address, user)
                             .await
-                            .map(|account| account.external),
+                            .map(|account| account.external)
                     }
                 }
             }))

@@ -56,8 +56,9 @@ impl Listing {
             USERS_MAX.min(SURPLUS_MAX.saturating_add(max as usize))
         });
         let add = async |page: Vec<_>| {
-            page.into_iter()
-                .for_each(|entry| listing.add(entry, domain, report));
+            for entry in page {
+                listing.add(entry, domain, report);
+            }
             listing.users.len() + listing.malformed.len() <= users_max
         };
         let result = reader.users(false, add).await;

@@ -127,14 +127,12 @@ impl Synchroniser {
             None => self.records.insert(Records::load(host, domain).await?),
         };
         if std::mem::take(&mut self.is_full) {
-            records
-                .users
-                .values_mut()
-                .for_each(|record| record.version = 0);
-            records
-                .groups
-                .values_mut()
-                .for_each(|record| record.is_stale = true);
+            for record in records.users.values_mut() {
+                record.version = 0;
+            }
+            for record in records.groups.values_mut() {
+                record.is_stale = true;
+            }
         }
         let (hold, is_confirmed) = hold::read(host, domain).await?;
         let reading = Reading {

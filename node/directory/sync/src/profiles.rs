@@ -133,9 +133,10 @@ impl<N: Node> Pass<'_, N> {
                 }
                 free -= u64::from(!exists);
                 // With sites, the registrar must grant each name.
-                match is_unused && !exists && !host.options().sites.is_enabled() {
-                    true => unused.extend([&listed.address]),
-                    false => used.push((listed.address.clone(), listed.user.clone())),
+                if is_unused && !exists && !host.options().sites.is_enabled() {
+                    unused.extend([&listed.address])
+                } else {
+                    used.push((listed.address.clone(), listed.user.clone()))
                 }
             }
         }

@@ -203,9 +203,12 @@ impl Company {
 
     /// Sets the members of a group. Names of groups begin with a capital letter.
     fn set_group(&mut self, name: &str, members: &[&str]) {
-        let member = |name: &&str| match name.starts_with(char::is_uppercase) {
-            true => Member::Dn(Dn::new(&format!("CN={name}"))),
-            false => Member::Name((*name).into()),
+        let member = |name: &&str| {
+            if name.starts_with(char::is_uppercase) {
+                Member::Dn(Dn::new(&format!("CN={name}")))
+            } else {
+                Member::Name((*name).into())
+            }
         };
         let members = members.iter().map(member).collect();
         let modified = self.world.now.0 / 1_000;
@@ -240,7 +243,9 @@ impl Company {
             moves: RefCell::default(),
         };
         // Each host counts its random numbers from zero.
-        (0..self.passes * 1_000).for_each(|_| _ = node.host.random());
+        for _ in 0..self.passes * 1_000 {
+            _ = node.host.random();
+        }
         let report = finish(self.synchroniser.pass(&node, Ok(self.server.clone()))).clone();
         self.world.now.0 += 30_000;
         report
@@ -309,11 +314,9 @@ fn an_unchanged_directory_causes_no_writes() {
     company.restart();
     company.pass();
     company.server.url = "b";
-    company
-        .server
-        .users
-        .iter_mut()
-        .for_each(|user| user.version = "of another server".into());
+    for user in company.server.users.iter_mut() {
+        user.version = "of another server".into();
+    }
     company.pass();
     company.synchroniser.request_full_pass();
     assert_eq!(company.pass().error, None);

@@ -303,9 +303,10 @@ impl BoshSession {
         while let Some(first) = self.held.front() {
             let has_data = !self.outbox.is_empty() || self.is_closed;
             let can_deliver = has_data && self.held.iter().any(|held| !held.reply.is_closed());
-            let may_wait = match first.is_last && !self.is_closed {
-                true => self.held.len() <= self.hold + 1 && self.outbox.len() < OUTBOX_BYTES_MAX,
-                false => !can_deliver && self.held.len() <= self.hold,
+            let may_wait = if first.is_last && !self.is_closed {
+                self.held.len() <= self.hold + 1 && self.outbox.len() < OUTBOX_BYTES_MAX
+            } else {
+                !can_deliver && self.held.len() <= self.hold
             };
             if self.is_terminated || may_wait && first.until > Instant::now() {
                 return;
@@ -536,9 +537,9 @@ mod tests {
                 .unwrap()
         };
         let memory = [1; 7].map(acquire);
-        memory
-            .iter()
-            .for_each(|permit| permit.transfer(&session.holder));
+        for permit in memory.iter() {
+            permit.transfer(&session.holder);
+        }
         let answered = request(&mut session, 1);
         let _other = acquire(2);
         let (_calls, receiver) = mpsc::channel(1);

@@ -124,9 +124,9 @@ impl<'a> Reader<'a> {
             || stanzas::timestamp(&format!("{}Z", row.lossy("created_at").replace(' ', "T")));
         let part = match row.table {
             "users" => {
-                created()
-                    .into_iter()
-                    .for_each(|time| out.part(&owner, Part::Created(time)));
+                if let Some(time) = created() {
+                    out.part(&owner, Part::Created(time));
+                }
                 credentials(row)?
             }
             "last" => Part::LastSeen(super::time([0, row.integer("seconds")?, 0])?),
@@ -261,15 +261,16 @@ fn archived(row: &Row<'_>, owner: Address, out: &mut Collector<'_>) -> Parsed<()
         xml: row.text("xml")?.to_owned(),
     };
     // A room has its whole address in the column `username`.
-    let record = match message.owner.name.contains('@') {
-        true => stanzas::in_room(
+    let record = if message.owner.name.contains('@') {
+        stanzas::in_room(
             Archived {
                 owner: Address::of(&message.owner.name),
                 ..message
             },
             row.text("nick").ok(),
-        )?,
-        false => Record::Archived(message),
+        )?
+    } else {
+        Record::Archived(message)
     };
     out.record(record, time);
     Ok(())

@@ -71,9 +71,9 @@ pub fn room(address: &Address, frozen: &Value<'_>, out: &mut Collector<'_>) -> P
         }
         reasons.extend(filled(details.get("reason").text()).map(|reason| (jid, reason)));
     }
-    room.affiliations
-        .iter_mut()
-        .for_each(|it| it.reason = reasons.remove(it.jid.as_str()));
+    for it in room.affiliations.iter_mut() {
+        it.reason = reasons.remove(it.jid.as_str());
+    }
     room.subject = filled(data.get("subject").text()).map(|text| Subject {
         text,
         nick: data
@@ -111,9 +111,9 @@ fn room_config(data: &Value<'_>) -> Form {
         "whois",
         data.get("whois").text().unwrap_or("moderators"),
     );
-    password
-        .into_iter()
-        .for_each(|password| set(&mut form, ROOM, "roomsecret", password));
+    if let Some(password) = password {
+        set(&mut form, ROOM, "roomsecret", password);
+    }
     for (key, field) in [
         ("name", "roomname"),
         ("description", "roomdesc"),
@@ -233,11 +233,11 @@ pub fn group(key: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> Parsed
 }
 
 pub fn members(group: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> Parsed<()> {
-    data.keys().for_each(|name| {
+    for name in data.keys() {
         out.push(
             Fact::Member(group.clone(), format!("{name}@{}", group.domain)),
             0,
         )
-    });
+    }
     Ok(())
 }

@@ -48,10 +48,9 @@ pub fn details(owner: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> Pa
         .or(time(data.get("logout").get("timestamp")))
         .map(Part::LastSeen);
     let disabled = data.get("disabled").is_true().then_some(Part::Disabled);
-    [created, last_seen, disabled]
-        .into_iter()
-        .flatten()
-        .for_each(|part| out.part(owner, part));
+    for part in [created, last_seen, disabled].into_iter().flatten() {
+        out.part(owner, part);
+    }
     Ok(())
 }
 

@@ -222,7 +222,9 @@ impl Parser {
 
     fn statement(&mut self, lexer: &mut Lexer<'_>) -> Option<()> {
         let optional = |lexer: &mut Lexer<'_>, words: &str| {
-            words.split(' ').for_each(|word| _ = lexer.keyword(word))
+            for word in words.split(' ') {
+                _ = lexer.keyword(word);
+            }
         };
         if lexer.symbol("\\") || lexer.keyword("delimiter") {
             lexer.input.take_while(|byte| byte != b'\n');

@@ -195,12 +195,13 @@ pub struct Database {
 impl Database {
     /// Opens an SQLite file or a dump.
     pub fn open(path: &Path, is_sqlite: bool) -> Result<Self, Error> {
-        let (storage, tables) = match is_sqlite {
-            true => (
+        let (storage, tables) = if is_sqlite {
+            (
                 "SQLite file",
                 Tables::Connected(Box::new(sqlite::open(path)?)),
-            ),
-            false => ("SQL dump", Tables::Dump(path.to_owned())),
+            )
+        } else {
+            ("SQL dump", Tables::Dump(path.to_owned()))
         };
         let name = path
             .file_stem()

@@ -206,9 +206,9 @@ impl Contents {
             "blocked": account.blocked,
             "offline": Vec::from_iter(offline.map(|message| row(message.time, &message.xml))),
         });
-        [found, self.archive(jid)]
-            .iter()
-            .for_each(|found| compare(jid, found, wanted));
+        for found in [found, self.archive(jid)].iter() {
+            compare(jid, found, wanted);
+        }
         for (key, digest) in entries(&wanted["private"]) {
             assert_eq!(private[key], *digest, "{jid} {key}");
         }
@@ -232,7 +232,9 @@ impl Contents {
             serde_json::from_slice(&fs::read(data("expected.json")).unwrap()).unwrap();
         let expected = &expected[case];
         assert_eq!(self.accounts().len(), 14);
-        entries(&expected["accounts"]).for_each(|(jid, wanted)| self.check_account(jid, wanted));
+        for (jid, wanted) in entries(&expected["accounts"]) {
+            self.check_account(jid, wanted);
+        }
         assert_eq!(all!(self, Room).len(), entries(&expected["rooms"]).count());
         for room in all!(self, Room) {
             let jid = room.address.to_string();
@@ -247,9 +249,9 @@ impl Contents {
                 "affiliations": Value::from_iter(room.affiliations.iter().map(|it| (&it.jid, &*it.affiliation))),
                 "subject": room.subject.as_ref().unwrap().text,
             });
-            [found, self.archive(&jid)]
-                .iter()
-                .for_each(|found| compare(&jid, found, wanted));
+            for found in [found, self.archive(&jid)].iter() {
+                compare(&jid, found, wanted);
+            }
         }
         for message in all!(self, Archived)
             .into_iter()

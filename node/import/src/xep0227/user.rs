@@ -87,9 +87,9 @@ fn of_user(owner: &Address, element: &Element, out: &mut Collector<'_>) -> Parse
             }
         }
         ("query", "jabber:iq:private") => {
-            element
-                .elements()
-                .for_each(|child| out.part(owner, Part::private(&child.ns, child.to_xml())));
+            for child in element.elements() {
+                out.part(owner, Part::private(&child.ns, child.to_xml()));
+            }
         }
         ("query", "jabber:iq:privacy") => privacy(owner, element, out),
         ("blocklist", "urn:xmpp:blocking") => {

@@ -304,12 +304,12 @@ impl Import<'_> {
             patiently(async || accounts::removed_at(host, address).await)
         )?;
 
-        let refusal = match listing
-            .is_some_and(|listing| is_being_removed || generation >= Some(listing.at))
-        {
-            true => Some(REMOVED_HERE),
-            false => is_being_removed.then_some(BEING_REMOVED),
-        };
+        let refusal =
+            if listing.is_some_and(|listing| is_being_removed || generation >= Some(listing.at)) {
+                Some(REMOVED_HERE)
+            } else {
+                is_being_removed.then_some(BEING_REMOVED)
+            };
         Ok(FreeName {
             refusal,
             generation,

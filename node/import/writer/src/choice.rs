@@ -36,9 +36,10 @@ impl Import<'_> {
         let Some(owner) = self.owner_of_part(part) else {
             return false;
         };
-        let address = match owner.name.is_empty() {
-            true => BareJid::new(&owner.domain),
-            false => BareJid::of(&owner.name, &owner.domain),
+        let address = if owner.name.is_empty() {
+            BareJid::new(&owner.domain)
+        } else {
+            BareJid::of(&owner.name, &owner.domain)
         };
         let Ok(address) = address.or_else(|_| BareJid::new(&owner.domain)) else {
             return false;

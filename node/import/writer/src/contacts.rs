@@ -38,7 +38,9 @@ fn request_write(account: &BareJid, from: &BareJid, request: &Request) -> Write 
         .nick
         .iter()
         .map(|text| el("nick", ns::NICK).text_of(text));
-    status.chain(nick).for_each(|child| presence.push(&child));
+    for child in status.chain(nick) {
+        presence.push(&child);
+    }
     REQUESTS.set(account, from, &presence)
 }
 

@@ -243,9 +243,9 @@ impl Import<'_> {
                 is_last,
                 ..
             } = chunks.recv().await.ok_or_else(ended)??;
-            skipped
-                .iter()
-                .for_each(|skipped| self.note_skipped(skipped));
+            for skipped in skipped.iter() {
+                self.note_skipped(skipped);
+            }
             // The readers report unreadable parts before the first record.
             if !has_begun {
                 self.check_damage(&skipped)?;
@@ -422,9 +422,10 @@ impl Import<'_> {
                 if owner.has_open_nodes {
                     self.account_nodes(account, &owner, vec![]).await?;
                 }
-                match owner.has_open_offline {
-                    true => self.account_offline(account, &owner, vec![]).await,
-                    false => Ok(()),
+                if owner.has_open_offline {
+                    self.account_offline(account, &owner, vec![]).await
+                } else {
+                    Ok(())
                 }
             };
             try_join_all(accounts.iter().map(merge)).await?;

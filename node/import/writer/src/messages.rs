@@ -113,9 +113,9 @@ impl Archives {
 
         let write = async |(owner, batches): (BareJid, Vec<Vec<Write>>)| -> Result {
             if import.take_out_of_service(&owner).await? {
-                batches
-                    .into_iter()
-                    .for_each(|batch| import.target.write(owner.as_str(), batch));
+                for batch in batches {
+                    import.target.write(owner.as_str(), batch);
+                }
             }
             Ok(())
         };
@@ -152,9 +152,9 @@ impl Archives {
             room.is_some_and(|(room, _)| count > room.room().config().history_max as u64);
         let never =
             (is_trimmed && options.archive == Preference::Never).then_some("archive.default");
-        exceeded
-            .chain(never)
-            .for_each(|setting| *self.exceeding.entry(setting).or_default() += 1);
+        for setting in exceeded.chain(never) {
+            *self.exceeding.entry(setting).or_default() += 1;
+        }
     }
 
     /// Warns about settings that would remove imported messages.
@@ -371,9 +371,9 @@ impl Archive {
             message.push(&el("occupant-id", ns::OCCUPANT_ID).with("id", id));
         }
         mark(&mut message);
-        author
-            .iter()
-            .for_each(|author| ImportedRoom::add_author(&mut message, author, *is_anonymous));
+        for author in author.iter() {
+            ImportedRoom::add_author(&mut message, author, *is_anonymous);
+        }
         Ok(message.to_xml())
     }
 }

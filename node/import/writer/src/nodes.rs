@@ -53,9 +53,9 @@ impl Import<'_> {
             }
             let mut node = self.convert_node(node, Config::default(), &place).await?;
             node.members.retain(|(member, _)| member != account);
-            node.items
-                .iter_mut()
-                .for_each(|item| drop(item.by.take_if(|by| by == account)));
+            for item in node.items.iter_mut() {
+                drop(item.by.take_if(|by| by == account));
+            }
             nodes.insert(name, node);
         }
         let (card, bookmarks): Profile = self.spool.borrow().read(owner.profile)?;
@@ -150,10 +150,9 @@ impl Import<'_> {
             .position(is_creator)
             .map(|at| node.members.remove(at).0);
         let creator = creator.unwrap_or_else(|| service.clone());
-        node.items
-            .iter_mut()
-            .filter(|item| item.by.is_none())
-            .for_each(|item| item.by = Some(creator.clone()));
+        for item in node.items.iter_mut().filter(|item| item.by.is_none()) {
+            item.by = Some(creator.clone());
+        }
         node.config.creator = Some(creator);
         let mut units = Units::default();
         let is_new = section.is_empty();

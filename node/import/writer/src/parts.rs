@@ -150,9 +150,10 @@ impl Chunk {
                 list.push(new);
             }
             (Some(Part::Offline(list)), Record::Offline(new)) if list[0].owner == new.owner => {
-                match fits {
-                    true => list.push(new),
-                    false => leave_out("offline message".to_owned(), &new.owner, too_much),
+                if fits {
+                    list.push(new)
+                } else {
+                    leave_out("offline message".to_owned(), &new.owner, too_much)
                 }
             }
             (Some(Part::Nodes(list)), Record::Node(new))

@@ -86,20 +86,22 @@ pub async fn check_quotas(target: &Target<'_>, new: &BTreeMap<&str, u64>) -> Res
             .options()
             .domain(&domain)
             .is_some_and(|it| it.is_stored);
-        let remedy = match is_stored {
-            true => format!("with `muster domain set {domain} --set quota.{unit}_max={needed}`"),
-            false => format!("with quota.{unit}_max = {needed} in its [[domain]]"),
+        let remedy = if is_stored {
+            format!("with `muster domain set {domain} --set quota.{unit}_max={needed}`")
+        } else {
+            format!("with quota.{unit}_max = {needed} in its [[domain]]")
         };
         reasons += &format!(
             " {domain} has {used} {unit} and would get {count} more, but its quota is {max}. Raise it {remedy}."
         );
     }
 
-    match reasons.is_empty() {
-        true => Ok(()),
-        false => Err(ImportError::Refused(format!(
+    if reasons.is_empty() {
+        Ok(())
+    } else {
+        Err(ImportError::Refused(format!(
             "a quota is too small, so nothing was written.{reasons} Or choose fewer addresses with --only"
-        ))),
+        )))
     }
 }
 

@@ -155,18 +155,19 @@ fn devices_section(language: Language, token: &SessionToken, devices: &[Device])
         let revoke = form(token, "revoke", &button);
         format!("<tr><td>{name}</td><td>{created}</td><td>{expires}</td><td>{revoke}</td></tr>\n")
     };
-    let table = match devices.is_empty() {
-        true => format!(
+    let table = if devices.is_empty() {
+        format!(
             "<p>{}</p>\n",
             language.text("You have no device passwords.")
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "<table>\n<tr><th>{}</th><th>{}</th><th>{}</th><td></td></tr>\n{}</table>\n",
             language.text("Device"),
             language.text("Created"),
             language.text("Expires"),
             devices.iter().map(row).collect::<String>(),
-        ),
+        )
     };
 
     let fields = format!(

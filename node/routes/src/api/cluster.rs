@@ -188,12 +188,11 @@ pub(super) async fn drain(shared: Data<Shared>) -> ApiResult<DrainResult> {
         actix_web::rt::spawn(
             async move { muster_runtime::drain::drain(&system, &shared.node).await },
         );
-    match drain.await.unwrap_or_default() {
-        true => Ok(Json(DrainResult { drained: true })),
-        false => {
-            let why = "the drain was cancelled, or stalled for node.drain_seconds_max";
-            Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, why))
-        }
+    if drain.await.unwrap_or_default() {
+        Ok(Json(DrainResult { drained: true }))
+    } else {
+        let why = "the drain was cancelled, or stalled for node.drain_seconds_max";
+        Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, why))
     }
 }
 

@@ -305,9 +305,9 @@ async fn details(caller: &Caller, shared: &Shared, name: &str) -> Result<DomainD
 
 /// Names a domain and the changed keys in the audit log.
 fn record(caller: &Caller, name: &str, settings: &Map<String, Value>) {
-    BareJid::new(name)
-        .into_iter()
-        .for_each(|domain| caller.record(domain));
+    for domain in BareJid::new(name) {
+        caller.record(domain);
+    }
     caller.record_change(Vec::from_iter(settings.keys().take(32).map(String::as_str)).join(" "));
 }
 

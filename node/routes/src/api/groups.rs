@@ -488,10 +488,9 @@ pub(super) async fn change_members(
         .iter()
         .map(|jid| parse(jid))
         .collect::<Result<Vec<_>, _>>()?;
-    add.iter()
-        .map(|member| &member.address)
-        .chain(&remove)
-        .for_each(|jid| caller.record(jid.clone()));
+    for jid in add.iter().map(|member| &member.address).chain(&remove) {
+        caller.record(jid.clone());
+    }
     let changes = groups::change_members(&users.host, &id, &add, &remove).await?;
     Ok(Json(ChangedMembers {
         added: changes.added,

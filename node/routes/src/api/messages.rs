@@ -70,8 +70,9 @@ impl Message {
         };
         let mut texts = Stanza::new(kind);
         for (name, text) in [("subject", &self.subject), ("body", &self.body)] {
-            text.iter()
-                .for_each(|text| texts.push(&el(name, ns::CLIENT).text_of(text.as_str())));
+            for text in text.iter() {
+                texts.push(&el(name, ns::CLIENT).text_of(text.as_str()));
+            }
         }
         let payload = self.payload.as_deref().unwrap_or_default().trim();
         let xml = format!(

@@ -109,9 +109,9 @@ impl<T> Argument for Path<T> {}
 
 impl<T: IntoParams> Argument for Query<T> {
     fn describe(description: &mut Description<'_>) {
-        T::into_params(|| Some(ParameterIn::Query))
-            .into_iter()
-            .for_each(|one| description.parameter(one));
+        for one in T::into_params(|| Some(ParameterIn::Query)) {
+            description.parameter(one);
+        }
     }
 }
 

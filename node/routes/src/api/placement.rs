@@ -250,11 +250,12 @@ pub(super) async fn dispatch(
     let is_first_site = !is_forwarded(request.request());
     let call = call(request.request(), body, caller);
     if let Some(site) = site.filter(|site| *site != system.options().sites.me()) {
-        let reply = match is_first_site {
-            true => forwarding::send(&system, site, &call).await,
-            false => Err(ApiError::unavailable(
+        let reply = if is_first_site {
+            forwarding::send(&system, site, &call).await
+        } else {
+            Err(ApiError::unavailable(
                 "the address has just changed its home; please try again",
-            )),
+            ))
         };
         let response = reply.and_then(|reply| match placement {
             Placement::List(member) => Ok(HttpResponse::Ok().json(page_of(

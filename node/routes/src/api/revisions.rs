@@ -87,7 +87,9 @@ pub(super) async fn undo(
         mut values,
         ..
     } = owner.read(&caller, &shared).await?.find(undo.revision)?;
-    values.values_mut().for_each(|pair| pair.reverse());
+    for pair in values.values_mut() {
+        pair.reverse();
+    }
     let name = domain.clone().unwrap_or_default();
     let mut failed = vec![];
     let mut draft = Revision {

@@ -211,10 +211,9 @@ pub(super) async fn configure(
     for (name, values) in &change.values {
         let field = submitted(&offered, name, values)?;
         if field.kind == Some(FieldKind::JidMulti) {
-            values
-                .iter()
-                .filter_map(|user| BareJid::new(user).ok())
-                .for_each(|user| caller.record(user));
+            for user in values.iter().filter_map(|user| BareJid::new(user).ok()) {
+                caller.record(user);
+            }
         }
         form.fields.push(field);
     }
@@ -325,9 +324,9 @@ pub(super) async fn set_role(
         .find(|occupant| occupant.nick == change.nick);
     let occupant = occupant
         .ok_or_else(|| ApiError::not_found("the room has no occupant with this nickname"))?;
-    BareJid::stored(&occupant.jid)
-        .into_iter()
-        .for_each(|user| caller.record(user));
+    for user in BareJid::stored(&occupant.jid) {
+        caller.record(user);
+    }
     caller.record_change(format!("role {role}"));
     let item = el("item", ns::MUC_ADMIN)
         .with("nick", change.nick.as_str())

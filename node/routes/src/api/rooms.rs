@@ -200,7 +200,9 @@ pub(super) async fn create(
     let owner = new.owner.as_deref().map(BareJid::new).transpose();
     let owner = owner
         .map_err(|error| ApiError::bad_request(format!("the owner is not an address: {error}")))?;
-    owner.iter().for_each(|owner| caller.record(owner.clone()));
+    for owner in owner.iter() {
+        caller.record(owner.clone());
+    }
     let payload = el("room", ns::INSPECTION)
         .with("name", new.name.as_str())
         .with_some("owner", owner.as_ref().map(|owner| owner.as_str()))

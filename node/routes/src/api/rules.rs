@@ -271,10 +271,12 @@ async fn store(
         let group = groups::get(&host, id).await.map_err(unavailable)?;
         group.ok_or_else(|| ApiError::bad_request(format!("the group {id} does not exist")))?;
     }
-    BareJid::new(&owner)
+    for it in BareJid::new(&owner)
         .into_iter()
         .filter(|_| owner != ALL_DOMAINS)
-        .for_each(|it| caller.record(it));
+    {
+        caller.record(it);
+    }
     rules::replace(&host, &list, draft)
         .await
         .map_err(super::revisions::failure)?;

@@ -87,7 +87,9 @@ impl<'a> Index<'a> {
                 }
             }
             let mut counts: BTreeMap<String, f64> = BTreeMap::new();
-            terms(&section.text).for_each(|term| *counts.entry(term).or_default() += 1.0);
+            for term in terms(&section.text) {
+                *counts.entry(term).or_default() += 1.0;
+            }
             // The usual parameters of BM25.
             let saturation = 1.2 * (0.25 + 0.75 * counts.values().sum::<f64>() / SECTION_WORDS);
             for (term, count) in counts {

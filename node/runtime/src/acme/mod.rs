@@ -206,10 +206,9 @@ impl Renewer {
                         .issued()
                         .is_none_or(|own| new.issued() >= own.issued() && new.leaf != own.leaf)
                 };
-                certificate
-                    .into_iter()
-                    .filter(is_newer)
-                    .for_each(|new| domain.install(new));
+                for new in certificate.into_iter().filter(is_newer) {
+                    domain.install(new);
+                }
                 (record, issued)
             });
         }

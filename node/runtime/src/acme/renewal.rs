@@ -96,18 +96,15 @@ impl Renewal<'_> {
     }
 
     async fn save(&self) -> Result<(), StoreError> {
-        match self.domain.is_stored() {
-            true => {
-                self.renewer
-                    .edit_record(self.domain, |record| record.renewal = self.status.clone())
-                    .await?
-            }
-            false => {
-                self.renewer
-                    .store
-                    .set(&self.domain.name, STATUS, to_json(&self.status))
-                    .await?
-            }
+        if self.domain.is_stored() {
+            self.renewer
+                .edit_record(self.domain, |record| record.renewal = self.status.clone())
+                .await?
+        } else {
+            self.renewer
+                .store
+                .set(&self.domain.name, STATUS, to_json(&self.status))
+                .await?
         }
         self.domain.status.store(Arc::new(self.status.clone()));
         Ok(())
@@ -137,9 +134,10 @@ impl Renewal<'_> {
         let is_lost = |(name, is_required): (&String, &bool)| {
             *is_required && old.covers(name) && !accepted.contains(name)
         };
-        match self.names.iter().any(is_lost) {
-            true => is_in_last(&old, EMERGENCY_DIVISOR),
-            false => self.is_due() || accepted.iter().any(|name| !old.covers(name)),
+        if self.names.iter().any(is_lost) {
+            is_in_last(&old, EMERGENCY_DIVISOR)
+        } else {
+            self.is_due() || accepted.iter().any(|name| !old.covers(name))
         }
     }
 
@@ -228,9 +226,10 @@ impl Renewal<'_> {
         let mut certificate = read_issued(chain, key, &names).map_err(other)?;
         certificate.source = source;
         let covered = self.names.keys().filter(|name| certificate.covers(name));
-        match self.is_sufficient(&covered.cloned().collect()) {
-            true => Ok(certificate),
-            false => Err(other("the new certificate lacks names that were ordered")),
+        if self.is_sufficient(&covered.cloned().collect()) {
+            Ok(certificate)
+        } else {
+            Err(other("the new certificate lacks names that were ordered"))
         }
     }
 

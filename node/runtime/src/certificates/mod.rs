@@ -134,10 +134,9 @@ impl Certificates {
 
     /// Follows the settings of the cluster: components and federation need further names.
     pub(crate) fn update_names(&self, config: &Config) {
-        self.domains
-            .iter()
-            .zip(names::of_domains(config))
-            .for_each(|(domain, names)| domain.names.store(Arc::new(names)));
+        for (domain, names) in self.domains.iter().zip(names::of_domains(config)) {
+            domain.names.store(Arc::new(names));
+        }
     }
 
     /// Reads the files of the operator again. A file with an error leaves its old

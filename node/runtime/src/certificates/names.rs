@@ -31,9 +31,12 @@ pub(super) fn of_domain(config: &Config, domain: &Domain) -> Names {
     names.insert(ascii(&domain.name), true);
     // The node that orders the certificate of a stored domain need not be one
     // with an HTTP listener.
-    let is_served = |host: &String| match domain.is_stored {
-        true => domain.web_hosts.contains(host),
-        false => encrypted(config, Kind::Http).next().is_some(),
+    let is_served = |host: &String| {
+        if domain.is_stored {
+            domain.web_hosts.contains(host)
+        } else {
+            encrypted(config, Kind::Http).next().is_some()
+        }
     };
     names.extend(
         https_host(&domain.web_url)

@@ -81,9 +81,10 @@ impl RenewalStatus {
     pub(crate) fn record_failure(&mut self, now: u64, delay_max: u64) {
         self.failed_at = now;
         self.failed_validations.retain(|at| *at <= now + HOUR);
-        let (first, longest) = match self.refused.is_empty() {
-            true => (ERROR_DELAY, HOUR),
-            false => (VALIDATION_DELAY, VALIDATION_DELAY_MAX),
+        let (first, longest) = if self.refused.is_empty() {
+            (ERROR_DELAY, HOUR)
+        } else {
+            (VALIDATION_DELAY, VALIDATION_DELAY_MAX)
         };
         if !self.refused.is_empty() {
             self.failed_validations.push(now);

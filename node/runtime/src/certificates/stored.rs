@@ -66,12 +66,11 @@ impl Certificates {
             sync_error: ArcSwapOption::empty(),
         });
         let mut by_name = self.stored.write();
-        old.iter().for_each(|old| {
-            old.names
-                .load()
-                .keys()
-                .for_each(|name| drop(by_name.remove(name)))
-        });
+        for old in old.iter() {
+            for name in old.names.load().keys() {
+                drop(by_name.remove(name));
+            }
+        }
         by_name.extend(
             entry
                 .names
@@ -89,10 +88,9 @@ impl Certificates {
             return;
         };
         let mut by_name = self.stored.write();
-        old.names
-            .load()
-            .keys()
-            .for_each(|name| drop(by_name.remove(name)));
+        for name in old.names.load().keys() {
+            drop(by_name.remove(name));
+        }
     }
 }
 

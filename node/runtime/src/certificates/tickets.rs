@@ -96,10 +96,9 @@ impl TicketKeys {
             async move |_| {
                 let responses = node.requests().ask_all(&keys.export(Instant::now())).await;
                 let is_complete = responses.iter().all(Result::is_ok);
-                responses
-                    .into_iter()
-                    .flatten()
-                    .for_each(|response| keys.merge(response, Instant::now()));
+                for response in responses.into_iter().flatten() {
+                    keys.merge(response, Instant::now());
+                }
                 if is_complete {
                     failures = 0;
                     return Ok(Next::Interval);

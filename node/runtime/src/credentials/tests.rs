@@ -77,9 +77,9 @@ fn a_later_rotation_completes_an_interrupted_one_and_keeps_the_secret_of_logins(
         step(&node, 2, Step::Retire),
         Err(CredentialError::Superseded)
     ));
-    [Step::Switch, Step::Retire]
-        .into_iter()
-        .for_each(|next| step(&node, 2, next).unwrap());
+    for next in [Step::Switch, Step::Retire] {
+        step(&node, 2, next).unwrap();
+    }
     assert_eq!(
         (keys(&node).as_str(), auth_secret(&node.config).unwrap()),
         ("2", secret)

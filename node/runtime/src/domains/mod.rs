@@ -491,7 +491,9 @@ impl StoredDomains {
         let added = Vec::from_iter(added.map(|(name, _)| name.clone()));
         domains.apply(changed);
         if let Some(system) = self.system.get() {
-            added.iter().for_each(|name| system.reload_settings(name));
+            for name in added.iter() {
+                system.reload_settings(name);
+            }
         }
         self.report();
     }
@@ -605,10 +607,9 @@ impl StoredDomains {
     fn unload(&self, name: &str) -> Option<Domain> {
         self.known().records.remove(name);
         self.known().sources.remove(name);
-        self.store
-            .get()
-            .into_iter()
-            .for_each(|(_, providers)| providers.replace(name, None));
+        if let Some((_, providers)) = self.store.get() {
+            providers.replace(name, None);
+        }
         self.certificates.remove_stored(name);
         self.config.options.runtime_settings.remove(name);
         None

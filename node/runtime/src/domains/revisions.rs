@@ -110,9 +110,9 @@ pub(super) async fn writes(
     let mut values = records.map(|it| it.map(DomainRecord::snapshot).unwrap_or_default());
     // The history of a domain is erased with it, so the cluster keeps the fact of its removal.
     let is_removal = records[1].is_some_and(|it| it.state == DomainState::Removing);
-    values
-        .iter_mut()
-        .for_each(|it| it.retain(|key, _| !is_removal || key == STATE));
+    for it in values.iter_mut() {
+        it.retain(|key, _| !is_removal || key == STATE);
+    }
     draft
         .writes(host, if is_removal { CLUSTER } else { name }, values)
         .await

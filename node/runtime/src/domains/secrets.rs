@@ -70,13 +70,12 @@ impl StoredDomains {
     pub async fn reseal(&self, system: &System) -> Result<usize, AccountError> {
         let is_primary = system.options().sites.is_primary();
         let mut outdated = 0;
-        match is_primary {
+        if is_primary {
             // The lock waits for a change that still has the old key.
-            true => self.change(system, "", None, Ok::<_, AccountError>).await?,
-            false => {
-                system.site().copy.copy_shared().await;
-                self.refresh().await?;
-            }
+            self.change(system, "", None, Ok::<_, AccountError>).await?
+        } else {
+            system.site().copy.copy_shared().await;
+            self.refresh().await?;
         }
         for (name, record) in self.with_secrets() {
             let is_outdated = self.resealed(&name, (*record).clone())? != *record;

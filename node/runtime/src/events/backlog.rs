@@ -94,12 +94,12 @@ impl Usage {
     }
 
     fn count_by_author<'a>(&'a self, counts: &mut BTreeMap<&'a str, usize>) {
-        self.authors
-            .iter()
-            .for_each(|it| *counts.entry(it).or_default() += self.count);
-        self.inner
-            .values()
-            .for_each(|it| it.count_by_author(counts));
+        for it in self.authors.iter() {
+            *counts.entry(it).or_default() += self.count;
+        }
+        for it in self.inner.values() {
+            it.count_by_author(counts);
+        }
     }
 
     /// A share at its limit refuses its busy inner shares. Each counts for one part, so only many
@@ -182,11 +182,13 @@ fn full_shares(senders: &Usage, max: usize, is_journal: bool) -> BTreeMap<String
     let shares = || usages().map(|(share, usage)| (share, usage.count));
     let mut all = Shares::default();
     let mut permitted = Shares::default();
-    shares().for_each(|(share, count)| all.add(share.into(), count as isize));
+    for (share, count) in shares() {
+        all.add(share.into(), count as isize);
+    }
     let limit_of = |share: Share<'_>| all.limits(share.into(), max)[1];
-    shares().for_each(|(share, count)| {
+    for (share, count) in shares() {
         permitted.add(share.into(), count.min(limit_of(share)) as isize)
-    });
+    }
     let mut domains = Shares::default();
     for (share, count) in shares() {
         let key = share.into();
@@ -267,13 +269,14 @@ pub(super) fn start(system: &System, settings: &Arc<StoredSettings>) {
         .every("event-backlog", INTERVAL, async move || {
             let config = settings.config();
             let mut ratio = 0.0_f64;
-            let counts = match config.options.receivers.is_empty() {
-                true => BTreeMap::new(),
-                false => EVENT_BACKLOGS
+            let counts = if config.options.receivers.is_empty() {
+                BTreeMap::new()
+            } else {
+                EVENT_BACKLOGS
                     .get(CLUSTER)
                     .read(&*node.storage())
                     .await?
-                    .unwrap_or_default(),
+                    .unwrap_or_default()
             };
             let mut current = BTreeMap::new();
             for (kind, name, max) in queues(&config) {
@@ -311,10 +314,12 @@ mod tests {
             [(1, 50_000, false), (50, 5_000, false), (2_000, 300, true)]
         {
             let mut senders = Usage::default();
-            (0..flooders).for_each(|it| _ = senders.add(&["a", &it.to_string()], each));
-            ["a", "b"]
-                .into_iter()
-                .for_each(|domain| _ = senders.add(&[domain, "calm"], 200));
+            for it in 0..flooders {
+                _ = senders.add(&["a", &it.to_string()], each);
+            }
+            for domain in ["a", "b"] {
+                _ = senders.add(&[domain, "calm"], 200);
+            }
             let full = full_shares(&senders, 10_000, true);
             assert_eq!(
                 ["0", "calm", ""].map(|it| full["a"].contains_key(it)),
@@ -333,9 +338,9 @@ mod tests {
     fn the_ordinary_occupants_beside_a_flooder_do_not_fill_their_room() {
         let mut senders = Usage::default();
         senders.add(&["far", "server", "host", "room", "flooder"], 5_000);
-        (0..20).for_each(|nick| {
+        for nick in 0..20 {
             _ = senders.add(&["far", "server", "host", "room", &nick.to_string()], 40)
-        });
+        }
         let full = full_shares(&senders, 10_000, true);
         assert_eq!(
             Vec::from_iter(full["far"].keys()),

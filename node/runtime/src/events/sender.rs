@@ -379,14 +379,14 @@ impl Sender {
             |error| self.on_failure(events, error),
             |()| self.on_success(events),
         );
-        match writes.is_empty() {
-            true => Ok(()),
-            false => self
-                .system
+        if writes.is_empty() {
+            Ok(())
+        } else {
+            self.system
                 .storage()
                 .write(Batch::unfenced(writes))
                 .await
-                .map(drop),
+                .map(drop)
         }
     }
 
@@ -452,9 +452,9 @@ impl Sender {
             ]);
             return writes;
         }
-        events
-            .chunk_by(|one, next| one.address == next.address)
-            .for_each(|it| self.record_failure(&it[0].address));
+        for it in events.chunk_by(|one, next| one.address == next.address) {
+            self.record_failure(&it[0].address);
+        }
         let expired = Vec::from_iter(
             events
                 .iter()

@@ -123,9 +123,12 @@ impl Webhook {
         );
         let json = Vec::from_iter(events.iter().map(|event| &event.json[..])).join(&b',');
         let can_divide = self.settings.journal && events.len() == 1;
-        let attempt = async || match can_divide && json.len() > BATCH_BYTES_MAX {
-            true => self.post_parts(&id, &json).await,
-            false => self.post(&id, &json).await,
+        let attempt = async || {
+            if can_divide && json.len() > BATCH_BYTES_MAX {
+                self.post_parts(&id, &json).await
+            } else {
+                self.post(&id, &json).await
+            }
         };
         let is_open =
             |error: &SendError| !error.is_rejection && !matches!(error.status, Some(429 | 503));

@@ -75,12 +75,13 @@ impl JournalFiles {
                 .method(method)
                 .uri(bucket.signed_url(method, path, query, now()));
         let (head, answer) = self.client.open(request, body)?.into_parts();
-        match head.status.is_success() {
-            true => io::read_to_string(io::Read::take(answer, ANSWER_BYTES_MAX)),
-            false => Err(io::Error::other(format!(
+        if head.status.is_success() {
+            io::read_to_string(io::Read::take(answer, ANSWER_BYTES_MAX))
+        } else {
+            Err(io::Error::other(format!(
                 "the bucket answered {method} with {}",
                 head.status
-            ))),
+            )))
         }
     }
 

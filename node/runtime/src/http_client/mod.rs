@@ -317,10 +317,9 @@ impl Resolver for AllowedAddresses {
         let found = DefaultResolver::default().resolve(uri, config, timeout)?;
         let rules = self.0.rules();
         let mut allowed = self.empty();
-        found
-            .iter()
-            .filter(|it| rules.allows_address(it.ip()))
-            .for_each(|address| allowed.push(*address));
+        for address in found.iter().filter(|it| rules.allows_address(it.ip())) {
+            allowed.push(*address);
+        }
         let why = "its address is not public, and not in federation.private_networks";
         if allowed.is_empty() {
             Err(io::Error::other(why).into())

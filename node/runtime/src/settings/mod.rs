@@ -123,9 +123,9 @@ impl StoredSettings {
         let [starttls, direct] = self.outgoing.clone();
         if config.federates() && direct.context().is_none() {
             let context = tls::server_context(config, &self.certificates)?;
-            self.outgoing
-                .iter()
-                .for_each(|listener| listener.reload(context.clone()));
+            for listener in self.outgoing.iter() {
+                listener.reload(context.clone());
+            }
         }
         Ok(Federation { starttls, direct })
     }

@@ -106,14 +106,17 @@ impl SiteRuntime {
             }
             // PostgreSQL reports nothing about a standby that is cut off, and its lag
             // grows with the cut.
-            let lag = standbys.and_then(|standbys| match standbys.is_one_missing {
-                true => Some(
-                    complete_at
-                        .elapsed()
-                        .as_secs_f64()
-                        .max(standbys.lag_seconds.unwrap_or(0.0)),
-                ),
-                false => standbys.lag_seconds,
+            let lag = standbys.and_then(|standbys| {
+                if standbys.is_one_missing {
+                    Some(
+                        complete_at
+                            .elapsed()
+                            .as_secs_f64()
+                            .max(standbys.lag_seconds.unwrap_or(0.0)),
+                    )
+                } else {
+                    standbys.lag_seconds
+                }
             });
             let before = std::mem::replace(&mut *self.standby_lag_seconds.lock(), lag);
             if lag.or(before).is_some() {

@@ -325,9 +325,9 @@ fn a_user_downloads_all_of_their_own_data_a_few_times_a_day() {
     /// More than one page of an export.
     const MESSAGES: usize = 120;
     let mut api = Api::new();
-    ["juliet", "romeo", "tybalt"]
-        .into_iter()
-        .for_each(|name| api.add(&format!("{name}@capulet.lit")));
+    for name in ["juliet", "romeo", "tybalt"] {
+        api.add(&format!("{name}@capulet.lit"));
+    }
     let token = vec![("authorization", api.token.clone())];
     let send = |to: &str, body: String| {
         let message = json!({ "from": "romeo@capulet.lit", "to": to, "body": body });
@@ -337,7 +337,9 @@ fn a_user_downloads_all_of_their_own_data_a_few_times_a_day() {
         );
     };
     send("tybalt@capulet.lit", "not for Juliet".into());
-    (0..MESSAGES).for_each(|number| send(JULIET, format!("verse {number} {}", "la ".repeat(400))));
+    for number in 0..MESSAGES {
+        send(JULIET, format!("verse {number} {}", "la ".repeat(400)));
+    }
 
     let browser = Browser::logged_in(&api, JULIET, PASSWORD);
     expect(
@@ -365,7 +367,9 @@ fn a_user_downloads_all_of_their_own_data_a_few_times_a_day() {
     assert!(!file.contains("not for Juliet") && !file.contains("stored_key"));
 
     // The store has the count, so another session at another node gets no further export.
-    (1..6).for_each(|_| expect(browser.export(), 200, "verse 0"));
+    for _ in 1..6 {
+        expect(browser.export(), 200, "verse 0");
+    }
     api.restart();
     expect(
         Browser::logged_in(&api, JULIET, PASSWORD).export(),
@@ -387,12 +391,12 @@ fn a_download_fails_visibly_when_its_session_ends() {
     let token = vec![("authorization", api.token.clone())];
     // The archive has 20 MB, which exceeds the buffers of the connection.
     let message = json!({ "to": JULIET, "from": JULIET, "body": "a".repeat(50_000) });
-    (0..400).for_each(|_| {
+    for _ in 0..400 {
         assert_eq!(
             api.send(&token, &format!("POST /messages {message}")).0,
             200
         )
-    });
+    }
 
     let browser = Browser::logged_in(&api, JULIET, PASSWORD);
     let download = browser.export();

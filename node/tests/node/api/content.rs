@@ -15,7 +15,9 @@ fn start() -> Api {
          [[domain]]\nname = 'montague.lit'\n[[domain]]\nname = 'capulet.lit'\n",
         free_address()
     ));
-    [JULIET, NURSE, ROMEO].iter().for_each(|jid| api.add(jid));
+    for jid in [JULIET, NURSE, ROMEO].iter() {
+        api.add(jid);
+    }
     api
 }
 
@@ -138,7 +140,9 @@ fn a_refusal_at_either_end_is_reported_and_does_not_use_up_the_key() {
         assert_eq!(bodies(&read(&api, JULIET, "archive")), json!([]));
         let mut client = api.bind(user, "desk");
         block(&mut client, "block", other);
-        (0..3).for_each(|_| assert_eq!(send(NURSE).1["condition"], condition));
+        for _ in 0..3 {
+            assert_eq!(send(NURSE).1["condition"], condition);
+        }
         block(&mut client, "unblock", other);
     }
     assert_eq!([NURSE; 2].map(|to| send(to).0), [200; 2]);
@@ -151,7 +155,9 @@ fn a_refusal_at_either_end_is_reported_and_does_not_use_up_the_key() {
 fn history_is_paged_searched_and_exported_although_the_user_blocks_the_server() {
     let api = start();
     write(&api, ROMEO, JULIET, "It is the east");
-    (0..101).for_each(|number| write(&api, JULIET, NURSE, &number.to_string()));
+    for number in 0..101 {
+        write(&api, JULIET, NURSE, &number.to_string());
+    }
     block(&mut api.bind(JULIET, "balcony"), "block", "montague.lit");
     for filter in ["search=EAST", "with=romeo@montague.lit"] {
         let page = read(&api, JULIET, &format!("archive?{filter}"));
@@ -202,9 +208,9 @@ fn history_is_paged_searched_and_exported_although_the_user_blocks_the_server() 
 #[ignore = "slow: make test-all"]
 fn a_removed_message_leaves_the_archive_the_preview_and_the_offline_delivery() {
     let api = start();
-    ["Good night", "A secret"]
-        .iter()
-        .for_each(|body| write(&api, ROMEO, JULIET, body));
+    for body in ["Good night", "A secret"].iter() {
+        write(&api, ROMEO, JULIET, body);
+    }
     assert!(
         read(&api, JULIET, "conversations")
             .to_string()
@@ -546,7 +552,9 @@ fn the_id_of_a_response_pages_marks_and_removes_all_versions_in_all_archives() {
             json!({ "from": from, "to": to, "body": "insult!", "payload": payload }),
         );
         // The message is not among the recent ones of the room.
-        (0..60).for_each(|_| write(&api, from, to, "kept"));
+        for _ in 0..60 {
+            write(&api, from, to, "kept");
+        }
         assert_eq!(
             bodies(&read(&api, to, &format!("archive?limit=1&after={id}"))),
             json!(["insult!"])
@@ -559,8 +567,9 @@ fn the_id_of_a_response_pages_marks_and_removes_all_versions_in_all_archives() {
             read(&api, JULIET, "conversations")["conversations"][0]["unread"],
             60
         );
-        (0..2)
-            .for_each(|_| assert_eq!(call(&api, &format!("DELETE /{owner}/archive/{id}")).0, 200));
+        for _ in 0..2 {
+            assert_eq!(call(&api, &format!("DELETE /{owner}/archive/{id}")).0, 200);
+        }
         for archive in [to, peer] {
             let page = read(&api, archive, "archive").to_string();
             assert!(

@@ -371,9 +371,9 @@ fn traces_and_logins_cover_a_cluster_and_survive_its_changes() {
     // This node joins after the start of the traces.
     nodes.push(cluster.start(2));
     cause_outcomes(&nodes, &mut trace);
-    OUTCOMES
-        .iter()
-        .for_each(|fields| trace.expect(&nodes[2], fields));
+    for fields in OUTCOMES.iter() {
+        trace.expect(&nodes[2], fields);
+    }
     room.expect(&nodes[1], &["feast", "out", "delivered", "device phone"]);
     component.expect(&nodes[1], &["bot", "in", "sent"]);
     assert!(find(&component.events, &["bot", "not_delivered"]).is_err());
@@ -489,7 +489,9 @@ fn each_failed_login_has_its_reason_also_after_a_restart_and_without_the_store()
     api.expect_login(JULIET, &["the token was revoked", "Gajim"]);
     let clients = ["one", "two"].map(|resource| api.bind(JULIET, resource));
     api.expect_login(JULIET, &["two"]);
-    (0..4).for_each(|_| drop(api.authenticate("tybalt@capulet.lit", "PLAIN", "wrong", "")));
+    for _ in 0..4 {
+        drop(api.authenticate("tybalt@capulet.lit", "PLAIN", "wrong", ""));
+    }
     api.expect_login("tybalt@capulet.lit", &["rate limit"]);
     for (jid, password, expected) in [
         (ADMIN, "wrong", "the password is wrong"),

@@ -34,9 +34,9 @@ fn withdrawn_access_outlasts_the_store_and_the_nodes_that_have_written_it() {
     redis.start().unwrap();
     let cluster = Cluster::with_redis(redis.address);
     let [a, b] = [0, 1].map(|number| cluster.start(number));
-    ["juliet", "nurse"]
-        .iter()
-        .for_each(|name| a.add(&format!("{name}@capulet.lit")));
+    for name in ["juliet", "nurse"].iter() {
+        a.add(&format!("{name}@capulet.lit"));
+    }
     let token = |name| {
         let token = a.does(
             "POST",

@@ -261,7 +261,9 @@ fn a_hung_filter_gets_no_further_messages_until_it_answers_a_probe() {
         next_body(&mut juliet)
     };
     scene.service.lock().is_hung = true;
-    (0..10).for_each(|_| assert_eq!(send(), "change new"));
+    for _ in 0..10 {
+        assert_eq!(send(), "change new");
+    }
     assert!(
         scene
             .service
@@ -287,7 +289,9 @@ fn slow_messages_of_one_sender_are_reported_and_do_not_open_the_breaker() {
             json!({ "from": from, "to": to, "body": body }),
         )
     };
-    (0..3).for_each(|_| assert_eq!(post("nurse@capulet.lit", JULIET, "hang"), 503));
+    for _ in 0..3 {
+        assert_eq!(post("nurse@capulet.lit", JULIET, "hang"), 503);
+    }
     assert!(post(JULIET, "nurse@capulet.lit", "pass") < 300);
     let health = scene
         .api

@@ -21,7 +21,9 @@ fn column(page: &Value, list: &str, field: &str) -> Vec<Value> {
 fn a_group_is_created_filled_searched_and_removed() {
     let api = Api::new();
     let names = ["juliet", "julius", "nurse"].map(|name| format!("{name}@capulet.lit"));
-    names.iter().for_each(|jid| api.add(jid));
+    for jid in names.iter() {
+        api.add(jid);
+    }
     for id in ["sales/east", "kitchen"] {
         assert_eq!(
             api.does("POST", "/groups/{domain}", GROUPS, json!({ "id": id }))["name"],

@@ -524,17 +524,17 @@ fn the_built_in_receiver_keeps_records_for_an_export_that_shows_a_pause() {
             .filter(|it| is_of_hall(it))
             .map(|it| (std::fs::read(&it).unwrap(), it)),
     );
-    of_hall
-        .iter()
-        .for_each(|(_, path)| std::fs::remove_file(path).unwrap());
+    for (_, path) in of_hall.iter() {
+        std::fs::remove_file(path).unwrap();
+    }
     let (is_intact, text) = export("--html");
     assert!(
         !is_intact && text.contains(&format!("{HALL}: records 1 to")),
         "{text}"
     );
-    of_hall
-        .iter()
-        .for_each(|(bytes, path)| std::fs::write(path, bytes).unwrap());
+    for (bytes, path) in of_hall.iter() {
+        std::fs::write(path, bytes).unwrap();
+    }
     for addresses in ["nurse@capulet.lit", "*"] {
         api.configure(json!({ "webhook.vault.addresses": [addresses] }));
     }

@@ -13,9 +13,9 @@ fn a_link_gives_no_source_and_no_tenant_more_rights() {
     let domain =
         json!({ "name": "shop.lit", "admins": ["boss@shop.lit"], "accounts": { "oidc": oidc } });
     api.does("POST", "/domains", "/domains", domain);
-    ["root", "boss", "clerk"]
-        .iter()
-        .for_each(|name| api.add(&format!("{name}@shop.lit")));
+    for name in ["root", "boss", "clerk"].iter() {
+        api.add(&format!("{name}@shop.lit"));
+    }
     let [root, boss] = ["root@shop.lit", "boss@shop.lit"].map(|jid| api.log_in(jid));
     for (caller, name, source, subject, flags, expected) in [
         (
@@ -66,9 +66,9 @@ fn a_link_gives_no_source_and_no_tenant_more_rights() {
         (&root, "boss", "oidc", Some("2"), "with_roles", "\"linked\""),
     ] {
         let mut body = json!({ "source": source, "accounts": [{ "jid": format!("{name}@shop.lit"), "subject": subject }] });
-        flags
-            .split_whitespace()
-            .for_each(|flag| body[flag] = true.into());
+        for flag in flags.split_whitespace() {
+            body[flag] = true.into();
+        }
         let answer = api.send(caller, &format!("POST /accounts/link {body}")).1;
         assert!(answer.to_string().contains(expected), "{body}: {answer}");
     }

@@ -179,7 +179,9 @@ fn an_undo_skips_no_revision_of_a_domain_that_the_overview_omits() {
             json!({ "title": "a" }),
         );
     }
-    (0..20).for_each(|_| drop(api.undo(&Value::Null)));
+    for _ in 0..20 {
+        drop(api.undo(&Value::Null));
+    }
     api.is_refused("POST /settings/undo {}", 404, "name of that domain");
     assert_eq!(api.revisions("?domain=d0.example")[0]["is_undone"], false);
 }

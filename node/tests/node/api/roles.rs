@@ -496,7 +496,9 @@ fn each_role_may_do_exactly_what_the_table_says() {
     let tokens = TOKENS.map(|scope| format!("{scope} {scope} {scope:-<16}\n"));
     std::fs::write(api.folder.path().join("tokens"), tokens.concat()).unwrap();
     appoint(&api, "appointed@capulet.lit");
-    ACCOUNTS.iter().for_each(|jid| api.add(jid));
+    for jid in ACCOUNTS.iter() {
+        api.add(jid);
+    }
     let programs = TOKENS.map(|scope| {
         (
             scope,

@@ -94,9 +94,9 @@ fn a_disabled_account_gets_no_notification_also_after_the_death_of_its_owner() {
         Value::Null,
     );
     assert_eq!(push["registrations"], json!([]));
-    others
-        .iter_mut()
-        .for_each(|node| node.running.take().unwrap().kill());
+    for node in others.iter_mut() {
+        node.running.take().unwrap().kill();
+    }
 }
 
 #[test]

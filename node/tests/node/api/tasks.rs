@@ -100,9 +100,9 @@ fn every_task_runs_again_after_a_panic() {
         CRITICAL
     );
     assert!(others.len() >= 30, "{others:?}");
-    others
-        .iter()
-        .for_each(|task| tasks.inject_panic(&task.name));
+    for task in others.iter() {
+        tasks.inject_panic(&task.name);
+    }
     for name in others.into_iter().map(|task| task.name) {
         let is_documented =
             include_str!("../../../../docs/operations.md").contains(&format!("`{name}`"));

@@ -297,8 +297,9 @@ impl Tenant {
     /// Creates groups, and returns their ids.
     fn groups(&self, count: usize) -> Vec<String> {
         let ids = names(count, "");
-        ids.iter()
-            .for_each(|id| drop(self.call("POST /groups/{domain}", &json!({ "id": id }))));
+        for id in ids.iter() {
+            drop(self.call("POST /groups/{domain}", &json!({ "id": id })));
+        }
         ids
     }
 

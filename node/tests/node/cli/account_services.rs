@@ -43,10 +43,9 @@ impl Server {
             &(std::fs::read_to_string(&scene.config).unwrap() + table),
         );
         let mut config = scene.config();
-        config
-            .listeners
-            .iter_mut()
-            .for_each(|listener| listener.address.set_port(0));
+        for listener in config.listeners.iter_mut() {
+            listener.address.set_port(0);
+        }
         let node = start_node(config);
         Self { node, scene }
     }

@@ -228,8 +228,9 @@ fn a_directory_keeps_the_newest_backups_and_all_other_files() {
     let directory = scene.folder.path();
     let old = ["2020-01-01T000000Z", "2021-01-01T000000Z", "mine"];
     let old = old.map(|name| directory.join(format!("muster-{name}.backup")));
-    old.iter()
-        .for_each(|file| std::fs::write(file, "old").unwrap());
+    for file in old.iter() {
+        std::fs::write(file, "old").unwrap();
+    }
     scene.says(&["user", "list"], "");
     let backup = ["backup", text(directory), "--keep", "2"];
     assert!(scene.refuses(&backup, "").1.contains("no accounts"));

@@ -194,11 +194,10 @@ fn a_list_joins_its_pages_and_fails_if_a_site_is_missing() {
                 .map_while(Result::ok)
                 .take_while(|line| !line.is_empty())
                 .collect();
-            let page = match request.contains("?prefix=a&limit=1000&after=a1 ") {
-                false => {
-                    r#"{"accounts": [{"jid": "a1"}], "next": "a1", "unanswered_sites": ["mantua"]}"#
-                }
-                true => r#"{"accounts": [{"jid": "a2"}], "next": null}"#,
+            let page = if request.contains("?prefix=a&limit=1000&after=a1 ") {
+                r#"{"accounts": [{"jid": "a2"}], "next": null}"#
+            } else {
+                r#"{"accounts": [{"jid": "a1"}], "next": "a1", "unanswered_sites": ["mantua"]}"#
             };
             write!(
                 stream,

@@ -274,9 +274,9 @@ fn health_reports_all_scheduled_work_that_the_store_rejects() {
     for account in [JULIET, NURSE] {
         scene.says(&["user", "add", account], "r0m30\n");
     }
-    expired_records()
-        .into_iter()
-        .for_each(|write| scene.write_to_store(write));
+    for write in expired_records() {
+        scene.write_to_store(write);
+    }
 
     let reject = |name: &str, event: &str, condition: &str| {
         let action = format!("SELECT RAISE(ABORT, 'no {name}')");

@@ -301,17 +301,17 @@ fn restore(machines: &mut [Machine], postgres: &Postgres) {
     let [stop, empty, restore, start] = blocks(section, "sh")[..] else {
         panic!("{section} has other steps")
     };
-    machines
-        .iter_mut()
-        .for_each(|machine| drop(machine.run(stop)));
+    for machine in machines.iter_mut() {
+        drop(machine.run(stop));
+    }
     machines[0].run(&format!(
         "export PGHOST=127.0.0.1 PGPORT={} PGUSER=muster{empty}",
         postgres.address.port()
     ));
     machines[0].run(restore);
-    machines
-        .iter_mut()
-        .for_each(|machine| drop(machine.run(start)));
+    for machine in machines.iter_mut() {
+        drop(machine.run(start));
+    }
 }
 
 /// Sections that work on any node, each with a part of its output.

@@ -391,9 +391,9 @@ fn an_import_survives_the_death_of_a_node_while_other_users_chat() {
     postgres.start_empty("fsync = off").unwrap();
     let servers = members(["node-a", "node-b", "node-c"]).map(Server::new);
     let store = format!("kind = 'postgres'\nurl = '{}'", postgres.url());
-    servers
-        .iter()
-        .for_each(|server| server.scene.edit("path = \"db\"", &store));
+    for server in servers.iter() {
+        server.scene.edit("path = \"db\"", &store);
+    }
     let [_process_a, _process_b, mut process_c] = servers.each_ref().map(Server::start);
     let [a, b, _] = &servers;
 
@@ -438,9 +438,9 @@ fn an_import_survives_the_death_of_a_node_while_other_users_chat() {
         );
 
         drop(end);
-        chats
-            .into_iter()
-            .for_each(|chat| assert!(chat.join().unwrap() > 0));
+        for chat in chats {
+            assert!(chat.join().unwrap() > 0);
+        }
     });
     a.assert_complete(USERS);
 }

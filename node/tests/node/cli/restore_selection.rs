@@ -439,9 +439,9 @@ fn a_removed_account_returns_with_its_data_and_a_dry_run_writes_nothing() {
 #[ignore = "slow: make test-all"]
 fn contacts_work_again_on_both_sides_unless_they_have_decided_otherwise() {
     let server = Server::start(&[JULIET, NURSE, TYBALT, PARIS, PETER]);
-    [NURSE, TYBALT, PARIS, PETER]
-        .into_iter()
-        .for_each(|contact| server.connect(JULIET, contact));
+    for contact in [NURSE, TYBALT, PARIS, PETER] {
+        server.connect(JULIET, contact);
+    }
     let mut remote = Client::component(server.components, REMOTE, REMOTE_SECRET);
     remote.until("<handshake");
     let mut juliet = server.enter(JULIET);
@@ -568,9 +568,9 @@ fn no_revoked_credential_returns_and_no_protection_is_dropped() {
         .says(&["user", "password", NURSE], "well a day\n");
     server.run(&format!("user disable {TYBALT}"));
     bind(PARIS, Some("paris"));
-    [JULIET, NURSE, TYBALT, PARIS, PETER]
-        .into_iter()
-        .for_each(|account| server.remove(account));
+    for account in [JULIET, NURSE, TYBALT, PARIS, PETER] {
+        server.remove(account);
+    }
     let plan = server.restore("capulet.lit");
 
     assert!(server.accepts(JULIET, PASSWORD, ""));
@@ -716,9 +716,9 @@ fn a_room_returns_without_the_rights_of_names_that_have_new_holders() {
 
     server.run(&format!("room remove {HALL}"));
     wait_until(|| server.read(ROOM.raw().get(HALL)).is_none());
-    [PARIS, TYBALT]
-        .into_iter()
-        .for_each(|account| server.remove(account));
+    for account in [PARIS, TYBALT] {
+        server.remove(account);
+    }
     server.add(&[PARIS]);
     assert!(notes(&server.restore(HALL)).contains(PARIS));
 
@@ -903,9 +903,9 @@ fn a_restore_in_a_cluster_outlasts_the_death_of_a_node() {
     let contacts = [NURSE, TYBALT, PARIS, PETER];
     a.add(&[JULIET, NURSE, TYBALT, PARIS, PETER]);
     wait_until(|| !a.run("cluster health").contains("slots"));
-    contacts
-        .into_iter()
-        .for_each(|contact| a.connect(JULIET, contact));
+    for contact in contacts {
+        a.connect(JULIET, contact);
+    }
     let [mut juliet, mut nurse] = [JULIET, NURSE].map(|account| b.enter(account));
     send_message(&mut nurse, &mut juliet, JULIET, "Madam!");
     assert!(archive(&mut juliet, "").contains("Madam!"));
@@ -917,9 +917,9 @@ fn a_restore_in_a_cluster_outlasts_the_death_of_a_node() {
     process_c.kill().unwrap();
     assert_eq!(a.restore(JULIET)["accounts"]["restored"], 1);
 
-    contacts
-        .into_iter()
-        .for_each(|contact| a.await_subscriptions(JULIET, contact));
+    for contact in contacts {
+        a.await_subscriptions(JULIET, contact);
+    }
     let mut juliet = b.enter(JULIET);
     assert_eq!(archive(&mut juliet, "").matches("Madam!").count(), 1);
     send_message(&mut nurse, &mut juliet, JULIET, "Anon!");

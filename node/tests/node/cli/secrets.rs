@@ -105,9 +105,9 @@ fn a_node_follows_the_files_of_its_secrets() {
     let bucket = options.upload.unwrap().bucket.clone().unwrap();
     scene.add_sealed_domain();
 
-    ["secret", "shared", "data/admin-token"]
-        .iter()
-        .for_each(|name| scene.secret(name, NEW));
+    for name in ["secret", "shared", "data/admin-token"].iter() {
+        scene.secret(name, NEW);
+    }
     scene.edit("first-id", "second-id");
     wait_until(|| bucket.access_key.current() == ("second-id".into(), NEW.into()));
     wait_until(|| {

@@ -305,9 +305,9 @@ fn a_bundle_has_no_secret_and_no_message() {
         "a receiver does not accept events",
         "a server of the directory has failed",
     ];
-    expected
-        .iter()
-        .for_each(|warning| scene.await_line("WARN", warning));
+    for warning in expected.iter() {
+        scene.await_line("WARN", warning);
+    }
 
     // The error for a wrong setting quotes its value.
     scene.edit(
@@ -358,12 +358,12 @@ fn a_bundle_needs_no_store_no_majority_and_not_all_nodes() {
     postgres.start_empty("fsync = off").unwrap();
     let url = postgres.url().replace("muster@", "muster:mandrake@");
     let scenes = members(["node-a", "node-b", "node-c"]);
-    scenes.iter().for_each(|scene| {
+    for scene in scenes.iter() {
         scene.edit(
             "path = \"db\"",
             &format!("kind = 'postgres'\nurl = '{url}'"),
         )
-    });
+    }
     let [_process_a, mut process_b, mut process_c] = scenes.each_ref().map(Scene::serve_api);
     let [a, b, c] = &scenes;
     let collect = |scene: &Scene| {

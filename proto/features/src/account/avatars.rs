@@ -176,10 +176,10 @@ fn on_change(cx: &mut Cx<'_, '_>) {
 /// The removal of the picture removes the avatar. A new picture does not, because its metadata
 /// follows (XEP-0084 §3.2).
 fn data_changed(cx: &mut Cx<'_, '_>, change: NodeChange) {
-    match change == NodeChange::Removed && current(cx).is_some_and(|avatar| !has_data(cx, &avatar))
-    {
-        true => pubsub::edit(cx, no_metadata(cx), |_, _, _| {}),
-        false => on_change(cx),
+    if change == NodeChange::Removed && current(cx).is_some_and(|avatar| !has_data(cx, &avatar)) {
+        pubsub::edit(cx, no_metadata(cx), |_, _, _| {})
+    } else {
+        on_change(cx)
     }
 }
 

@@ -299,9 +299,9 @@ fn block(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
         if let Err(error) = saved {
             return step.refuse(&iq, error);
         }
-        before
-            .iter()
-            .for_each(|contact| session.send_unavailable_to(contact, step));
+        for contact in before.iter() {
+            session.send_unavailable_to(contact, step);
+        }
         session.end_directed_presence(is_blocked, step);
         discard_requests(session, step);
         push_to_clients(session, &push, step);
@@ -390,9 +390,9 @@ fn discard_requests(session: &mut Session, step: &mut Step<'_, Session>) {
         .filter(|from| is_blocked(session, from))
         .cloned()
         .collect();
-    blocked
-        .into_iter()
-        .for_each(|from| session.discard_request(from, step));
+    for from in blocked {
+        session.discard_request(from, step);
+    }
 }
 
 /// §3.4: unblocked contacts get the user's presence. Probes bring theirs, with their
@@ -411,12 +411,13 @@ fn restore_presence(session: &mut Session, mut contacts: Vec<Jid>, step: &mut St
         .collect::<Vec<_>>()
     {
         let probe = Stanza::presence(PresenceType::Probe).with_from(jid);
-        match contacts.len() > PROBES_MAX {
-            true => session.probe_contacts(sid, probe, ProbeScope::All, step),
-            false => step.out.effects.push(Effect::Fanout {
+        if contacts.len() > PROBES_MAX {
+            session.probe_contacts(sid, probe, ProbeScope::All, step)
+        } else {
+            step.out.effects.push(Effect::Fanout {
                 stanza: probe,
                 to: contacts.clone(),
-            }),
+            })
         }
     }
 }

@@ -64,9 +64,9 @@ impl Feature for Carbons {
             set_enabled(cx, iq, false)
         });
         hooks.on_inline_bind(ns::CARBONS, "enable", |cx, _| {
-            cx.sid
-                .into_iter()
-                .for_each(|sid| cx.change_client::<WantsCopies>(sid, &true));
+            if let Some(sid) = cx.sid {
+                cx.change_client::<WantsCopies>(sid, &true);
+            }
             None
         });
         hooks.on(HookPoint::Sent, on_sent);

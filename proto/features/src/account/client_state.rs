@@ -227,10 +227,14 @@ mod tests {
         world.arrives(&presence("Romeo", 0, ""));
         world.arrives(&presence("Romeo", 1, "type='unavailable'"));
         world.arrives(&presence("Romeo", 2, ""));
-        (3..=DELAYED_MAX).for_each(|id| world.arrives(&presence(&id.to_string(), id, "")));
+        for id in 3..=DELAYED_MAX {
+            world.arrives(&presence(&id.to_string(), id, ""));
+        }
         assert!(world.hears(phone).is_empty());
         let last = 2 * DELAYED_MAX + 10;
-        (DELAYED_MAX + 1..=last).for_each(|id| world.arrives(&presence(&id.to_string(), id, "")));
+        for id in DELAYED_MAX + 1..=last {
+            world.arrives(&presence(&id.to_string(), id, ""));
+        }
         world.handle_sm_event(phone, SmEvent::Active(true));
         let ids: Vec<usize> = world
             .hears(phone)

@@ -193,14 +193,15 @@ where
             };
             if revision(cx.session, source) != before {
                 let text = "This data is changing too fast. Please try again.";
-                return match number < ATTEMPTS_MAX {
-                    true => attempt(cx, source, number + 1, select, then),
-                    false => then(
+                return if number < ATTEMPTS_MAX {
+                    attempt(cx, source, number + 1, select, then)
+                } else {
+                    then(
                         cx,
                         Err(Condition::ResourceConstraint
                             .text(text)
                             .of_type(ErrorType::Wait)),
-                    ),
+                    )
                 };
             }
             let payloads = contents

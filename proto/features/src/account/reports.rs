@@ -424,7 +424,9 @@ mod tests {
         ] {
             assert!(told.contains(part), "{part} in {told}");
         }
-        (2..REPORTS_MAX + 10).for_each(|number| world.says(juliet, &block(number, report)));
+        for number in 2..REPORTS_MAX + 10 {
+            world.says(juliet, &block(number, report));
+        }
         assert_eq!(world.hears(admin).len(), REPORTS_MAX as usize - 1);
     }
 
@@ -571,7 +573,9 @@ mod tests {
         );
         world.says(far, &report("somebody@montague.lit"));
         assert!(world.hears_xml(far)[0].contains("item-not-found"));
-        (0..100).for_each(|_| world.says(far, &report("juliet@capulet.lit")));
+        for _ in 0..100 {
+            world.says(far, &report("juliet@capulet.lit"));
+        }
         assert_eq!(
             world.hears(admin).len() as u64,
             REMOTE_DOMAIN_RATE.tokens - 2

@@ -68,10 +68,9 @@ fn is_unwanted(cx: &mut Cx<'_, '_>, stanza: &Stanza, inviter: Jid) -> bool {
         && session.relation(Some(from)) != Relation::Room
         && !sleep::is_of_room(session, from)
         && !inbox::item_ids(session, ns::BOOKMARKS).any(|room| room == from.as_bare_str());
-    decision
-        .iter()
-        .filter(|_| is_unwanted)
-        .for_each(|decision| record_at_account(decision, stanza, cx));
+    for decision in decision.iter().filter(|_| is_unwanted) {
+        record_at_account(decision, stanza, cx);
+    }
     is_unwanted
 }
 

@@ -92,10 +92,9 @@ impl State for Sleepers {
                 }
             }
             Change::Schedule(sid, schedule) => {
-                self.0
-                    .iter_mut()
-                    .filter(|it| it.sid == sid)
-                    .for_each(|it| it.schedule = schedule);
+                for it in self.0.iter_mut().filter(|it| it.sid == sid) {
+                    it.schedule = schedule;
+                }
             }
         }
     }
@@ -165,9 +164,9 @@ impl Feature for Sleep {
             let Event::Evicted(name) = *event else { return };
             let is_evicted =
                 |it: &Sleeper| name.is_none_or(|name| it.jid.resource().as_str() == name);
-            select(cx.session, is_evicted)
-                .into_iter()
-                .for_each(|sid| leave_all(cx, sid));
+            for sid in select(cx.session, is_evicted) {
+                leave_all(cx, sid);
+            }
         });
         hooks.on(HookPoint::SiteRefresh, check_rooms);
         let changes = [
@@ -265,10 +264,9 @@ fn on_check(cx: &mut Cx<'_, '_>) {
         let Some(sleeper) = find(cx.session, sid) else {
             continue;
         };
-        sleeper
-            .occupancies
-            .unstored_addresses()
-            .for_each(|to| cx.step.route(self_ping(&sleeper.jid, to)));
+        for to in sleeper.occupancies.unstored_addresses() {
+            cx.step.route(self_ping(&sleeper.jid, to));
+        }
         let schedule = sleeper.schedule;
         if schedule.is_woken {
             cx.change::<Sleepers>(&Change::Schedule(
@@ -301,10 +299,10 @@ fn check_rooms(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
             .occupancies
             .addresses()
             .filter(|it| options.may_be_room_of(it, site));
-        rooms.for_each(|room| {
+        for room in rooms {
             cx.step
                 .route(check(sleeper.jid.clone(), SLEEPER_CHECK_ID).with_to(room))
-        });
+        }
     }
 }
 
@@ -394,7 +392,9 @@ fn leave_unwanted(cx: &mut Cx<'_, '_>, sid: SessionId) {
         .filter(is_unwanted)
         .cloned()
         .collect();
-    rooms.iter().for_each(|room| leave(cx, sid, room));
+    for room in rooms.iter() {
+        leave(cx, sid, room);
+    }
 }
 
 fn leave_all(cx: &mut Cx<'_, '_>, sid: SessionId) {
@@ -402,10 +402,9 @@ fn leave_all(cx: &mut Cx<'_, '_>, sid: SessionId) {
         return;
     };
     let gone = gone_presence(sleeper.jid.clone());
-    sleeper
-        .occupancies
-        .addresses()
-        .for_each(|address| cx.step.route(gone.clone().with_to(address)));
+    for address in sleeper.occupancies.addresses() {
+        cx.step.route(gone.clone().with_to(address));
+    }
     remove(cx, sid);
 }
 
@@ -437,11 +436,11 @@ fn leave(cx: &mut Cx<'_, '_>, sid: SessionId, room: &BareJid) {
 
 /// Removes a room of a sleeper without telling the room. The sleeper ends with its last room.
 fn remove_room(cx: &mut Cx<'_, '_>, sid: SessionId, room: &BareJid) {
-    match find(cx.session, sid)
-        .is_some_and(|sleeper| sleeper.occupancies.rooms().all(|it| it == room))
+    if find(cx.session, sid).is_some_and(|sleeper| sleeper.occupancies.rooms().all(|it| it == room))
     {
-        true => remove(cx, sid),
-        false => set_occupancy(cx, sid, room.clone(), None),
+        remove(cx, sid)
+    } else {
+        set_occupancy(cx, sid, room.clone(), None)
     }
 }
 

@@ -214,9 +214,10 @@ fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     // missing account (§3.3).
     let is_of_node = cx.step.options.is_node_request(iq);
     let default = (is_of_node || is_own(cx, iq)).then(empty);
-    let reader = match is_of_node {
-        true => Reader::Address(cx.session.address.clone().into()),
-        false => Reader::of(cx, iq.from.as_ref().ok_or(Condition::BadRequest)?),
+    let reader = if is_of_node {
+        Reader::Address(cx.session.address.clone().into())
+    } else {
+        Reader::of(cx, iq.from.as_ref().ok_or(Condition::BadRequest)?)
     };
     let picture_for = Some(reader.clone()).filter(|_| !user_search::is_search_request(iq));
     let select = move |cx: &Cx<'_, '_>| {

@@ -208,9 +208,9 @@ pub(super) fn merge(previous: &Element, profile: &Element) -> Element {
         .map(|(_, entry)| entry.name().to_owned())
         .collect();
     let mut missing = BTreeMap::<&[u8], usize>::new();
-    entries
-        .iter()
-        .for_each(|(key, _)| *missing.entry(key).or_default() += 1);
+    for (key, _) in entries.iter() {
+        *missing.entry(key).or_default() += 1;
+    }
     let mut take = |key: &[u8]| {
         missing
             .get_mut(key)

@@ -154,9 +154,10 @@ fn check_lists(env: &Env<'_>, domain: Option<&Domain>, other: Option<&Jid>) -> V
         false => settings.forbids(other),
     };
     let is_admin = || env.options.is_administrator(&other.to_bare(), &domain.name);
-    match is_blocked && !is_admin() {
-        true => Verdict::Refuse(refusal(other)),
-        false => Verdict::Pass,
+    if is_blocked && !is_admin() {
+        Verdict::Refuse(refusal(other))
+    } else {
+        Verdict::Pass
     }
 }
 

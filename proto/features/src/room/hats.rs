@@ -91,9 +91,9 @@ impl State for RoomHats {
             },
             HatChange::Destroyed(uri) => {
                 self.hats.retain(|hat| hat.uri != uri);
-                self.worn
-                    .values_mut()
-                    .for_each(|worn| worn.retain(|other| *other != uri));
+                for worn in self.worn.values_mut() {
+                    worn.retain(|other| *other != uri);
+                }
             }
             HatChange::Assigned(user, uri) => {
                 let worn = self.worn.entry(user).or_default();

@@ -115,13 +115,12 @@ fn copy_to_members(
         let mark =
             el("member", ns::CONVERSATIONS).with_some("silent", is_mentioned.then_some("true"));
         let mut copy = message.clone().with(&mark);
-        sender
-            .iter()
-            .filter(|_| is_informed)
-            .for_each(|sender| author::add(&mut copy, &sender.shown().jid));
-        inviter
-            .iter()
-            .for_each(|inviter| author::add_inviter(&mut copy, inviter));
+        for sender in sender.iter().filter(|_| is_informed) {
+            author::add(&mut copy, &sender.shown().jid);
+        }
+        for inviter in inviter.iter() {
+            author::add_inviter(&mut copy, inviter);
+        }
         deliver(copy, users, step);
     }
 }
@@ -162,10 +161,9 @@ fn forward(room: &mut Room, original: &Stanza, step: &mut Step<'_, Room>) -> Vec
             .with_from(room.address.clone())
             .with(&el("mentions", ns::MENTIONS).child(forwarded))
             .with(&el("store", ns::HINTS));
-        original
-            .from
-            .iter()
-            .for_each(|occupant| author::add(&mut notice, occupant));
+        for occupant in original.from.iter() {
+            author::add(&mut notice, occupant);
+        }
         notice
     };
     // A member who may know the author gets the real address, as from the archive.
@@ -178,8 +176,9 @@ fn forward(room: &mut Room, original: &Stanza, step: &mut Step<'_, Room>) -> Vec
             .clone()
             .children_of(item.map(|item| el("x", ns::MUC_USER).child(item))),
     );
-    real.into_iter()
-        .for_each(|real| author::add(&mut signed, real));
+    if let Some(real) = real {
+        author::add(&mut signed, real);
+    }
     let anonymous = notice(message);
     absent.truncate((BYTES_MAX / signed.bytes()).clamp(1, NOTIFIED_MAX));
     let author = room
@@ -193,9 +192,9 @@ fn forward(room: &mut Room, original: &Stanza, step: &mut Step<'_, Room>) -> Vec
             &anonymous
         };
         let mut notice = notice.clone().with_to(user.clone());
-        room.inviter_of(user, step)
-            .iter()
-            .for_each(|inviter| author::add_inviter(&mut notice, inviter));
+        for inviter in room.inviter_of(user, step).iter() {
+            author::add_inviter(&mut notice, inviter);
+        }
         room.send_for(&author, notice, step);
     }
     absent

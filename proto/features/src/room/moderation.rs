@@ -51,11 +51,12 @@ fn refuse_forged(stanza: &Stanza) -> Verdict {
     // XML can spell a namespace in many ways, but not the name of an element.
     let has = |name: &str| memmem::find(&stanza.inner, name.as_bytes()).is_some();
     let is_message = matches!(stanza.kind, Kind::Message(kind) if kind != MessageType::Error);
-    match is_message && (has("moderate") || has("retracted")) && is_forged(&stanza.to_element()) {
-        true => Verdict::Refuse(
+    if is_message && (has("moderate") || has("retracted")) && is_forged(&stanza.to_element()) {
+        Verdict::Refuse(
             Condition::Forbidden.text("Only the room can say that a message was removed."),
-        ),
-        false => Verdict::Pass,
+        )
+    } else {
+        Verdict::Pass
     }
 }
 

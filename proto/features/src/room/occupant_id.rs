@@ -75,9 +75,9 @@ fn add_generation(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         stanza.remove(Facts::OCCUPANT, |child| {
             child.is("occupant-id", ns::OCCUPANT_ID)
         });
-        generation(cx.session)
-            .iter()
-            .for_each(|element| stanza.push(element));
+        for element in generation(cx.session).iter() {
+            stanza.push(element);
+        }
     }
     Verdict::Pass
 }

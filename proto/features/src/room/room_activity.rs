@@ -89,8 +89,9 @@ impl State for Watchers {
                 for jid in &clients {
                     let user = self.0.get_mut(&jid.to_bare());
                     let all = user.into_iter().flat_map(|user| &mut user.clients);
-                    all.filter(|client| is_at(client, jid))
-                        .for_each(|client| client.told = true);
+                    for client in all.filter(|client| is_at(client, jid)) {
+                        client.told = true;
+                    }
                 }
             }
             Change::Reset => self.0.clear(),
@@ -130,9 +131,9 @@ impl Feature for RoomActivity {
         });
         hooks.filter(Filter::ToClient, only_for_subscribers);
         hooks.on(HookPoint::Unavailable, |cx, _| {
-            cx.sid
-                .into_iter()
-                .for_each(|sid| cx.change_client::<Subscribed>(sid, &false));
+            if let Some(sid) = cx.sid {
+                cx.change_client::<Subscribed>(sid, &false);
+            }
         });
         hooks.room_iq(IqType::Set, ns::RAI, "watch", watch);
         hooks.on_room(RoomHookPoint::MessageSent, on_event);
@@ -290,13 +291,15 @@ fn notify_watchers(room: &mut Room, step: &mut Step<'_, Room>) {
             .map(Jid::from)
             .filter(|jid| !room.has_client(jid))
             .collect();
-        match absent.is_empty() || may_read(room, user, step) {
-            true => told.extend(absent),
-            false => gone.push(user.clone()),
+        if absent.is_empty() || may_read(room, user, step) {
+            told.extend(absent)
+        } else {
+            gone.push(user.clone())
         }
     }
-    gone.into_iter()
-        .for_each(|user| set(room, user, None, step));
+    for user in gone {
+        set(room, user, None, step);
+    }
     if !told.is_empty() {
         room.change_state::<Watchers>(&Change::Told(told.clone()), step);
         deliver(indicator(room), told, step);
@@ -312,10 +315,9 @@ fn on_left(room: &mut Room, user: &BareJid, step: &mut Step<'_, Room>) {
         .and_then(|watchers| watchers.0.get(user));
     if let Some(mut watcher) = known.cloned() {
         watcher.seen = room.newest_message_id();
-        watcher
-            .clients
-            .iter_mut()
-            .for_each(|client| client.told = false);
+        for client in watcher.clients.iter_mut() {
+            client.told = false;
+        }
         set(room, user.clone(), Some(watcher), step);
     }
 }

@@ -103,14 +103,15 @@ fn credentials(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAns
         port && wanted.attr("host") == Some(&server.host)
             && wanted.attr("type") == Some(&server.kind)
     });
-    match found
+    if found
         .iter()
         .any(|service| service.attr("password").is_some())
     {
-        true => Ok(IqAnswer::Result(Some(
+        Ok(IqAnswer::Result(Some(
             el("credentials", ns::EXTERNAL_SERVICES).children_of(found),
-        ))),
-        false => Err(Condition::ItemNotFound.text("There are no credentials for this service.")),
+        )))
+    } else {
+        Err(Condition::ItemNotFound.text("There are no credentials for this service."))
     }
 }
 

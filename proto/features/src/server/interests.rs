@@ -102,9 +102,9 @@ pub(crate) fn register(hooks: &mut Hooks) {
     hooks.on(HookPoint::Delivered, to_negative_priorities);
     hooks.on(HookPoint::Available, own_last_items);
     hooks.on(HookPoint::Resumed, |cx, _| {
-        cx.sid
-            .into_iter()
-            .for_each(|sid| repeat_query(cx, sid, OPEN_MAX))
+        for sid in cx.sid {
+            repeat_query(cx, sid, OPEN_MAX);
+        }
     });
     hooks.filter(Filter::Probe, request_last_items);
     hooks.filter(Filter::ToAccount, on_subscription_approved);
@@ -282,9 +282,9 @@ fn on_response(cx: &mut Cx<'_, '_>, sid: SessionId, caps: Caps, answer: &Stanza)
     match caps.interests(answer) {
         Some(interests) if interests.is_verified && !waiting.is_empty() => {
             cx.persist::<CapsCache>(&(caps.id, interests.nodes));
-            waiting
-                .iter()
-                .for_each(|(sid, before)| on_resolved(cx, *sid, &OwnInterests::default(), before));
+            for (sid, before) in waiting.iter() {
+                on_resolved(cx, *sid, &OwnInterests::default(), before);
+            }
         }
         interests => {
             let Some(before) = waiting.remove(&sid) else {
@@ -434,9 +434,10 @@ fn filtered_node(cx: &Cx<'_, '_>, stanza: &Stanza) -> Option<(String, bool)> {
     let from = stanza.from.as_ref().filter(|from| from.node().is_some())?;
     let message = stanza.to_element();
     // Another server filters for itself, unless it says otherwise.
-    let is_filtered = match remote::is_remote(from, cx.step) {
-        true => message.has_child(notify::UNFILTERED, ns::UNFILTERED),
-        false => !message.has_child("headers", ns::SHIM),
+    let is_filtered = if remote::is_remote(from, cx.step) {
+        message.has_child(notify::UNFILTERED, ns::UNFILTERED)
+    } else {
+        !message.has_child("headers", ns::SHIM)
     };
     let event = message
         .get_child("event", ns::PUBSUB_EVENT)
@@ -468,9 +469,9 @@ fn to_negative_priorities(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         .map(|it| it.sid)
         .collect();
     if !skipped.is_empty() && filtered_name(cx, stanza).is_some() {
-        skipped
-            .into_iter()
-            .for_each(|sid| cx.deliver(sid, (*stanza).clone()));
+        for sid in skipped {
+            cx.deliver(sid, (*stanza).clone());
+        }
     }
 }
 
@@ -499,9 +500,9 @@ fn hold(cx: &mut Cx<'_, '_>, sid: SessionId, event: &Stanza) {
     asked.events.push(event.clone());
     asked.bytes += event.bytes();
     if asked.bytes > HELD_BYTES_MAX {
-        take_held(cx.session, sid)
-            .into_iter()
-            .for_each(|event| cx.session.write(sid, event, cx.step));
+        for event in take_held(cx.session, sid) {
+            cx.session.write(sid, event, cx.step);
+        }
     }
 }
 

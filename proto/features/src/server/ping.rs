@@ -38,9 +38,10 @@ impl Feature for Ping {
 
 /// An answer would tell a stranger that the account exists (§5).
 fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
-    match is_trusted_sender(cx, iq) {
-        true => IqAnswer::Result(None),
-        false => IqAnswer::Error(Condition::ServiceUnavailable.into()),
+    if is_trusted_sender(cx, iq) {
+        IqAnswer::Result(None)
+    } else {
+        IqAnswer::Error(Condition::ServiceUnavailable.into())
     }
 }
 

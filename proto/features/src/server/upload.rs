@@ -276,16 +276,17 @@ fn grant(
         bytes: bytes.max(upload.account_bytes_max / SLOTS_MAX),
         since,
     };
-    let refusal = match bytes > upload.file_bytes_max {
-        true => Some(too_large(upload.file_bytes_max)),
-        false => usage
+    let refusal = if bytes > upload.file_bytes_max {
+        Some(too_large(upload.file_bytes_max))
+    } else {
+        usage
             .and_then(|usage| retry_time(usage, &granted, quota, upload.days_max))
-            .map(|retry_at| quota_exceeded(quota, upload.days_max, retry_at)),
+            .map(|retry_at| quota_exceeded(quota, upload.days_max, retry_at))
     };
     if let Some((error, detail)) = refusal {
-        iq.error_with(&error.to_element().child(detail))
-            .into_iter()
-            .for_each(|answer| step.route(answer));
+        if let Some(answer) = iq.error_with(&error.to_element().child(detail)) {
+            step.route(answer);
+        }
         return Ok(None);
     }
     let media_type = request

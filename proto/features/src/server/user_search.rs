@@ -231,7 +231,9 @@ fn handle_search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaErr
                     checks,
                 };
                 let search = Arc::new(Mutex::new(Some(search)));
-                (0..checks).for_each(|_| check_next(search.clone(), session, step));
+                for _ in 0..checks {
+                    check_next(search.clone(), session, step);
+                }
             }
             Err(error) => step.refuse(&iq, store_error(&error)),
         },

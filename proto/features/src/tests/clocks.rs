@@ -144,7 +144,9 @@ fn the_lock_of_a_dead_holder_lasts_one_minute_on_any_clock() {
             let mut holder = Box::pin(with_lock(&host, "name", async |_| {
                 std::future::pending::<()>().await
             }));
-            (0..20).for_each(|_| assert!(holder.as_mut().poll(&mut cx).is_pending()));
+            for _ in 0..20 {
+                assert!(holder.as_mut().poll(&mut cx).is_pending());
+            }
         }
         world.step_clock(seconds);
         assert!(matches!(

@@ -50,9 +50,9 @@ fn an_account_is_written_as_xep_0227_says() {
         },
     ));
     document.extend_from_slice(ARCHIVE[0]);
-    messages
-        .iter()
-        .for_each(|(id, xml)| document.extend(archived(&account, *id, xml)));
+    for (id, xml) in messages.iter() {
+        document.extend(archived(&account, *id, xml));
+    }
     document.extend_from_slice(ARCHIVE[1]);
     document.extend([&user[1], &host[1], DOCUMENT[1]].concat());
     let text = String::from_utf8(document.clone()).unwrap();

@@ -73,7 +73,9 @@ fn problems(world: &World, address: &str, records: Vec<Value>) -> String {
         address,
         &world.store.select(JOURNAL_HEADS.get(address, "j")).unwrap(),
     );
-    records.into_iter().for_each(|record| verifier.add(record));
+    for record in records {
+        verifier.add(record);
+    }
     let report = verifier.finish(u64::MAX);
     assert_eq!(report.uncovered.len(), 0);
     report
@@ -955,8 +957,9 @@ fn a_head_that_is_lost_or_older_than_a_saved_one_is_a_problem() {
     for (end, is_intact) in [(None, false), (Some(1), false), (Some(2), true)] {
         let mut verifier = Verifier::default();
         verifier.start_after(JULIET, &head(2));
-        end.iter()
-            .for_each(|number| verifier.expect(JULIET, &head(*number)));
+        for number in end.iter() {
+            verifier.expect(JULIET, &head(*number));
+        }
         assert_eq!(
             verifier.finish(u64::MAX).problems.is_empty(),
             is_intact,

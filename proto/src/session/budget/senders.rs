@@ -191,9 +191,12 @@ impl Session {
             stanza.kind == Kind::Message(MessageType::Normal)
                 && stanza.child("x", ns::DATA).is_some()
         };
-        let is_counted = |from: &Jid| match self.is_own(from) {
-            true => is_full && from.is_bare() && is_form(),
-            false => !self.hides_presence(&from.to_bare(), step),
+        let is_counted = |from: &Jid| {
+            if self.is_own(from) {
+                is_full && from.is_bare() && is_form()
+            } else {
+                !self.hides_presence(&from.to_bare(), step)
+            }
         };
         if (copies == 0 && !is_full && !stanza.is_request())
             || !stanza.from.as_ref().is_some_and(is_counted)
@@ -248,9 +251,10 @@ impl Session {
         let Some(bucket) = self.user_bucket(contact.as_str(), now) else {
             return MINUTE;
         };
-        match bucket.take(cost, &LAST_ITEMS_RATE, now) {
-            true => Duration::ZERO,
-            false => bucket.wait_time(cost, &LAST_ITEMS_RATE, now).min(MINUTE),
+        if bucket.take(cost, &LAST_ITEMS_RATE, now) {
+            Duration::ZERO
+        } else {
+            bucket.wait_time(cost, &LAST_ITEMS_RATE, now).min(MINUTE)
         }
     }
 

@@ -84,9 +84,9 @@ impl Session {
         }
         let probe = self.probe_of(sid, step);
         let window = self.transient.windows.entry(sid);
-        contacts
-            .iter()
-            .for_each(|contact| window.expect(contact.clone(), Expected::Presence, step));
+        for contact in contacts.iter() {
+            window.expect(contact.clone(), Expected::Presence, step);
+        }
         self.send_probe(sid, self.marked(probe), contacts, step);
     }
 }

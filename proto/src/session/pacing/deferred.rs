@@ -105,12 +105,14 @@ impl State for DeferredWork {
             DeferredChange::Probed(None) => drop(self.probes.remove(0)),
             DeferredChange::Probed(after) => self.probes[0].after = after,
             DeferredChange::Contacts(contacts) => {
-                contacts
-                    .into_iter()
-                    .for_each(|(it, is_probed)| *self.contacts.entry(it).or_default() |= is_probed);
+                for (it, is_probed) in contacts {
+                    *self.contacts.entry(it).or_default() |= is_probed;
+                }
             }
             DeferredChange::Announced(count) => {
-                (0..count).for_each(|_| drop(self.contacts.pop_first()))
+                for _ in 0..count {
+                    drop(self.contacts.pop_first());
+                }
             }
         }
     }

@@ -147,9 +147,9 @@ impl Session {
                 ProbeScope::HostedExcept(_) => Expected::Optional,
             };
             let window = self.transient.windows.entry(sid);
-            contacts
-                .iter()
-                .for_each(|contact| window.expect(contact.clone(), expected.clone(), step));
+            for contact in contacts.iter() {
+                window.expect(contact.clone(), expected.clone(), step);
+            }
             self.send_probe(sid, probe, contacts, step);
         }
     }

@@ -155,9 +155,10 @@ impl Session {
     /// §2.5: a removed contact is also informed that the subscriptions have ended.
     fn roster_remove(&mut self, contact: BareJid, iq: Stanza, step: &mut Step<'_, Self>) {
         if self.roster.personal(&contact).is_none() {
-            let error = match self.roster.is_shared(&contact) {
-                true => Condition::NotAllowed.text("This contact belongs to a shared group. You can block the contact, or ask your administrator."),
-                false => Condition::ItemNotFound.text("This contact is not on your list."),
+            let error = if self.roster.is_shared(&contact) {
+                Condition::NotAllowed.text("This contact belongs to a shared group. You can block the contact, or ask your administrator.")
+            } else {
+                Condition::ItemNotFound.text("This contact is not on your list.")
             };
             return step.refuse(&iq, error);
         }

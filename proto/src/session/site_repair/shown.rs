@@ -48,7 +48,9 @@ impl State for ShownClients {
         match change {
             ShownChange::Available(jid, site) => drop(self.clients.insert(jid, (site, None))),
             ShownChange::Unavailable(all) => {
-                all.iter().for_each(|jid| _ = self.clients.remove(jid))
+                for jid in all.iter() {
+                    _ = self.clients.remove(jid);
+                }
             }
             ShownChange::Doubted(all, at) => {
                 let earlier = |old: Option<ClusterTime>| Some(old.map_or(at, |old| old.min(at)));

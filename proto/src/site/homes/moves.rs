@@ -222,9 +222,12 @@ impl<'a> Part<'a> {
         } else {
             field
         };
-        let decodes = || match name == FEATURES.name {
-            true => States::decodes(field, &value),
-            false => (self.table.decodes)(field, &value),
+        let decodes = || {
+            if name == FEATURES.name {
+                States::decodes(field, &value)
+            } else {
+                (self.table.decodes)(field, &value)
+            }
         };
         // Readers trust the store. A value that they cannot decode either is only damaged,
         // and moves as it is.

@@ -102,13 +102,12 @@ fn registries_agree_whatever_the_order_of_the_records() {
         entry("tybalt@capulet.lit", record(2, VERONA, HomeState::Removed)),
     ];
     let [one, other, late] = [(); 3].map(|()| HomeRegistry::default());
-    history
-        .iter()
-        .for_each(|entry| assert!(one.merge_entry(entry)));
-    history
-        .iter()
-        .rev()
-        .for_each(|entry| _ = other.merge_entry(entry));
+    for entry in history.iter() {
+        assert!(one.merge_entry(entry));
+    }
+    for entry in history.iter().rev() {
+        _ = other.merge_entry(entry);
+    }
     late.merge_entry(&history[1]);
     assert_eq!(one.digests(), other.digests());
     assert_ne!(one.digests(), late.digests());

@@ -128,9 +128,9 @@ impl Log {
 
     /// Ages the confirmed entries. Returns whether the checkpoints must be stored.
     pub(super) fn age(&mut self, millis: u64, limits: &LinkLimits) -> bool {
-        self.checkpoints
-            .iter_mut()
-            .for_each(|checkpoint| checkpoint.age_millis += millis);
+        for checkpoint in self.checkpoints.iter_mut() {
+            checkpoint.age_millis += millis;
+        }
         let has_new = self.checkpoints.back().unwrap_or(&self.trimmed).number < self.confirmed;
         if has_new {
             self.checkpoints.push_back(Checkpoint {

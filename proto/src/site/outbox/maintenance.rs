@@ -39,11 +39,12 @@ impl Outbox {
             .sites
             .recovered_at()
             .map_or(at, |recovered_at| at.max(recovered_at));
-        match self.is_removed(env) {
-            true => Timestamp(0),
-            false => Timestamp(
+        if self.is_removed(env) {
+            Timestamp(0)
+        } else {
+            Timestamp(
                 at.0.saturating_add(env.options.links.backlog_seconds_max.saturating_mul(1_000)),
-            ),
+            )
         }
     }
 

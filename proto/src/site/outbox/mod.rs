@@ -442,10 +442,9 @@ impl Outbox {
     fn refuse(&mut self, append: &Append, refusal: Refusal, step: &mut Step<'_, Self>) {
         self.commit(Change::InputRecorded, step);
         self.progress.events.push(Event::Refused(refusal));
-        append
-            .error(refusal, step.options)
-            .into_iter()
-            .for_each(|error| step.route(error));
+        if let Some(error) = append.error(refusal, step.options) {
+            step.route(error);
+        }
         if append.class.needs_repair() && !self.log.lost_slots.contains(&append.slot) {
             let mut log = self.log.clone();
             log.lost_slots.insert(append.slot);

@@ -87,10 +87,9 @@ impl Fixture {
         let mut effects = VecDeque::new();
         run(&mut self.outbox, &mut step);
         loop {
-            step.out
-                .changes
-                .drain(..)
-                .for_each(|change| self.replica.apply(change));
+            for change in step.out.changes.drain(..) {
+                self.replica.apply(change);
+            }
             assert_eq!(self.outbox, self.replica);
             effects.extend(step.out.effects.drain(..));
             match effects.pop_front() {
@@ -101,8 +100,9 @@ impl Fixture {
                 Some(Effect::Persist(writes, then)) => {
                     self.store.persist(&writes);
                     self.writes += 1;
-                    then.into_iter()
-                        .for_each(|then| then(&mut self.outbox, (), &mut step));
+                    if let Some(then) = then {
+                        then(&mut self.outbox, (), &mut step);
+                    }
                 }
                 Some(_) => panic!("an unexpected effect"),
                 None => return,
@@ -284,13 +284,17 @@ fn a_full_outbox_refuses_messages_and_takes_notices_and_errors() {
         fixture.options.links.link_bytes_max,
         fixture.options.links.sender_bytes_max,
     ) = (16 * 4 * bytes, 3 * bytes);
-    (0..4).for_each(|_| _ = fixture.append(1, &chat("a")));
+    for _ in 0..4 {
+        _ = fixture.append(1, &chat("a"));
+    }
     let errors = fixture.take_errors();
     assert!(
         matches!(&errors[..], [error] if error.contains("of your messages wait for the site tokyo")),
         "{errors:?}"
     );
-    (0..2).for_each(|_| _ = fixture.append(2, &chat("a")));
+    for _ in 0..2 {
+        _ = fixture.append(2, &chat("a"));
+    }
     let errors = fixture.take_errors();
     assert!(
         matches!(&errors[..], [error] if error.contains("type='wait'") && error.contains("tokyo")),
@@ -345,7 +349,9 @@ fn the_state_does_not_grow_with_the_backlog() {
 fn expired_messages_return_once_and_notices_stay() {
     let mut fixture = Fixture::new();
     fixture.append(1, &notice());
-    (0..300).for_each(|index| _ = fixture.append(1, &chat(&format!("m{index}"))));
+    for index in 0..300 {
+        _ = fixture.append(1, &chat(&format!("m{index}")));
+    }
     fixture.append(2, &room_message());
     fixture.now.0 += DAY;
     let last = fixture.append(1, &chat("young"));

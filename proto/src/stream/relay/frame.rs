@@ -104,9 +104,9 @@ impl RelayFrame {
 
     /// Writes [`Self::Data`] without a copy of the bytes.
     pub fn write_data(bytes: &[u8], out: &mut Vec<u8>) {
-        bytes
-            .chunks(DATA_BYTES_MAX)
-            .for_each(|chunk| write(DATA, chunk, out));
+        for chunk in bytes.chunks(DATA_BYTES_MAX) {
+            write(DATA, chunk, out);
+        }
     }
 
     /// The first frame of `bytes` with its size. `None`: the frame is incomplete.

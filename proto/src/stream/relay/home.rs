@@ -41,9 +41,9 @@ impl Stream {
         env.options.domain(&domain)?;
         let is_of_branch = visited != SiteId::PRIMARY;
         // The home cannot verify that a branch has seen a client certificate.
-        tls.iter_mut()
-            .filter(|_| is_of_branch)
-            .for_each(|tls| tls.client_identities.clear());
+        for tls in tls.iter_mut().filter(|_| is_of_branch) {
+            tls.client_identities.clear();
+        }
         let mut stream = Self {
             id,
             state: State::Unauthenticated,

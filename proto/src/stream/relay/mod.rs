@@ -100,9 +100,10 @@ pub(super) fn with_initial_response(mut begin: Element, response: &Element) -> E
     let text = Some(response.text())
         .filter(|text| !text.trim().is_empty())
         .unwrap_or_else(|| "=".into());
-    match begin.ns() == ns::SASL2 {
-        true => drop(begin.append_child(el("initial-response", ns::SASL2).text_of(text))),
-        false => begin.append_text_node(text),
+    if begin.ns() == ns::SASL2 {
+        begin.append_child(el("initial-response", ns::SASL2).text_of(text));
+    } else {
+        begin.append_text_node(text)
     }
     begin
 }

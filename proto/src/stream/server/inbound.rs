@@ -114,11 +114,12 @@ impl Stream {
                 let claim = self
                     .parse_claim(element, step)
                     .ok_or(StreamCondition::ImproperAddressing)?;
-                match claim.from.as_str() == jid.domain().as_str()
+                if claim.from.as_str() == jid.domain().as_str()
                     && is_served(step.options, &claim.to)
                 {
-                    true => write_result(&claim, "valid", step),
-                    false => write_error(&claim, Condition::NotAllowed, step),
+                    write_result(&claim, "valid", step)
+                } else {
+                    write_error(&claim, Condition::NotAllowed, step)
                 }
                 Ok(State::Open(jid))
             }
@@ -170,12 +171,13 @@ impl Stream {
     /// connect to another server.
     fn count_auth_failure(&mut self) -> Result<State, StreamError> {
         self.failures += 1;
-        match self.failures >= FAILURES_MAX {
-            true => Err(StreamError::with_text(
+        if self.failures >= FAILURES_MAX {
+            Err(StreamError::with_text(
                 StreamCondition::PolicyViolation,
                 "too many failed attempts",
-            )),
-            false => Ok(State::Server(Phase::Unauthenticated)),
+            ))
+        } else {
+            Ok(State::Server(Phase::Unauthenticated))
         }
     }
 
@@ -331,9 +333,9 @@ pub(super) fn write(
 ) {
     step.write(|_, bytes| {
         bytes.extend_from_slice(format!("<db:{name}").as_bytes());
-        attributes
-            .iter()
-            .for_each(|(name, value)| writer::attribute(name, value, bytes));
+        for (name, value) in attributes.iter() {
+            writer::attribute(name, value, bytes);
+        }
         bytes.extend_from_slice(format!(">{content}</db:{name}>").as_bytes());
     });
 }

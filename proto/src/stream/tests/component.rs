@@ -162,9 +162,9 @@ fn a_faulty_stanza_is_refused_alone() {
         for size in [1, 5, 1_000] {
             let mut scene = open();
             let text = format!("{xml}<presence to='a@b' id='next'/>");
-            text.as_bytes()
-                .chunks(size)
-                .for_each(|chunk| scene.answers(Input::Bytes(chunk)));
+            for chunk in text.as_bytes().chunks(size) {
+                scene.answers(Input::Bytes(chunk));
+            }
             assert!(matches!(scene.next(), Effect::Refused { .. }), "{xml}");
             let heard = scene.hears();
             assert!(

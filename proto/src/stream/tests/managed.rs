@@ -149,7 +149,9 @@ fn acknowledgements_are_read_in_any_spelling_and_fragmentation() {
         let mut whole = managed();
         let mut slow = managed();
         whole.says(words);
-        words.split("").for_each(|byte| slow.says(byte));
+        for byte in words.split("") {
+            slow.says(byte);
+        }
         assert_eq!(
             format!("{:?}", whole.effects),
             format!("{:?}", slow.effects),

@@ -141,12 +141,13 @@ impl Scene {
 
     /// The bytes that were written since the last call. There must be no earlier effect.
     fn hears(&mut self) -> String {
-        match self.effects.is_empty() {
-            true => String::new(),
-            false => match self.effects.remove(0) {
+        if self.effects.is_empty() {
+            String::new()
+        } else {
+            match self.effects.remove(0) {
                 Effect::Write(bytes) => without_ids(&String::from_utf8(bytes).unwrap()),
                 other => panic!("{other:?}"),
-            },
+            }
         }
     }
 

@@ -466,9 +466,9 @@ fn a_home_that_has_written_no_success_does_not_get_the_next_login() {
     ] {
         let mut visited = Journey::opened().visited;
         visited.says(&auth("PLAIN", "\0juliet\0r0m30"));
-        frames
-            .iter()
-            .for_each(|frame| visited.answers(Input::Relay(frame.clone())));
+        for frame in frames.iter() {
+            visited.answers(Input::Relay(frame.clone()));
+        }
         visited.effects.clear();
         visited.says(&auth("PLAIN", "\0mantua-romeo\0r0m30"));
         assert!(

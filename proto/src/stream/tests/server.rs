@@ -422,9 +422,9 @@ fn a_received_stanza_over_a_limit_is_counted_and_answered() {
         for (number, (first, content)) in (1..).zip(cases) {
             let text =
                 format!("<message{first} from='a@{OURS}' to='b@{THEIRS}'>{content}</message>");
-            text.as_bytes()
-                .chunks(4_096)
-                .for_each(|chunk| scene.answers(Input::Bytes(chunk)));
+            for chunk in text.as_bytes().chunks(4_096) {
+                scene.answers(Input::Bytes(chunk));
+            }
             assert!(matches!(scene.next(), Effect::TooLarge { .. }));
             let Effect::SmEvent(SmEvent::Answered(counted, Some(error))) = scene.next() else {
                 panic!()
@@ -589,7 +589,9 @@ fn a_server_that_never_pauses_or_never_confirms_cannot_delay_a_close() {
         .scene
         .stream
         .write_counted(8, &outgoing("message", ""), &mut vec![]);
-    (0..2).for_each(|_| caller.scene.answers(Input::Timeout(Timeout::Idle)));
+    for _ in 0..2 {
+        caller.scene.answers(Input::Timeout(Timeout::Idle));
+    }
     caller.scene.waits(4_999);
     assert_eq!(caller.works(), b"<r xmlns='urn:xmpp:sm:3'/>");
     caller.scene.waits(1);

@@ -185,9 +185,9 @@ fn frames_are_read_wherever_their_bytes_are_cut() {
     let bytes = pieces.concat();
     for size in [1, 2, 3, 7, 50, bytes.len()] {
         let mut scene = Scene::in_browser();
-        bytes
-            .chunks(size)
-            .for_each(|chunk| scene.answers(Input::Bytes(chunk)));
+        for chunk in bytes.chunks(size) {
+            scene.answers(Input::Bytes(chunk));
+        }
         assert_eq!(scene.hears_messages(), [format!("[a {:?}]", b"there?")]);
         let Effect::Stanza(message) = scene.next() else {
             panic!()

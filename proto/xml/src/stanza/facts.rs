@@ -181,9 +181,9 @@ impl Facts {
     pub(super) fn add_child(&mut self, child: &Element, child_ns: &str) {
         let facts = Self::of(child.name(), child_ns);
         self.insert(facts);
-        child
-            .children()
-            .for_each(|grandchild| self.add_grandchild(facts, grandchild.name()));
+        for grandchild in child.children() {
+            self.add_grandchild(facts, grandchild.name());
+        }
     }
 
     /// Adds the facts about an element with this name inside a child. `child` are the

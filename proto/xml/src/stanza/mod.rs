@@ -127,9 +127,10 @@ mod text {
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Bytes, D::Error> {
-        match deserializer.is_human_readable() {
-            true => String::deserialize(deserializer).map(Bytes::from),
-            false => Bytes::deserialize(deserializer),
+        if deserializer.is_human_readable() {
+            String::deserialize(deserializer).map(Bytes::from)
+        } else {
+            Bytes::deserialize(deserializer)
         }
     }
 }

@@ -103,7 +103,9 @@ impl Archive {
     fn read_for(&mut self, seconds: f64, clients: &mut Clients) {
         self.until = Some(clients.now() + Duration::from_secs_f64(seconds));
         self.reading = self.readers.len();
-        (0..self.readers.len()).for_each(|id| self.begin(id, clients));
+        for id in 0..self.readers.len() {
+            self.begin(id, clients);
+        }
     }
 
     fn begin(&mut self, id: ClientId, clients: &mut Clients) {

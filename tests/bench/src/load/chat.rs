@@ -119,10 +119,9 @@ impl Chat {
             window.fill(&mut report, self.delivered);
         }
         let mut faults = SequenceErrors::default();
-        self.orders
-            .iter()
-            .enumerate()
-            .for_each(|(id, order)| faults += order.faults(self.sent[id ^ 1]));
+        for (id, order) in self.orders.iter().enumerate() {
+            faults += order.faults(self.sent[id ^ 1]);
+        }
         report.faults = Some(faults);
         report.latency_ms = Some(self.latency.percentiles());
         report.failed = self.ramp_up.failed;

@@ -263,10 +263,9 @@ impl Load for HeldSessions {
         let member = &mut self.members[id];
         if let Some(h) = login_result.resumed {
             member.session.acked(h);
-            member
-                .session
-                .unacked()
-                .for_each(|stanza| clients.send_raw(id, stanza));
+            for stanza in member.session.unacked() {
+                clients.send_raw(id, stanza);
+            }
             self.status.resumed += 1;
             self.resume_latency
                 .add(clients.now().saturating_sub(member.since));

@@ -92,10 +92,9 @@ impl Offline {
         let each = |used: Duration| used.as_secs_f64() * 1e6 / total.max(1) as f64;
         let rate = |took: Duration| total as f64 / took.as_secs_f64().max(1e-9);
         let mut faults = SequenceErrors::default();
-        self.orders
-            .iter()
-            .zip(&self.sent)
-            .for_each(|(order, sent)| faults += order.faults(*sent));
+        for (order, sent) in self.orders.iter().zip(&self.sent) {
+            faults += order.faults(*sent);
+        }
         Report {
             load: "offline".into(),
             clients: 2 * self.sent.len(),
@@ -160,12 +159,15 @@ impl Offline {
                 if self.ramp_up.is_done() && self.is_server_idle(now) {
                     if self.phase == OfflinePhase::LoginSenders {
                         self.set_phase(OfflinePhase::Store, now);
-                        (0..self.sent.len()).for_each(|pair| self.send_chunk(pair, clients));
+                        for pair in 0..self.sent.len() {
+                            self.send_chunk(pair, clients);
+                        }
                     } else {
                         self.set_phase(OfflinePhase::Fetch, now);
                         self.last_received_at = now;
-                        (0..self.sent.len())
-                            .for_each(|pair| clients.send(2 * pair + 1, b"<presence/>"));
+                        for pair in 0..self.sent.len() {
+                            clients.send(2 * pair + 1, b"<presence/>");
+                        }
                     }
                 }
             }

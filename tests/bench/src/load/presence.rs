@@ -189,12 +189,16 @@ impl Groups {
             self.asked = true;
             self.subscribe_deadline = Some(now + SUBSCRIBE_TIME_MAX);
             let ask = b"<iq type='get' id='roster'><query xmlns='jabber:iq:roster'/></iq>";
-            (0..self.wanted.len()).for_each(|id| clients.send(id, ask));
+            for id in 0..self.wanted.len() {
+                clients.send(id, ask);
+            }
         }
         if self.wanted.iter().all(|wanted| *wanted == Some(0)) {
             self.window = Some(Window::after(now, &self.parameters));
             self.last_received_at = now;
-            (0..self.groups.len()).for_each(|group| self.send_presence(group, clients));
+            for group in 0..self.groups.len() {
+                self.send_presence(group, clients);
+            }
         }
         Some(TICK)
     }

@@ -50,7 +50,9 @@ impl Load for Register {
     }
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
-        self.close.drain(..).for_each(|id| clients.close(id));
+        for id in self.close.drain(..) {
+            clients.close(id);
+        }
         self.ramp_up.tick(clients);
         let over = self.ramp_up.is_done() || self.ramp_up.has_failed(clients.now());
         (!over).then_some(Duration::from_secs(1))

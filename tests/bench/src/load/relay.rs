@@ -74,9 +74,9 @@ impl Relay {
                         .iter()
                         .filter_map(|frame| memchr::memmem::find(frame, b"<notification"));
                     counter.fetch_add(pushes.count(), Ordering::Relaxed);
-                    frames
-                        .iter()
-                        .for_each(|frame| answer(frame, &domain, &accounts, &mut out));
+                    for frame in frames.iter() {
+                        answer(frame, &domain, &accounts, &mut out);
+                    }
                     if own.write_all(&out).is_err() {
                         return;
                     }

@@ -196,7 +196,9 @@ impl Load for Rooms {
                 self.ramp_up.lost(&String::from_utf8_lossy(stanza));
             }
         } else if find(stanza, b"open").is_some() && find(stanza, b"result").is_some() {
-            (id + 1..id + self.occupants).for_each(|other| self.enter(other, clients));
+            for other in id + 1..id + self.occupants {
+                self.enter(other, clients);
+            }
         }
     }
 
@@ -216,13 +218,17 @@ impl Load for Rooms {
             }
             if self.ramp_up.is_done() && self.enter_by.is_none() {
                 self.enter_by = Some(now + ENTER_MAX);
-                (0..self.rooms.len()).for_each(|room| self.enter(room * self.occupants, clients));
+                for room in 0..self.rooms.len() {
+                    self.enter(room * self.occupants, clients);
+                }
             }
             if self.inside == self.places.len() {
                 self.window = Some(Window::after(now, &self.parameters));
                 self.last_received_at = now;
                 for _ in 0..self.window_size {
-                    (0..self.rooms.len()).for_each(|room| self.send(room, clients));
+                    for room in 0..self.rooms.len() {
+                        self.send(room, clients);
+                    }
                 }
             }
             return Some(TICK);

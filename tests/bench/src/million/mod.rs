@@ -130,7 +130,9 @@ impl Options {
                 "files of the drained node: {needed} are needed, {allowed} allowed; raise ulimit -Hn"
             ));
         }
-        faults.iter().for_each(|fault| println!("{fault}"));
+        for fault in faults.iter() {
+            println!("{fault}");
+        }
         println!(
             "memory allows about {} bare sessions",
             machine.sessions_for_memory(nodes)

@@ -287,9 +287,10 @@ impl Outcome {
             let mib = after as f64 / 1024.0;
             let first = before as f64 / 1024.0;
             let kib = each(after, before);
-            let _ = match name.starts_with("all") {
-                true => writeln!(text, "| {name} | | | {kib:.1} |"),
-                false => writeln!(text, "| {name} | {first:.0} | {mib:.0} | {kib:.1} |"),
+            let _ = if name.starts_with("all") {
+                writeln!(text, "| {name} | | | {kib:.1} |")
+            } else {
+                writeln!(text, "| {name} | {first:.0} | {mib:.0} | {kib:.1} |")
             };
         }
         let periods = [

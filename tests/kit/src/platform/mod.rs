@@ -76,7 +76,7 @@ impl PlatformProbe {
         }
         match &mut self.unread {
             Some(unread) => stanzas.extend(unread.compose(*turn)),
-            None if turn % 2 == 0 => stanzas.push(unread::write("chat", colleague, *turn)),
+            None if turn.is_multiple_of(2) => stanzas.push(unread::write("chat", colleague, *turn)),
             None => stanzas.push(unread::write("groupchat", room, *turn)),
         }
         stanzas.retain(|stanza| !(self.loses_markers && stanza.contains("<displayed")));
@@ -101,9 +101,9 @@ impl PlatformProbe {
         {
             self.is_in_room = attribute(xml, "type").is_empty();
         }
-        self.unread
-            .iter_mut()
-            .for_each(|unread| unread.receive(xml));
+        for unread in self.unread.iter_mut() {
+            unread.receive(xml);
+        }
         self.wall.receive(xml)
     }
 

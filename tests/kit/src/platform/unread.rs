@@ -228,8 +228,9 @@ impl UnreadProbe {
             self.refused.insert(id.to_owned());
         } else if id == "page" || inner(xml, "<result", "queryid") == Some("page") {
             let open = self.conversations.iter_mut().find(|it| !it.is_archive_read);
-            open.into_iter()
-                .for_each(|conversation| conversation.receive_page(xml));
+            if let Some(conversation) = open {
+                conversation.receive_page(xml);
+            }
         } else if id.starts_with(TEXT) {
             let from = bare(attribute(xml, "from"));
             for conversation in self.conversations.iter_mut().filter(|it| it.peer == from) {

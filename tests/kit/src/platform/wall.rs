@@ -129,12 +129,13 @@ impl WallProbe {
     }
 
     pub fn violations(&self) -> Vec<String> {
-        match self.crossings.is_empty() && !self.was_refused {
-            true => vec![format!(
+        if self.crossings.is_empty() && !self.was_refused {
+            vec![format!(
                 "the wall has refused nothing of {}, so it was not tested",
                 self.addresses[self.user]
-            )],
-            false => self.crossings.clone(),
+            )]
+        } else {
+            self.crossings.clone()
         }
     }
 }

@@ -369,12 +369,12 @@ impl Client {
 
     async fn talk(&mut self, mut connection: Connection, node: HostId) -> DisconnectReason {
         self.oracle.connected(self.role.number, node);
-        self.roams = match self.has_short_sessions {
-            true => Some(Instant::now() + self.rng.millis(500, 1_500)),
-            false => self
-                .rng
+        self.roams = if self.has_short_sessions {
+            Some(Instant::now() + self.rng.millis(500, 1_500))
+        } else {
+            self.rng
                 .one_in(3)
-                .then(|| Instant::now() + self.rng.millis(1_000, 12_000)),
+                .then(|| Instant::now() + self.rng.millis(1_000, 12_000))
         };
         let mut speaks = Instant::now() + self.rng.millis(0, self.role.pace);
         let mut asks = Instant::now();
@@ -424,10 +424,10 @@ impl Client {
                 self.send_message(connection, message).await
             }
             Phase::Rest if std::mem::take(&mut self.role.asks_again) => {
-                self.session.iter_mut().for_each(|session| {
+                for session in self.session.iter_mut() {
                     session.rooms.clear();
                     session.asked.clear();
-                });
+                }
                 self.enter(connection).await
             }
             Phase::Rest => Ok(()),
@@ -460,10 +460,9 @@ impl Client {
         if let Err(lost) = connection.send("</stream:stream>").await {
             return lost;
         }
-        self.session
-            .take()
-            .into_iter()
-            .for_each(|session| self.again.extend(session.unacknowledged()));
+        if let Some(session) = self.session.take() {
+            self.again.extend(session.unacknowledged());
+        }
         DisconnectReason("ends its session".into())
     }
 

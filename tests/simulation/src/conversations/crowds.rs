@@ -124,9 +124,10 @@ impl Crowd {
             .attr("id")
             .unwrap()
             .to_owned();
-        match self.is_in_room {
-            true => client.send(&join(&user(number))).await.unwrap(),
-            false => self.ready.set(self.ready.get() + 1),
+        if self.is_in_room {
+            client.send(&join(&user(number))).await.unwrap()
+        } else {
+            self.ready.set(self.ready.get() + 1)
         }
         let mut handled = 0;
         let mut next = 0;
@@ -436,11 +437,11 @@ fn a_new_node_is_not_ready_before_its_own_entities_have_replicas() {
             start(&scene, 0, script.slow, &mut rng).await;
             let _crowd = Crowd::start(&scene, 900, false).await;
             let new = scene.nodes.add();
-            (0..new).for_each(|place| {
+            for place in 0..new {
                 scene
                     .network
                     .set_distance(new, place, Duration::from_millis(400))
-            });
+            }
             scene.nodes.start(new);
             while !scene.nodes.is_ready(new) {
                 sleep(Duration::from_millis(10)).await;

@@ -77,7 +77,9 @@ async fn play(scene: FaultTargets, mut clients: Vec<Connection>, act: ScheduledF
             .unwrap();
     });
     sleep(Duration::from_secs(1)).await;
-    (1..3).for_each(|place| change_members(&scene, place, Rng::new(seed * 3 + place as u64)));
+    for place in 1..3 {
+        change_members(&scene, place, Rng::new(seed * 3 + place as u64));
+    }
     let fault = act.fault.clone();
     act.play(scene.clone(), Rng::new(seed)).await;
     sleep(Duration::from_secs(30)).await;

@@ -171,9 +171,9 @@ fn no_node_withdraws_if_most_are_impaired() {
     ] {
         on_three_nodes(0, 1, 0, async move |scene, mut clients| {
             let before = view(&scene, 0);
-            faults
-                .iter()
-                .for_each(|fault| begin_for_a_minute(&scene, fault.clone()));
+            for fault in faults.iter() {
+                begin_for_a_minute(&scene, fault.clone());
+            }
             sleep(Duration::from_secs(1)).await;
             // Only one node has a write that waits.
             clients[0]

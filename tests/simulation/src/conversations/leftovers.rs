@@ -38,8 +38,12 @@ fn sessions_that_are_lost_with_both_copies_or_with_all_nodes_get_their_last_even
                 clients.push(log_in(&scene, user % 4, user).await);
             }
             sleep(Duration::from_secs(6)).await;
-            (0..killed).for_each(|place| scene.nodes.kill(place, false));
-            (0..killed).for_each(|place| scene.nodes.start(place));
+            for place in 0..killed {
+                scene.nodes.kill(place, false);
+            }
+            for place in 0..killed {
+                scene.nodes.start(place);
+            }
             wait_ready(&scene.nodes, 0).await;
             let mut first = log_in(&scene, 0, 0).await;
             first
@@ -95,7 +99,9 @@ fn a_session_that_is_between_two_owners_learns_that_its_connection_is_lost() {
             for user in 0..12 {
                 clients.push(log_in(&scene, 3, user).await);
             }
-            (1..3).for_each(|place| scene.network.slow(0, place, Duration::from_millis(400)));
+            for place in 1..3 {
+                scene.network.slow(0, place, Duration::from_millis(400));
+            }
             let nodes = scene.nodes.clone();
             tokio::task::spawn_local(async move { nodes.drain(0).await });
             sleep(Duration::from_millis(millis)).await;

@@ -206,9 +206,10 @@ fn a_room_with_hidden_occupants_survives_the_end_of_its_node() {
                 .await
                 .unwrap();
             sleep(Duration::from_millis(50)).await;
-            match is_killed {
-                true => scene.nodes.kill(place, false),
-                false => scene.nodes.drain(place).await,
+            if is_killed {
+                scene.nodes.kill(place, false)
+            } else {
+                scene.nodes.drain(place).await
             }
             for client in &mut clients {
                 receives_burst(client, 10).await;

@@ -216,10 +216,14 @@ fn the_id_of_a_message_that_a_crash_has_lost_works_for_catching_up() {
             .split('\'')
             .next()
             .unwrap();
-        (0..3).for_each(|place| scene.nodes.kill(place, false));
+        for place in 0..3 {
+            scene.nodes.kill(place, false);
+        }
         scene.store.heal();
         sleep(Duration::from_secs(1)).await;
-        (0..3).for_each(|place| scene.nodes.start(place));
+        for place in 0..3 {
+            scene.nodes.start(place);
+        }
         sleep(crate::nodes::SETTLE_LONG).await;
         let mut client = Connection::open(&scene.network, 0, "u1").await.unwrap();
         ask(

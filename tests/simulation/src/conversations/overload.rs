@@ -30,7 +30,9 @@ fn with_crowd<T: 'static>(
         async move |scene, script, mut rng| {
             start(&scene, 0, script.slow, &mut rng).await;
             let crowd = Crowd::start(&scene, CLIENTS, false).await;
-            (0..3).for_each(|place| scene.nodes.cpu(place).limit(percent));
+            for place in 0..3 {
+                scene.nodes.cpu(place).limit(percent);
+            }
 
             // A node reads its CPU quota once a second.
             sleep(Duration::from_secs(1)).await;

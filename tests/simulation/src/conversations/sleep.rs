@@ -26,9 +26,9 @@ pub(super) async fn listen(scene: FaultTargets, stanzas: UnboundedSender<Element
         spawn_local(async move {
             let mut inbound = Inbound::default();
             while let Ok(received) = inbound.receive(&mut connection).await {
-                received
-                    .into_iter()
-                    .for_each(|stanza| drop(stanzas.send(stanza)));
+                if let Some(stanza) = received {
+                    drop(stanzas.send(stanza));
+                }
             }
         });
     }
@@ -82,9 +82,10 @@ async fn restart_owner(scene: &FaultTargets, is_killed: bool) -> usize {
     let place = (0..3)
         .find(|place| name(*place).to_string() == owner)
         .unwrap();
-    match is_killed {
-        true => scene.nodes.kill(place, false),
-        false => scene.nodes.drain(place).await,
+    if is_killed {
+        scene.nodes.kill(place, false)
+    } else {
+        scene.nodes.drain(place).await
     }
     sleep(Duration::from_secs(8)).await;
     scene.nodes.start(place);
@@ -119,11 +120,11 @@ async fn friend(scene: &FaultTargets) -> Connection {
 }
 
 fn start_checks(scene: &FaultTargets) {
-    (0..3).for_each(|place| {
+    for place in 0..3 {
         scene
             .nodes
             .spawn(place, async |system| system.check_sleeping_accounts())
-    });
+    }
 }
 
 /// The phone joins both rooms and ends its session. Returns the stanzas that the other server gets.

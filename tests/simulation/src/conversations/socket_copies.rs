@@ -242,9 +242,9 @@ fn a_session_ends_without_a_count_if_both_copies_die_and_its_chat_messages_stay(
         sender.chat(&format!("u1@{DOMAIN}"), "7");
         sleep(SETTLE).await;
         device.ping().await;
-        [owner, third]
-            .into_iter()
-            .for_each(|place| scene.nodes.kill(place, false));
+        for place in [owner, third] {
+            scene.nodes.kill(place, false);
+        }
         let answer = device.try_resume(&scene, backup).await;
         assert_eq!((answer.name.as_str(), answer.attr("h")), ("failed", None));
         Device::log_in(&scene, backup).await.read(7..8).await;
@@ -257,9 +257,9 @@ fn an_inactive_phone_learns_the_presence_that_died_with_its_owner() {
         let phone = User::connect(&scene, third, "u1", "phone").await.unwrap();
         let desk = User::connect(&scene, backup, "u0", "desk").await.unwrap();
         let tablet = User::connect(&scene, backup, "u0", "tablet").await.unwrap();
-        [&phone, &desk, &tablet]
-            .into_iter()
-            .for_each(|client| client.send("<presence/>"));
+        for client in [&phone, &desk, &tablet] {
+            client.send("<presence/>");
+        }
         phone.befriend(&desk).await;
         let mut other = Device::log_in(&scene, owner).await;
         other
@@ -366,9 +366,9 @@ fn the_loss_of_a_zone_with_owner_and_socket_ends_no_session() {
         let mut device = Device::log_in(&scene, third).await;
         sleep(SETTLE).await;
         device.ping().await;
-        [owner, third]
-            .into_iter()
-            .for_each(|place| scene.nodes.kill(place, false));
+        for place in [owner, third] {
+            scene.nodes.kill(place, false);
+        }
         device.resume(&scene, backup).await;
     });
 }

@@ -62,7 +62,9 @@ async fn measure_groups(
     devices.log_in().await;
     sleep(QUIET).await;
     // Paused nodes do not notice that the clients end.
-    (0..NODES).for_each(|node| scene.nodes.pause(node, true));
+    for node in 0..NODES {
+        scene.nodes.pause(node, true);
+    }
     drop(devices);
     sleep(QUIET).await;
     [

@@ -95,9 +95,9 @@ impl Users {
                 client.enter(&room("hall"), name).await;
             }
         }
-        phones
-            .iter()
-            .for_each(|phone| phone.send("<inactive xmlns='urn:xmpp:csi:0'/>"));
+        for phone in phones.iter() {
+            phone.send("<inactive xmlns='urn:xmpp:csi:0'/>");
+        }
         Self {
             scene: scene.clone(),
             desktops,

@@ -118,18 +118,12 @@ impl Checks {
         self.one_home();
         self.data_unchanged();
         for cluster in SITES.map(|site| self.world.site(site)) {
-            cluster
-                .nodes
-                .commits()
-                .faults()
-                .iter()
-                .for_each(|it| self.oracle.fault(Invariant::OneOwner, it));
-            cluster
-                .store
-                .writers()
-                .faults()
-                .iter()
-                .for_each(|it| self.oracle.fault(Invariant::OneWriter, it));
+            for it in cluster.nodes.commits().faults().iter() {
+                self.oracle.fault(Invariant::OneOwner, it);
+            }
+            for it in cluster.store.writers().faults().iter() {
+                self.oracle.fault(Invariant::OneWriter, it);
+            }
         }
     }
 
@@ -313,13 +307,13 @@ impl Checks {
                 .store
                 .scan(|record| stored += &String::from_utf8_lossy(record.value));
             check(&stored, &[site], "the store of");
-            others(site).for_each(|to| {
+            for to in others(site) {
                 check(
                     &self.world.links.written(site, to),
                     &[site, to],
                     "the link of",
                 )
-            });
+            }
         }
     }
 
@@ -411,9 +405,9 @@ impl Checks {
         self.world
             .until(REPAIR_TIME_MAX - least, || wrong().is_empty())
             .await;
-        wrong()
-            .iter()
-            .for_each(|what| self.oracle.fault(Invariant::SitesConverge, what));
+        for what in wrong().iter() {
+            self.oracle.fault(Invariant::SitesConverge, what);
+        }
     }
 
     /// Invariants 6 and 7: subscriptions, affiliations, archive ids and tokens from before a fault

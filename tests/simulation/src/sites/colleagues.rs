@@ -237,7 +237,7 @@ impl Colleagues {
             }
             (true, Some("unavailable")) if resource == me => drop(view.occupants.remove(&name)),
             (true, Some("unavailable")) => {
-                drop(view.occupants.entry(name).or_default().remove(resource))
+                view.occupants.entry(name).or_default().remove(resource);
             }
             _ => {}
         }
@@ -283,10 +283,9 @@ impl Colleagues {
 
 fn set_occupancy(user: &User, name: &str, number: usize, enters: bool) {
     let to = format!("{}/p{number}", room(name));
-    user.send(&match enters {
-        true => {
-            format!("<presence to='{to}'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
-        }
-        false => format!("<presence to='{to}' type='unavailable'/>"),
+    user.send(&if enters {
+        format!("<presence to='{to}'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
+    } else {
+        format!("<presence to='{to}' type='unavailable'/>")
     });
 }

@@ -148,7 +148,9 @@ impl Checks {
         };
         let (awake, sleepers): (Vec<_>, Vec<_>) =
             roles.iter().partition(|role| !role.peers.is_empty());
-        awake.into_iter().for_each(|role| self.start_client(role));
+        for role in awake {
+            self.start_client(role);
+        }
         // A recovered site can forget a grant and a subscription, and a full outbox
         // refuses a subscription.
         let contest = Instant::now() + WARM_UP + world.rng().millis(0, 5_000);
@@ -173,18 +175,18 @@ impl Checks {
         sleep(world.rng().millis(500, 2_000)).await;
 
         world.heal();
-        SITES
-            .into_iter()
-            .for_each(|site| runner::heal(&world.site(site)));
+        for site in SITES {
+            runner::heal(&world.site(site));
+        }
         oracle.set_phase(Phase::Rest);
         platform.iter().for_each(Platform::rest);
         self.sites_converge(&colleagues).await;
         for site in SITES {
             runner::look_under_way(&world.site(site), oracle).await;
         }
-        sleepers
-            .into_iter()
-            .for_each(|role| self.start_client(role));
+        for role in sleepers {
+            self.start_client(role);
+        }
         runner::exchange_last_messages(oracle, roles).await;
         let epochs = SITES.map(|site| runner::converged(&world.site(site), oracle));
         creations.await.expect("creations do not panic");
@@ -319,7 +321,9 @@ impl Checks {
             SiteFault::Resets(site) => {
                 let end = Instant::now() + lasts;
                 while Instant::now() < end {
-                    others(site).for_each(|other| world.links.reset(site, other));
+                    for other in others(site) {
+                        world.links.reset(site, other);
+                    }
                     sleep(rng.millis(250, 700)).await;
                 }
             }
@@ -346,12 +350,14 @@ impl Checks {
     }
 
     async fn cut(&self, ways: &[(SiteId, SiteId)], until: impl Future<Output = ()>) {
-        ways.iter()
-            .for_each(|(from, to)| self.world.cut_one_way(*from, *to));
+        for (from, to) in ways.iter() {
+            self.world.cut_one_way(*from, *to);
+        }
         until.await;
         note!(self.world.history, "** the cut of {ways:?} ends");
-        ways.iter()
-            .for_each(|(from, to)| self.world.links.set_cut(*from, *to, false));
+        for (from, to) in ways.iter() {
+            self.world.links.set_cut(*from, *to, false);
+        }
     }
 
     /// Recovers a site from a standby with this lag. If the old site returns, it has a message for
@@ -368,8 +374,9 @@ impl Checks {
                 .connect(site, 0, &format!("p{}", site.0), "old")
                 .await
                 .expect("it logs in");
-            others(site)
-                .for_each(|other| user.chat(&account(&format!("p{}", other.0)), OLD_MESSAGE));
+            for other in others(site) {
+                user.chat(&account(&format!("p{}", other.0)), OLD_MESSAGE);
+            }
             user.acknowledged().await;
         } else {
             world.kill(site, true);
@@ -397,7 +404,9 @@ impl Checks {
                 .fault(Invariant::Recovery, "the old site does not stop");
         }
         sleep(Duration::from_secs(1)).await;
-        places.for_each(|place| old.nodes.kill(place, false));
+        for place in places {
+            old.nodes.kill(place, false);
+        }
         for peer in
             others(site).filter(|peer| !world.site(*peer).store.find(OLD_MESSAGE).is_empty())
         {

@@ -91,9 +91,9 @@ impl Links {
 
     /// Interrupts or restores one direction.
     pub fn set_cut(&self, from: SiteId, to: SiteId, is_cut: bool) {
-        self.ways(from, to)
-            .into_iter()
-            .for_each(|(from, to)| self.network.cut(from, to, is_cut));
+        for (from, to) in self.ways(from, to) {
+            self.network.cut(from, to, is_cut);
+        }
     }
 
     /// Interrupts the traffic between one node and another site.
@@ -107,9 +107,9 @@ impl Links {
 
     /// Resets all connections between two sites. Data in transit is lost.
     pub fn reset(&self, one: SiteId, other: SiteId) {
-        self.ways(one, other)
-            .into_iter()
-            .for_each(|(one, other)| self.network.reset(one, other));
+        for (one, other) in self.ways(one, other) {
+            self.network.reset(one, other);
+        }
     }
 
     /// Ends all cuts, including those of replaced clusters.

@@ -59,12 +59,12 @@ fn memory_outside_stores(world: &World) -> f64 {
         .parse()
         .expect("a number");
     let mut stored = 0;
-    SITES.into_iter().for_each(|site| {
+    for site in SITES {
         world
             .site(site)
             .store
             .scan(|record| stored += record.value.len())
-    });
+    }
     kilobytes * 1_024.0 - stored as f64
 }
 

@@ -118,9 +118,12 @@ impl World {
             last = self
                 .on_site(
                     if is_accepted { to } else { SiteId::PRIMARY },
-                    async move |system| match is_accepted {
-                        true => system.site().homes.move_status(&jid).await,
-                        false => system.site().homes.move_address(&jid, to).await,
+                    async move |system| {
+                        if is_accepted {
+                            system.site().homes.move_status(&jid).await
+                        } else {
+                            system.site().homes.move_address(&jid, to).await
+                        }
                     },
                 )
                 .await;

@@ -125,7 +125,9 @@ impl World {
                 .await;
             self.sites.borrow_mut().push(cluster);
         }
-        SITES.into_iter().for_each(|site| self.start(site));
+        for site in SITES {
+            self.start(site);
+        }
         for site in SITES {
             self.wait_ready(site).await;
         }
@@ -161,7 +163,9 @@ impl World {
             uplink: Some(self.links.attach(site)),
             clock_ahead: self.layout.clocks_ahead[usize::from(site.0)],
         };
-        others(site).for_each(|other| self.links.set_delay(site, other, self.layout.delay));
+        for other in others(site) {
+            self.links.set_delay(site, other, self.layout.delay);
+        }
         let network = Network::new(self.rng());
         let store = Store::default();
         let history = self.history.of_site(name(site));
@@ -194,15 +198,17 @@ impl World {
     /// Starts all nodes of a site that do not run.
     pub fn start(&self, site: SiteId) {
         let nodes = self.site(site).nodes;
-        (0..nodes.count())
-            .filter(|place| !nodes.exists(*place))
-            .for_each(|place| nodes.start(place));
+        for place in (0..nodes.count()).filter(|place| !nodes.exists(*place)) {
+            nodes.start(place);
+        }
     }
 
     /// Kills all nodes of a site at once, or their machines so that the other sides are not told.
     pub fn kill(&self, site: SiteId, silently: bool) {
         let nodes = self.site(site).nodes;
-        (0..nodes.count()).for_each(|place| nodes.kill(place, silently));
+        for place in 0..nodes.count() {
+            nodes.kill(place, silently);
+        }
     }
 
     /// Kills all nodes of a site, starts them again, and waits until they are ready.
@@ -251,7 +257,9 @@ impl World {
 
     /// Interrupts all links of a site.
     pub fn cut_off(&self, site: SiteId) {
-        others(site).for_each(|other| self.cut(site, other));
+        for other in others(site) {
+            self.cut(site, other);
+        }
     }
 
     /// Ends all cuts between sites.

@@ -78,14 +78,12 @@ fn attempt(seed: u64, totals: &Mutex<Totals>) -> Option<Failure> {
         Err(backtrace) => return Some((seed, "it panics".into(), backtrace.to_string())),
     };
     let mut totals = totals.lock();
-    outcome
-        .tolerated
-        .iter()
-        .for_each(|invariant| *totals.tolerated.entry(*invariant).or_default() += 1);
-    outcome
-        .marks
-        .iter()
-        .for_each(|(mark, count)| *totals.marks.entry(mark).or_default() += count.min(&1));
+    for invariant in outcome.tolerated.iter() {
+        *totals.tolerated.entry(*invariant).or_default() += 1;
+    }
+    for (mark, count) in outcome.marks.iter() {
+        *totals.marks.entry(mark).or_default() += count.min(&1);
+    }
     let (invariant, what) = outcome.violations.first()?;
     let all = BTreeSet::from_iter(outcome.violations.iter().map(|(invariant, _)| invariant));
     Some((

@@ -52,7 +52,7 @@ fn a_cluster_is_upgraded_and_downgraded_under_load() {
 
 #[test]
 fn invariants_hold_with_two_versions_and_faults() {
-    (0..seeds()).for_each(|seed| {
+    for seed in 0..seeds() {
         holds(
             seed,
             Script {
@@ -60,7 +60,7 @@ fn invariants_hold_with_two_versions_and_faults() {
                 ..Script::default()
             },
         )
-    });
+    }
 }
 
 /// One site after the other replaces its nodes by the other version. The single node of

@@ -126,7 +126,9 @@ impl Engine {
 
     /// Ends all sessions. An open session would cost the server in the next run.
     pub fn close(&mut self) {
-        (0..self.clients.count()).for_each(|id| self.clients.close(id));
+        for id in 0..self.clients.count() {
+            self.clients.close(id);
+        }
     }
 
     fn report(&mut self, load: &mut impl Load) {
@@ -358,7 +360,7 @@ impl Clients {
                     connection.out.extend_from_slice(hello.as_bytes());
                 }
                 (_, Security::Direct | Security::Tickets | Security::WebSocket) => {
-                    drop(self.secure(id))
+                    self.secure(id);
                 }
                 (_, Security::Plain | Security::Starttls | Security::StarttlsTickets) => {
                     self.begin(id)

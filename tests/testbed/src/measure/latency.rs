@@ -82,7 +82,9 @@ mod tests {
     #[test]
     fn percentiles_are_in_milliseconds() {
         let mut latency = Latency::default();
-        (1..=1000).for_each(|n| latency.add(Duration::from_micros(n * 10)));
+        for n in 1..=1000 {
+            latency.add(Duration::from_micros(n * 10));
+        }
         let found = latency.percentiles();
         assert!(
             (found.p50 - 5.0).abs() < 0.02 && (found.p99 - 9.9).abs() < 0.02,

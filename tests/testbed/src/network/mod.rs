@@ -170,11 +170,9 @@ impl Network {
     pub fn heal(&self) {
         self.state.send_modify(|state| {
             state.stalled = None;
-            state
-                .flows
-                .iter_mut()
-                .flatten()
-                .for_each(|link_state| *link_state = LinkState::Open)
+            for link_state in state.flows.iter_mut().flatten() {
+                *link_state = LinkState::Open;
+            }
         });
     }
 

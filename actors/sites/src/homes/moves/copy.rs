@@ -80,13 +80,15 @@ impl Request for ReadCopySizes {
             .read_home(&self.0.address)
             .await
             .map_err(HomeError::from)?;
-        match found.decision.incoming
+        if found.decision.incoming
             == (IncomingCopy {
                 version: self.0.record.version,
                 is_complete: true,
-            }) {
-            true => Ok(Some(homes.sizes_of(&self.0.address).await?)),
-            false => Ok(None),
+            })
+        {
+            Ok(Some(homes.sizes_of(&self.0.address).await?))
+        } else {
+            Ok(None)
         }
     }
 }
@@ -205,11 +207,10 @@ impl Homes {
         if found.decision.incoming > begun || is_needless {
             return Ok(());
         }
-        let is_permitted = found.record().is_some_and(|record| match is_home {
-            true => {
+        let is_permitted = found.record().is_some_and(|record| {
+            if is_home {
                 version < record.version && (self.is_replaying() || found.awaits_copy(record.home))
-            }
-            false => {
+            } else {
                 record.home == from || (is_discard && rows.is_empty() && version <= record.version)
             }
         });
@@ -347,9 +348,10 @@ impl Homes {
                 incoming,
                 incoming_bytes: None,
                 is_room: entry.is_room,
-                awaits_copy_until: match incoming.is_complete {
-                    true => Timestamp::default(),
-                    false => found.decision.awaits_copy_until,
+                awaits_copy_until: if incoming.is_complete {
+                    Timestamp::default()
+                } else {
+                    found.decision.awaits_copy_until
                 },
                 ..found.decision.clone()
             })
@@ -359,11 +361,12 @@ impl Homes {
 
     /// Fails while a recovered site waits for the data of an address that has moved to it.
     pub(in crate::homes) fn check_copied(&self, found: &StoredHome) -> Result<(), HomeError> {
-        match found.awaits_copy(self.options.sites.me()) {
-            true => Err(HomeError::busy(
+        if found.awaits_copy(self.options.sites.me()) {
+            Err(HomeError::busy(
                 "This site was recovered, and waits for the data of this address.",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

@@ -100,10 +100,9 @@ impl HeldEntries {
             && name.as_str() == Self::NAME
             && let Some(serde_json::Value::Array(entries)) = notice.get_mut("entries")
         {
-            entries
-                .iter_mut()
-                .filter(|entry| entry.is_object())
-                .for_each(|entry| entry["is_replay"] = true.into());
+            for entry in entries.iter_mut().filter(|entry| entry.is_object()) {
+                entry["is_replay"] = true.into();
+            }
         }
     }
 }
@@ -158,11 +157,11 @@ impl SiteNotice for HeldEntries {
                 content.class(options),
                 refusal.error(options.sites.me(), options),
             );
-            error.into_iter().for_each(|error| {
+            if let Some(error) = error {
                 local
                     .router
                     .route(error, delivery.for_effect(KeySource::Refusal(id)))
-            });
+            }
         }
     }
 }
@@ -369,11 +368,9 @@ impl Homes {
     ) -> Result<(), StoreError> {
         self.write_unfenced(vec![LOCK.clear(token_name(address))])
             .await?;
-        self.read_home(address)
-            .await?
-            .listed
-            .iter()
-            .for_each(|entry| self.learn_record(entry));
+        for entry in self.read_home(address).await?.listed.iter() {
+            self.learn_record(entry);
+        }
 
         self.end_pause(address, until);
         Ok(())

@@ -124,11 +124,12 @@ impl Homes {
             return Ok(first);
         }
         let second = ask(first.home).await?;
-        match second.home == first.home || matches!(command, MoveCommand::Status) {
-            true => Ok(second),
-            false => Err(SiteError::Failed(format!(
+        if second.home == first.home || matches!(command, MoveCommand::Status) {
+            Ok(second)
+        } else {
+            Err(SiteError::Failed(format!(
                 "{address} has just moved. Please try again."
-            ))),
+            )))
         }
     }
 
@@ -242,11 +243,10 @@ impl Homes {
                 Some(_) => {}
             }
         }
-        match self.progress.lock().is_complete(&table) {
-            true => Ok(()),
-            false => Err(
-                "This site is still preparing its home registry. Please try again later.".into(),
-            ),
+        if self.progress.lock().is_complete(&table) {
+            Ok(())
+        } else {
+            Err("This site is still preparing its home registry. Please try again later.".into())
         }
     }
 

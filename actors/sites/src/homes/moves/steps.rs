@@ -177,9 +177,10 @@ impl Homes {
                 self.set_move(address, &found, None, None).await?;
             }
             Some(moving) if is_current && moving.step <= MoveStep::Copying => {
-                match table.peers().any(|(id, _)| id == moving.to) {
-                    true => self.perform_step(&entry, &found, moving).await?,
-                    false => drop(self.stop_move(address).await?),
+                if table.peers().any(|(id, _)| id == moving.to) {
+                    self.perform_step(&entry, &found, moving).await?
+                } else {
+                    drop(self.stop_move(address).await?)
                 }
             }
             // After a recovery, the other sites can know a later step than this store.
@@ -344,14 +345,15 @@ impl Homes {
             self.drain_logs(entry).await?;
         }
         // A session confirms a revocation or a change of state in the store of its own site.
-        match has_access_order(&entry.address)
+        if has_access_order(&entry.address)
             .read(&*self.storage)
             .await?
         {
-            true => Err(HomeError::busy(
+            Err(HomeError::busy(
                 "The sessions of the account must first confirm a change of access.",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

@@ -8,8 +8,9 @@ use crate::links::frames::put_frame;
 
 fn frames(text: &[u8]) -> Vec<u8> {
     let mut frames = Vec::new();
-    text.chunks(PART_BYTES)
-        .for_each(|part| put_frame(&mut frames, &[&[PART], part].concat()));
+    for part in text.chunks(PART_BYTES) {
+        put_frame(&mut frames, &[&[PART], part].concat());
+    }
     put_frame(&mut frames, &[LAST_PART]);
     frames
 }

@@ -123,10 +123,9 @@ fn a_scan_shows_one_snapshot_and_fails_with_its_server() {
         contract::scan::shows_a_snapshot(&config).await;
         let mut running = Some(&mut server);
         let mut kill = |_: crate::Record<'_>| {
-            running
-                .take()
-                .into_iter()
-                .for_each(|server| server.stop(Signal::QUIT).unwrap());
+            if let Some(server) = running.take() {
+                server.stop(Signal::QUIT).unwrap();
+            }
             std::ops::ControlFlow::Continue(())
         };
         assert!(matches!(

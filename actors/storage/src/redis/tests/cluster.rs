@@ -302,13 +302,13 @@ fn a_store_finds_the_cluster_again_after_all_servers_were_down() {
                 );
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
-            servers.iter_mut().for_each(|server| {
+            for server in servers.iter_mut() {
                 if is_up {
                     server.redis.kill()
                 } else {
                     server.resume()
                 }
-            });
+            }
         }
     });
 }

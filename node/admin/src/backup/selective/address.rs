@@ -174,9 +174,12 @@ impl AddressRestore<'_> {
         if self.restore.is_dry_run {
             return Ok(());
         }
-        let is_outdated = |table: &&'static Table| match self.is_new {
-            true => tables::is_erased(table) && table.name != FEATURES.name,
-            false => tables::is_derived(table),
+        let is_outdated = |table: &&'static Table| {
+            if self.is_new {
+                tables::is_erased(table) && table.name != FEATURES.name
+            } else {
+                tables::is_derived(table)
+            }
         };
         let outdated = catalogue::all().filter(is_outdated);
         let mut writes: Vec<_> = outdated
@@ -241,9 +244,10 @@ impl AddressRestore<'_> {
     fn note_gone(&mut self, gone: &BTreeSet<BareJid>) {
         if !gone.is_empty() {
             let names = Vec::from_iter(gone.iter().map(|name| name.as_str())).join(", ");
-            let reason = match self.restore.target.is_site() {
-                true => "are free, have new holders, or belong to another site",
-                false => "are free or have new holders",
+            let reason = if self.restore.target.is_site() {
+                "are free, have new holders, or belong to another site"
+            } else {
+                "are free or have new holders"
             };
             let text = format!(
                 "These contacts or members do not return, because their names {reason}: {names}."
@@ -261,9 +265,10 @@ impl AddressRestore<'_> {
             .and_then(|(it, _)| it.archive_days_max);
         let days = own.unwrap_or(options.archive_days_max);
 
-        match days == 0 || options.is_held(self.address) {
-            true => 0,
-            false => (muster_actors::now().0 * 1_000).saturating_sub(days.saturating_mul(DAY)),
+        if days == 0 || options.is_held(self.address) {
+            0
+        } else {
+            (muster_actors::now().0 * 1_000).saturating_sub(days.saturating_mul(DAY))
         }
     }
 
@@ -272,9 +277,12 @@ impl AddressRestore<'_> {
         let config = self.restore.config;
         let is_archive = [ARCHIVE.name, HISTORY.name].contains(&table.name);
         let oldest = if is_archive { self.oldest_kept_id() } else { 0 };
-        let is_kept = |row: &Row| match table.name == UPLOADS.name {
-            true => unexpired(config, &String::from_utf8_lossy(&row.value)).is_some(),
-            false => row.id >= oldest,
+        let is_kept = |row: &Row| {
+            if table.name == UPLOADS.name {
+                unexpired(config, &String::from_utf8_lossy(&row.value)).is_some()
+            } else {
+                row.id >= oldest
+            }
         };
 
         self.copy(table, is_kept).await
@@ -306,13 +314,12 @@ impl AddressRestore<'_> {
         table: &'static Table,
         rows: Vec<Row>,
     ) -> Result<Vec<Row>, BackupError> {
-        match self.is_new {
-            true => Ok(rows),
-            false => {
-                self.restore
-                    .missing(table, self.address.as_str(), rows)
-                    .await
-            }
+        if self.is_new {
+            Ok(rows)
+        } else {
+            self.restore
+                .missing(table, self.address.as_str(), rows)
+                .await
         }
     }
 
@@ -464,7 +471,9 @@ impl AddressRestore<'_> {
         let has_gone = states
             .references()
             .any(|(account, _)| gone.contains(&account));
-        gone.iter().for_each(|account| states.revoke(account));
+        for account in gone.iter() {
+            states.revoke(account);
+        }
 
         let mut writes = vec![];
         for mut row in state_rows {

@@ -246,12 +246,13 @@ impl Restore<'_> {
             );
         }
         for room in std::mem::take(&mut group.rooms) {
-            match accepted.contains(&room) {
-                true => drop(group.rooms.insert(room)),
-                false => plan.note(
+            if accepted.contains(&room) {
+                group.rooms.insert(room);
+            } else {
+                plan.note(
                     id,
                     format!("The group returns without the room {room}, which this restore does not bring."),
-                ),
+                )
             }
         }
 

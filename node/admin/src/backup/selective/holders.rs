@@ -143,15 +143,16 @@ impl Restore<'_> {
         }
 
         Ok(
-            match self
+            if self
                 .target
                 .read(REMOVALS.contains(address.domain().as_str(), address.as_str()))
                 .await?
             {
-                true => Holder::Refused(
+                Holder::Refused(
                     "Its removal is not complete. Run the command again in a minute, while a node runs.",
-                ),
-                false => Holder::None,
+                )
+            } else {
+                Holder::None
             },
         )
     }

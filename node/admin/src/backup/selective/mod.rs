@@ -343,9 +343,10 @@ impl Restore<'_> {
             .iter()
             .filter(|it| !matches!(it.holder, Holder::Refused(_)));
         let accepted: BTreeSet<_> = accepted.map(|it| it.address.clone()).collect();
-        match self.target.is_branch() {
-            true => self.note_groups_of_primary(plan),
-            false => self.groups(&accepted, plan).await?,
+        if self.target.is_branch() {
+            self.note_groups_of_primary(plan)
+        } else {
+            self.groups(&accepted, plan).await?
         }
 
         let domains = || self.scope.domains.keys().map(String::as_str);

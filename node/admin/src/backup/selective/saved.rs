@@ -48,11 +48,12 @@ impl VerifiedBackup {
         let (mut reader, _) = Reader::open(file)?;
 
         read(&mut reader)?;
-        match reader.finish()? == self.summary.checksum {
-            true => Ok(()),
-            false => Err(BackupError::Damaged(
+        if reader.finish()? == self.summary.checksum {
+            Ok(())
+        } else {
+            Err(BackupError::Damaged(
                 "it has changed since it was verified".to_owned(),
-            )),
+            ))
         }
     }
 }

@@ -124,11 +124,12 @@ async fn check_holder(
         .get(CLUSTER, name)
         .read(storage)
         .await?;
-    match !domain.is_stored || present.map(|record| record.created) == created {
-        true => Ok(()),
-        false => Err(refused(format!(
+    if !domain.is_stored || present.map(|record| record.created) == created {
+        Ok(())
+    } else {
+        Err(refused(format!(
             "{name} has a new holder: it was added after the backup. To restore the earlier domain, remove this one first"
-        ))),
+        )))
     }
 }
 

@@ -153,9 +153,9 @@ fn the_directory_does_not_undo_the_disabling_by_an_administrator() {
         .operate(&address("romeo"), Operation::Disable(None))
         .unwrap();
     for is_disabled in [true, false] {
-        ["romeo", "juliet"]
-            .into_iter()
-            .for_each(|name| company.change(name, |user| user.is_disabled = is_disabled));
+        for name in ["romeo", "juliet"] {
+            company.change(name, |user| user.is_disabled = is_disabled);
+        }
         company.pass();
         if is_disabled {
             company
@@ -429,11 +429,9 @@ fn a_mass_removal_waits_while_single_ones_continue() {
 fn a_directory_with_new_ids_replaces_no_account_until_it_is_repaired_or_confirmed() {
     let mut company = Company::of(4);
     let before = company.server.users.clone();
-    company
-        .server
-        .users
-        .iter_mut()
-        .for_each(|user| user.id.push('2'));
+    for user in company.server.users.iter_mut() {
+        user.id.push('2');
+    }
     assert_eq!(company.pass().hold.unwrap().users, 6);
     let login = finish(mirror::mirror(
         &company.world.host(),

@@ -223,9 +223,9 @@ fn an_empty_result_removes_no_group() {
 fn groups_beyond_the_quota_change_nothing() {
     let mut company = Company::of(10);
     let names = Vec::from_iter((0..40).map(|number| format!("G{number}")));
-    names.iter().for_each(|name| {
+    for name in names.iter() {
         company.set_group(name, &Vec::from_iter(names.iter().map(String::as_str)))
-    });
+    }
     for (max, fits) in [(10_000, false), (1_000_000, true)] {
         company
             .world

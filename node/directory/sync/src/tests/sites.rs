@@ -43,9 +43,9 @@ impl Offices {
     }
 
     fn change(&mut self, name: &str, change: impl Fn(&mut User)) {
-        self.sites
-            .iter_mut()
-            .for_each(|site| site.change(name, &change));
+        for site in self.sites.iter_mut() {
+            site.change(name, &change);
+        }
     }
 
     fn register(&self, name: &str, home: usize, version: u64, state: HomeState) {
@@ -54,14 +54,14 @@ impl Offices {
             home: SiteId(home as u8),
             state,
         };
-        self.sites.iter().for_each(|it| {
+        for it in self.sites.iter() {
             _ = it
                 .world
                 .options
                 .sites
                 .homes()
                 .merge(address(name).as_str(), record)
-        });
+        }
     }
 
     /// Runs a pass at one site. Its new accounts enter the registry.
@@ -87,9 +87,9 @@ impl Offices {
     }
 
     fn settle(&mut self) {
-        [VERONA, MANTUA, VERONA, MANTUA]
-            .into_iter()
-            .for_each(|site| drop(self.pass(site)));
+        for site in [VERONA, MANTUA, VERONA, MANTUA] {
+            drop(self.pass(site));
+        }
     }
 
     fn have(&mut self, name: &str) -> [bool; 2] {

@@ -94,11 +94,12 @@ impl Target<'_> {
         let Some(is_current) = self.installation.is_run_current() else {
             return Ok(());
         };
-        match self.read(is_current).await? {
-            true => Ok(()),
-            false => Err(ImportError::Refused(
+        if self.read(is_current).await? {
+            Ok(())
+        } else {
+            Err(ImportError::Refused(
                 "the request was stopped, or another node continues it".into(),
-            )),
+            ))
         }
     }
 

@@ -93,9 +93,10 @@ impl Target<'_> {
     pub(super) fn check_without_nodes(&self) -> Result {
         let text = "this store belongs to a site, and only a running node can claim names from the other sites. \
                     Start a node, and run the command again";
-        match self.is_site() && self.kind != JobKind::Cancellation {
-            true => Err(ImportError::Refused(text.into())),
-            false => Ok(()),
+        if self.is_site() && self.kind != JobKind::Cancellation {
+            Err(ImportError::Refused(text.into()))
+        } else {
+            Ok(())
         }
     }
 

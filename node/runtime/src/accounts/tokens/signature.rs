@@ -16,12 +16,15 @@ use openssl::sign::{self, RsaPssSaltlen, Signer};
 
 static OPENSSL: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(ErrorKind::UnsupportedAlgorithm.into()),
-    verifier_factory: |algorithm, key| match algorithm.family() == key.family() {
-        true => Ok(Box::new(Check {
-            algorithm: *algorithm,
-            key: key.try_get_as_bytes()?.to_vec(),
-        })),
-        false => Err(ErrorKind::InvalidAlgorithm.into()),
+    verifier_factory: |algorithm, key| {
+        if algorithm.family() == key.family() {
+            Ok(Box::new(Check {
+                algorithm: *algorithm,
+                key: key.try_get_as_bytes()?.to_vec(),
+            }))
+        } else {
+            Err(ErrorKind::InvalidAlgorithm.into())
+        }
     },
     key_utils: KeyUtils::new_unimplemented(),
 };

@@ -105,9 +105,9 @@ fn another_node_continues_after(signal: Signal) {
         postgres.url(),
         sources.path()
     );
-    servers
-        .iter()
-        .for_each(|server| server.scene.edit("path = \"db\"", &sections));
+    for server in servers.iter() {
+        server.scene.edit("path = \"db\"", &sections);
+    }
     let mut processes = servers.each_ref().map(Server::start);
     servers[0].add_users();
     wait_until(|| {

@@ -607,7 +607,9 @@ fn of_several_long_searches_of_one_user_one_goes_on() {
     world.hears(romeo);
     for _ in 0..2 {
         world.store_waits();
-        (0..3).for_each(|_| world.says(romeo, &count));
+        for _ in 0..3 {
+            world.says(romeo, &count);
+        }
         world.says(juliet, &count);
         world.store_answers();
         let heard = world.hears_xml(romeo).concat();

@@ -89,7 +89,9 @@ fn a_client_without_archive_queries_gets_ten_thousand_messages_of_a_stranger() {
     let mut world = new_world();
     let juliet = world.bind("juliet@capulet.lit/old");
     let all: Vec<_> = (0..10_000).map(|number| number.to_string()).collect();
-    all.iter().for_each(|body| chat(&mut world, body, ""));
+    for body in all.iter() {
+        chat(&mut world, body, "");
+    }
     world.says(juliet, "<presence/>");
     assert!(bodies(&mut world, juliet) == all && archived(&world) == all);
 }
@@ -183,7 +185,9 @@ fn a_message_is_archived_once_however_many_clients_get_it() {
         world.enables(phone, true, None);
         world.leaves(phone);
         // The same text again is another message.
-        (0..2).for_each(|_| world.says(if is_own { desk } else { romeo }, &chat(to)));
+        for _ in 0..2 {
+            world.says(if is_own { desk } else { romeo }, &chat(to));
+        }
         world.wait(700);
         assert_eq!(archived(&world), ["Hist!"; 2], "{to}, own: {is_own}");
     }

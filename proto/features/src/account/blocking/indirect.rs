@@ -235,9 +235,9 @@ fn record_all(cx: &mut Cx<'_, '_>, mut occupants: Vec<(Jid, Jid)>) {
     let Some((last, real)) = occupants.pop() else {
         return;
     };
-    occupants
-        .into_iter()
-        .for_each(|(occupant, real)| cx.change::<BlockedOccupants>(&(occupant, Some(real))));
+    for (occupant, real) in occupants {
+        cx.change::<BlockedOccupants>(&(occupant, Some(real)));
+    }
     cx.persist::<BlockedOccupants>(&(last, Some(real)));
 }
 

@@ -180,12 +180,9 @@ fn answer(iq: Stanza, room: &mut Room, step: &mut Step<'_, Room>) {
         .unwrap_or_default();
     let mut conversation = Conversation::with_position(read);
     let user = hash(from.as_bare_str());
-    room.transient
-        .value::<Summary>()
-        .updates
-        .iter()
-        .rev()
-        .for_each(|update| conversation.apply(*update, user));
+    for update in room.transient.value::<Summary>().updates.iter().rev() {
+        conversation.apply(*update, user);
+    }
     let id = conversation.shown;
     let counted = el("counted", ns::CONVERSATIONS)
         .with("last", conversation.last.to_string())
@@ -214,8 +211,8 @@ fn send_count(mut result: Stanza, room: &Room, step: &mut Step<'_, Room>) {
         .to
         .as_ref()
         .and_then(|to| room.inviter_of(&to.to_bare(), step));
-    inviter
-        .iter()
-        .for_each(|inviter| author::add_inviter(&mut result, inviter));
+    for inviter in inviter.iter() {
+        author::add_inviter(&mut result, inviter);
+    }
     step.route(result);
 }

@@ -298,11 +298,12 @@ impl Refresh {
                     writes.push(ROOM_POSITIONS.put(&cx.session.address, &rooms));
                 }
                 refresh.snapshot.room_positions = rooms;
-                match writes.is_empty() {
-                    true => refresh.remove_expired(1, cx),
-                    false => refresh.apply(updates, writes, cx, |refresh, cx| {
+                if writes.is_empty() {
+                    refresh.remove_expired(1, cx)
+                } else {
+                    refresh.apply(updates, writes, cx, |refresh, cx| {
                         refresh.remove_expired(1, cx)
-                    }),
+                    })
                 }
             },
         );
@@ -346,11 +347,12 @@ impl Refresh {
                             writes.push(ORDER.remove(&cx.session.address, name));
                         }
                     }
-                    match updates.is_empty() {
-                        true => refresh.finish(Ok(()), cx),
-                        false => refresh.apply(updates, writes, cx, |refresh, cx| {
+                    if updates.is_empty() {
+                        refresh.finish(Ok(()), cx)
+                    } else {
+                        refresh.apply(updates, writes, cx, |refresh, cx| {
                             refresh.remove_expired(BATCH, cx)
-                        }),
+                        })
                     }
                 },
             );
@@ -367,9 +369,9 @@ impl Refresh {
         next: Next,
     ) {
         let mut by_peer = BTreeMap::<_, Vec<_>>::new();
-        updates
-            .into_iter()
-            .for_each(|(peer, update)| by_peer.entry(peer).or_default().push(update));
+        for (peer, update) in updates {
+            by_peer.entry(peer).or_default().push(update);
+        }
         self.read(
             CHATS.get_many(&cx.session.address, by_peer.keys()),
             cx,
@@ -435,9 +437,9 @@ impl Refresh {
 
     fn finish(self, result: Result<(), StanzaError>, cx: &mut Cx<'_, '_>) {
         let result = result.map(|()| self.snapshot);
-        self.callers
-            .into_iter()
-            .for_each(|(_, then)| then(cx, result.clone()));
+        for (_, then) in self.callers {
+            then(cx, result.clone());
+        }
         let waiting = std::mem::take(&mut *self.waiting.lock());
         Self::start(cx, waiting);
     }
@@ -492,9 +494,9 @@ fn update_chat(
     };
     let old = count(&conversation, -1);
     let user = hash(account.as_str());
-    updates
-        .into_iter()
-        .for_each(|update| conversation.apply(update, user));
+    for update in updates {
+        conversation.apply(update, user);
+    }
     let new = count(&conversation, 1);
     let chat = (conversation.last > 0 || conversation.read > 0).then_some(Chat {
         generation,

@@ -227,11 +227,11 @@ impl ListQuery {
                 self.entries.push(room);
             }
         }
-        match self.is_backwards {
-            true => self.entries.sort_by_cached_key(Entry::key),
-            false => self
-                .entries
-                .sort_by_cached_key(|entry| Reverse(entry.key())),
+        if self.is_backwards {
+            self.entries.sort_by_cached_key(Entry::key)
+        } else {
+            self.entries
+                .sort_by_cached_key(|entry| Reverse(entry.key()))
         }
         let wanted = self
             .entries
@@ -302,9 +302,9 @@ impl ListQuery {
                 continue;
             };
             let mut message = Stanza::message(MessageType::Normal).with(&entry);
-            result.into_iter().for_each(|result| {
+            if let Some(result) = result {
                 message.push(&result.with_some("queryid", self.iq.id.as_deref()))
-            });
+            }
             (message.to, message.from) = (self.iq.from.clone(), self.iq.to.clone());
             // No other client and no offline store may get the message.
             message.facts |= Facts::RESULT;
@@ -362,7 +362,9 @@ fn read_message(
                 message
                     .and_then(|it| Stanza::from_element(it).ok())
                     .is_some_and(|mut it| {
-                        real.iter().for_each(|real| author::add(&mut it, real));
+                        for real in real.iter() {
+                            author::add(&mut it, real);
+                        }
                         !cx.step.features.withholds(cx.session, &it, cx.step)
                     })
             };

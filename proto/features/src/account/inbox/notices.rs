@@ -86,7 +86,7 @@ fn send(cx: &mut Cx<'_, '_>, clients: Vec<SessionId>, from: BareJid, notice: &El
         .with_from(from)
         .with_to(cx.session.address.clone())
         .with(notice);
-    clients
-        .into_iter()
-        .for_each(|sid| cx.deliver(sid, headline.clone()));
+    for sid in clients {
+        cx.deliver(sid, headline.clone());
+    }
 }

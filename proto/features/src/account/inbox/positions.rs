@@ -48,13 +48,14 @@ fn of_marker(cx: &Cx<'_, '_>, message: &Stanza) -> Option<(Jid, u64, UpdateKind)
     let peer = peer_of(cx, message)?;
     let element = message.to_element();
     let id = displayed_id(&element)?;
-    Some(match is_room(&peer, cx.step) {
-        true => (peer, id.parse().ok()?, UpdateKind::Read),
-        false => (
+    Some(if is_room(&peer, cx.step) {
+        (peer, id.parse().ok()?, UpdateKind::Read)
+    } else {
+        (
             peer,
             cx.session.last_archive_id,
             UpdateKind::Displayed(hash(id)),
-        ),
+        )
     })
 }
 

@@ -136,7 +136,9 @@ pub(super) fn ask_all(
             }
             let join = Join::new(rooms, then);
             let until = now.after_millis(ALL_ROOMS_MILLIS);
-            (0..CONCURRENT_MAX).for_each(|_| ask_next(cx, join.clone(), uses_cache, until));
+            for _ in 0..CONCURRENT_MAX {
+                ask_next(cx, join.clone(), uses_cache, until);
+            }
             join.finish(cx, |_| {});
         },
     );

@@ -284,9 +284,9 @@ fn pages_merge_chats_and_rooms_in_both_directions() {
 fn a_page_reads_as_much_with_1000_conversations_as_with_50() {
     let [few, many] = [50, 1_000].map(|count| {
         let mut it = Fixture::new();
-        (0..count).for_each(|number| {
+        for number in 0..count {
             _ = it.receive(&format!("u{number:03}@verona.lit"), "m", &body("Hist"))
-        });
+        }
         it.world.store.take_cost();
         assert_eq!(it.badge(), Some(count));
         assert!(

@@ -110,9 +110,10 @@ fn refuse_anonymous(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let is_refused = cx.address_kind == AddressKind::PubSub
         && cx.session.anonymous
         && stanza.kind == Kind::Iq(IqType::Set);
-    match is_refused {
-        true => Verdict::Refuse(Condition::Forbidden.text("You need an account to do this.")),
-        false => Verdict::Pass,
+    if is_refused {
+        Verdict::Refuse(Condition::Forbidden.text("You need an account to do this."))
+    } else {
+        Verdict::Pass
     }
 }
 

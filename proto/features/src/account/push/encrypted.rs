@@ -65,14 +65,15 @@ impl Preview {
     /// Parses the stanza.
     pub(super) fn of(stanza: &Stanza, now: ClusterTime) -> Self {
         // The body of an encrypted message only says that the client cannot decrypt it.
-        let text = match stanza.facts.contains(Facts::ENCRYPTED) {
-            true => Some("Encrypted message".to_owned()),
-            false => stanza.child_text("body").map(|body| {
+        let text = if stanza.facts.contains(Facts::ENCRYPTED) {
+            Some("Encrypted message".to_owned())
+        } else {
+            stanza.child_text("body").map(|body| {
                 let end = (0..=TEXT_BYTES_MAX)
                     .rfind(|end| body.is_char_boundary(*end))
                     .unwrap_or_default();
                 body[..end].to_owned()
-            }),
+            })
         };
         let is_groupchat = stanza.kind == Kind::Message(MessageType::Groupchat);
         Self {
@@ -130,9 +131,9 @@ impl Alert {
 
     /// Makes a call a usual notification.
     pub(super) fn stop_ringing(&mut self) {
-        self.preview
-            .iter_mut()
-            .for_each(|preview| preview.call = None);
+        for preview in self.preview.iter_mut() {
+            preview.call = None;
+        }
     }
 
     /// Whether a later stanza answers, rejects or retracts this call.
@@ -162,10 +163,9 @@ pub(super) fn next_shown(shown: Option<Alert>, new: &Alert, now: ClusterTime) ->
     let [sender, new_sender] =
         [&shown, new].map(|alert| alert.from.as_ref().map(|from| from.as_bare_str()));
     if new.kind == AlertKind::Amendment && sender == new_sender {
-        shown
-            .preview
-            .iter_mut()
-            .for_each(|preview| preview.text = None);
+        for preview in shown.preview.iter_mut() {
+            preview.text = None;
+        }
     }
     Some(shown)
 }

@@ -61,10 +61,11 @@ impl Filters {
                 .filter_map(read)
                 .collect(),
         );
-        match serde_json::to_vec(&filters).is_ok_and(|json| json.len() <= BYTES_MAX) {
-            true => Ok(filters),
-            false => Err(Condition::PolicyViolation
-                .text("Too many conversations have a rule for notifications.")),
+        if serde_json::to_vec(&filters).is_ok_and(|json| json.len() <= BYTES_MAX) {
+            Ok(filters)
+        } else {
+            Err(Condition::PolicyViolation
+                .text("Too many conversations have a rule for notifications."))
         }
     }
 

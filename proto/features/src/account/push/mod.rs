@@ -285,16 +285,16 @@ pub(super) fn notify_member(cx: &mut Cx<'_, '_>, message: &Stanza, occupants: &[
         .map(|it| it.number)
         .collect();
     absent.retain(|number| !occupants.iter().any(|numbers| numbers.contains(number)));
-    absent
-        .into_iter()
-        .for_each(|number| outbox::send(cx, number, &[&alert], Some(budget)));
+    for number in absent {
+        outbox::send(cx, number, &[&alert], Some(budget));
+    }
 }
 
 /// Sends a sleeping device a notification without an alert, so that its app logs in.
 pub(super) fn wake_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64) {
-    registrations_of(cx.session, jid, number)
-        .into_iter()
-        .for_each(|number| outbox::send(cx, number, &[], None));
+    for number in registrations_of(cx.session, jid, number) {
+        outbox::send(cx, number, &[], None);
+    }
 }
 
 /// Writes the event `push_needed`, if a program gets it and the account is enabled.
@@ -369,9 +369,9 @@ fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[SessionId]) {
     if !session.resources.iter().any(is_present) {
         emit_push_needed(cx, None, Reason::Offline, &alert);
     }
-    absent
-        .into_iter()
-        .for_each(|number| outbox::send(cx, number, &[&alert], Some(budget)));
+    for number in absent {
+        outbox::send(cx, number, &[&alert], Some(budget));
+    }
     for (sid, is_asleep) in clients {
         match is_asleep {
             true if is_repeated => {}
@@ -437,9 +437,9 @@ pub(super) fn registration_numbers(session: &Session, sid: SessionId) -> Vec<u64
 
 /// The app is running, so its earlier notifications need not be repeated.
 fn on_client_active(cx: &mut Cx<'_, '_>, sid: SessionId) {
-    registration_numbers(cx.session, sid)
-        .into_iter()
-        .for_each(|number| outbox::cancel(cx, number));
+    for number in registration_numbers(cx.session, sid) {
+        outbox::cancel(cx, number);
+    }
     registrations::record_login(cx, sid);
 }
 

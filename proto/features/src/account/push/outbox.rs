@@ -177,7 +177,9 @@ pub(super) fn remove_orphans(cx: &mut Cx<'_, '_>) {
     let orphans: Vec<_> = numbers
         .filter(|number| registrations::find(cx.session, *number).is_none())
         .collect();
-    orphans.into_iter().for_each(|number| cancel(cx, number));
+    for number in orphans {
+        cancel(cx, number);
+    }
 }
 
 /// Notifies a registration of new stanzas, or only wakes its app. The notification

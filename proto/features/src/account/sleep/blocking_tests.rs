@@ -113,7 +113,9 @@ fn a_failed_notification_is_not_repeated_if_all_its_senders_are_blocked() {
         (vec![&other, &own], 1),
     ] {
         let mut scene = Scene::asleep(NAMED);
-        stanzas.iter().for_each(|xml| scene.world.arrives(xml));
+        for xml in stanzas.iter() {
+            scene.world.arrives(xml);
+        }
         assert_eq!(
             std::mem::take(&mut scene.world.outside).len(),
             stanzas.len()

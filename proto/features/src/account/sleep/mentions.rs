@@ -17,13 +17,13 @@ pub(crate) fn is_mentioned(
         bare if bare == *room => jid.resource().is_some_and(|it| it.as_str() == nick),
         bare => bare == *account,
     };
-    message
-        .children()
-        .iter()
-        .any(|child| match child.is("body", ns::CLIENT) {
-            true => has_word(&child.text().to_lowercase(), &nick.to_lowercase()),
-            false => referenced(child).is_some_and(is_user),
-        })
+    message.children().iter().any(|child| {
+        if child.is("body", ns::CLIENT) {
+            has_word(&child.text().to_lowercase(), &nick.to_lowercase())
+        } else {
+            referenced(child).is_some_and(is_user)
+        }
+    })
 }
 
 /// A test without parsing. `false`: [`is_mentioned`] is false, too.

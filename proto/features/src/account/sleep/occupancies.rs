@@ -169,9 +169,10 @@ impl OwnPresence {
         let from = presence.from.as_ref()?;
         let occupancy = occupancy.filter(|occupancy| occupancy.has_nick_of(from));
         let is_available = presence.kind == Kind::Presence(PresenceType::Available);
-        let may_be_own = match is_available {
-            true => occupancy.is_none() && presence.inner.windows(3).any(|bytes| bytes == b"110"),
-            false => occupancy.is_some(),
+        let may_be_own = if is_available {
+            occupancy.is_none() && presence.inner.windows(3).any(|bytes| bytes == b"110")
+        } else {
+            occupancy.is_some()
         };
         let x = may_be_own
             .then(|| presence.child("x", ns::MUC_USER))

@@ -115,8 +115,8 @@ pub(super) fn update_clients(cx: &mut Cx<'_, '_>) {
         .flat_map(|(client, all)| all.rooms().map(|room| (client.sid, room.clone())))
         .collect();
     cx.session.charge_work(rooms.len() as u64, cx.step);
-    rooms
-        .into_iter()
-        .for_each(|(sid, room)| ask_to_keep(cx, sid, room));
+    for (sid, room) in rooms {
+        ask_to_keep(cx, sid, room);
+    }
     write(cx);
 }

@@ -68,10 +68,9 @@ impl Scene {
     }
 
     pub(super) fn acknowledge(&mut self, client: Client) {
-        self.world
-            .counted(client)
-            .into_iter()
-            .for_each(|counts| self.world.acks(client, counts.received));
+        if let Some(counts) = self.world.counted(client) {
+            self.world.acks(client, counts.received);
+        }
     }
 
     pub(super) fn request(&mut self, namespace: &str, content: &str) {

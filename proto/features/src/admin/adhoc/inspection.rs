@@ -33,12 +33,13 @@ fn account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
         return unknown();
     }
     let session = &cx.session;
-    let seen = match session.resources.is_empty() {
-        true => session
+    let seen = if session.resources.is_empty() {
+        session
             .features
             .get::<LastLogout>()
-            .map(LastLogout::seconds),
-        false => Some(cx.step.date.0 / 1_000),
+            .map(LastLogout::seconds)
+    } else {
+        Some(cx.step.date.0 / 1_000)
     };
     let account = json!({
         "contacts": session.roster.len(),
@@ -68,13 +69,14 @@ fn client(resource: &Resource, clocks: Clocks) -> Value {
 }
 
 fn room(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
-    match iq
+    if iq
         .from
         .as_ref()
         .is_some_and(|from| cx.step.options.is_host_address(from))
     {
-        true => IqAnswer::Result(Some(room::payload("room", &cx.room.inspect()))),
-        false => unknown(),
+        IqAnswer::Result(Some(room::payload("room", &cx.room.inspect())))
+    } else {
+        unknown()
     }
 }
 

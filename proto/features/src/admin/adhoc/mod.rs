@@ -220,15 +220,13 @@ impl Feature for AdHoc {
             answer,
         );
         // Some clients look for the commands at the administrator's own address.
-        hooks.iq_set(
-            AddressKind::Account,
-            ns::COMMANDS,
-            "command",
-            |cx, iq| match is_own(cx, iq) {
-                true => execute(cx, iq).map(|()| IqAnswer::Deferred).into(),
-                false => IqAnswer::Error(Condition::ServiceUnavailable.into()),
-            },
-        );
+        hooks.iq_set(AddressKind::Account, ns::COMMANDS, "command", |cx, iq| {
+            if is_own(cx, iq) {
+                execute(cx, iq).map(|()| IqAnswer::Deferred).into()
+            } else {
+                IqAnswer::Error(Condition::ServiceUnavailable.into())
+            }
+        });
     }
 }
 
@@ -401,7 +399,9 @@ fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), Stan
         "cancel" if is_new => return Err(bad_request("bad-sessionid")),
         "cancel" => {
             call.cancel(cx.step);
-            session.into_iter().for_each(|id| call::end(cx, id));
+            if let Some(id) = session {
+                call::end(cx, id);
+            }
             return Ok(());
         }
         // There is one form, which "execute" completes.
@@ -446,7 +446,9 @@ fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), Stan
         }
         (Some(offered), Some(form)) => {
             run(cx, call, &offered, &form)?;
-            session.into_iter().for_each(|id| call::end(cx, id));
+            if let Some(id) = session {
+                call::end(cx, id);
+            }
             Ok(())
         }
     }

@@ -94,16 +94,17 @@ impl<M: Responder> Command<M> for StoredAccounts {
             limit: max_items(form)?,
             ..FieldRange::default()
         };
-        let (kind, values) = match self.lists {
-            true => (
+        let (kind, values) = if self.lists {
+            (
                 FieldKind::TextMulti,
                 AccountQuery::list(call.domain(), self.selection, names),
-            ),
-            false => (
+            )
+        } else {
+            (
                 FieldKind::TextSingle,
                 AccountQuery::count(call.domain(), self.selection)
                     .map(|count| vec![count.to_string()]),
-            ),
+            )
         };
         let field = Field::new(kind, self.var).label(self.label);
         report(

@@ -380,8 +380,12 @@ fn a_flood_of_retractions_reads_the_archive_a_limited_number_of_times() {
             &format!("<message to='juliet@capulet.lit' type='chat' {rest}"),
         );
     };
-    (0..200).for_each(|id| say(&mut world, format!("id='{id}'><body>a</body></message>")));
-    (0..200).for_each(|id| say(&mut world, retract(&id.to_string(), "r")));
+    for id in 0..200 {
+        say(&mut world, format!("id='{id}'><body>a</body></message>"));
+    }
+    for id in 0..200 {
+        say(&mut world, retract(&id.to_string(), "r"));
+    }
     world.wait(120);
     let mut left = |client, owner: &str| {
         let page = "<set xmlns='http://jabber.org/protocol/rsm'><max>100</max></set>";

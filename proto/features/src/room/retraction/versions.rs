@@ -325,9 +325,9 @@ impl Search {
                     (true, None) => self.reads_left.0 = 0,
                     (true, Some((first, _))) => {
                         self.read_range.0 = *first;
-                        own.into_iter()
-                            .rev()
-                            .for_each(|version| self.messages.push_front(version));
+                        for version in own.into_iter().rev() {
+                            self.messages.push_front(version);
+                        }
                     }
                     (false, _) => {
                         self.read_range.1 = entries.last().map_or(newest, |(last, _)| *last);

@@ -185,7 +185,9 @@ fn simultaneous_requests_of_a_component_do_not_exceed_its_quota() {
     });
     let gateway = world.connect_component(GATEWAY);
     world.store_waits();
-    (0..5).for_each(|_| world.says(gateway, &request(GATEWAY, 1_000)));
+    for _ in 0..5 {
+        world.says(gateway, &request(GATEWAY, 1_000));
+    }
     world.store_answers();
     let answers = world.hears_xml(gateway).concat();
     assert_eq!(
@@ -216,7 +218,9 @@ fn a_privileged_component_uses_the_quota_of_the_user_that_it_acts_for() {
         "<iq id='p' type='get' from='{GATEWAY}' to='juliet@capulet.lit'>\
          <privileged_iq xmlns='urn:xmpp:privilege:2'>{inner}</privileged_iq></iq>"
     );
-    (0..2).for_each(|_| world.says(gateway, &privileged));
+    for _ in 0..2 {
+        world.says(gateway, &privileged);
+    }
     assert_eq!(
         world.hears_xml(gateway).concat().matches("<slot").count(),
         2

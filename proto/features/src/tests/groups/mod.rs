@@ -31,9 +31,9 @@ fn add(world: &mut World, group: &str, names: &[impl AsRef<str>]) -> MemberChang
         name: Some(name.to_uppercase()),
     };
     let members: Vec<_> = names.iter().map(|name| member(name.as_ref())).collect();
-    members
-        .iter()
-        .for_each(|member| world.account(member.address.as_str()));
+    for member in members.iter() {
+        world.account(member.address.as_str());
+    }
     finish(groups::change_members(
         &world.host(),
         &id(group),

@@ -570,9 +570,9 @@ fn a_damaged_list_opens_no_wall() {
     let (mut world, [ann, ..]) = bank();
     set(&mut world, "capulet.lit", WALL);
     for owner in ["capulet.lit", "montague.lit"] {
-        [RULES.table, RULE_REVISIONS.table]
-            .iter()
-            .for_each(|table| world.store.set_field(table, CLUSTER, owner, "["));
+        for table in [RULES.table, RULE_REVISIONS.table].iter() {
+            world.store.set_field(table, CLUSTER, owner, "[");
+        }
     }
     world.reload_groups(None);
     let receivers = ["cat@capulet.lit", "bob@capulet.lit", "romeo@montague.lit"];

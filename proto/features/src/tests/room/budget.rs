@@ -58,7 +58,9 @@ fn who_enters_again_over_the_limit_is_greeted_later_unless_it_has_left() {
     for leaves in [false, true] {
         let mut scene = Scene::open(&[]);
         scene.world.options.limits.room_presences_per_minute_max = 1;
-        (0..8).for_each(|_| scene.says(HAG, &join("hag")));
+        for _ in 0..8 {
+            scene.says(HAG, &join("hag"));
+        }
         scene.says(HAG, "<presence to='{room}/hag'><show>dnd</show></presence>");
         if leaves {
             scene.says(HAG, "<presence to='{room}/hag' type='unavailable'/>");
@@ -80,7 +82,9 @@ fn large_messages_to_many_are_bounded() {
         "<message to='{{room}}' type='groupchat'><body>{}</body></message>",
         "x".repeat(100_000)
     );
-    (0..20).for_each(|_| scene.says(HAG, &large));
+    for _ in 0..20 {
+        scene.says(HAG, &large);
+    }
     let heard = scene.hears(HAG);
     let refused = heard
         .iter()

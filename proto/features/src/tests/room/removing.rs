@@ -35,7 +35,9 @@ fn room_with_versions(persistent: &str, history: &str, gap: usize) -> (Scene, [S
     ];
     let ids = versions.map(|(id, content)| {
         let id = scene.writes(HAG, id, &content);
-        (0..gap).for_each(|_| drop(scene.writes(CRONE, "other", "<body>other</body>")));
+        for _ in 0..gap {
+            drop(scene.writes(CRONE, "other", "<body>other</body>"));
+        }
         id
     });
     scene.writes(CRONE, "e", &correction("a", "keep: another author"));

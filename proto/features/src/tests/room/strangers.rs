@@ -59,14 +59,16 @@ fn persistent_rooms_of_another_server_count_together() {
 fn strangers_leave_places_for_others() {
     let mut scene = Scene::open(&[]);
     scene.world.options.limits.room_occupants_max = 20;
-    (0..20).for_each(|number| scene.says(&invented(number), &join(&format!("a{number}"))));
+    for number in 0..20 {
+        scene.says(&invented(number), &join(&format!("a{number}")));
+    }
     scene.enter(HAG, "third");
-    (0..20).for_each(|number| {
+    for number in 0..20 {
         scene.says(
             &format!("u@evil{number}.lit/r"),
             &join(&format!("b{number}")),
         )
-    });
+    }
     scene.says(WITCH, &join("second"));
     assert_eq!(scene.hears(WITCH), ["presence error service-unavailable"]);
     scene.enter("crone1@shakespeare.lit/phone", "owner");
@@ -77,9 +79,9 @@ fn registrations_use_neither_the_lists_nor_the_budget_of_administrators() {
     let mut scene = Scene::open(&[]);
     scene.world.options.limits.room_affiliations_max = 8;
     scene.world.options.limits.room_presences_per_minute_max = 60;
-    (0..8).for_each(|number| {
+    for number in 0..8 {
         drop(scene.asks(&invented(number), "set", &register(&format!("n{number}"))))
-    });
+    }
     assert_eq!(scene.asks(HAG, "set", &register("third")), "result q");
     assert!((0..20).any(|_| scene.asks(HAG, "set", &register("third")) != "result q"));
     let items: String = (0..7)
@@ -93,7 +95,9 @@ fn strangers_do_not_fill_the_queue_of_changes() {
     let mut scene = Scene::open(&[("muc#roomconfig_persistentroom", "1")]);
     let request = |nick| format!("<iq to='{ROOM}' id='q' type='set'>{}</iq>", register(nick));
     scene.world.store_waits();
-    (0..70).for_each(|_| scene.says(HAG, &request("third")));
+    for _ in 0..70 {
+        scene.says(HAG, &request("third"));
+    }
     scene.says(CRONE, &request("first"));
     scene.world.store_answers();
     scene.deliver();
@@ -119,7 +123,8 @@ fn invented_users_do_not_fill_the_table_of_budgets() {
         arrival: None,
     };
     let mut room = scene.world.room(ROOM).unwrap().clone();
-    (0..10_000)
-        .for_each(|number| room.charge_reading(invented(number).parse().ok().as_ref(), 10, &env));
+    for number in 0..10_000 {
+        room.charge_reading(invented(number).parse().ok().as_ref(), 10, &env);
+    }
     assert!(room.long_search(HAG.parse().ok().as_ref(), &env).is_some());
 }

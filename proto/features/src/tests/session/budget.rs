@@ -64,19 +64,19 @@ fn an_exempt_account_has_no_budgets_and_more_directed_presence() {
     let romeo = world.enter(ROMEO);
     let juliet = world.enter(JULIET);
     assert_eq!(asks(&mut world, romeo, SEARCH, 50), (50, 0));
-    (0..30).for_each(|_| {
+    for _ in 0..30 {
         world.says(
             romeo,
             &format!("<message to='{JULIET}'><body>Hist!</body></message>"),
         )
-    });
+    }
     assert_eq!(world.hears(juliet).len(), 30);
-    (0..20).for_each(|number| {
+    for number in 0..20 {
         world.says(
             romeo,
             &format!("<presence to='juliet@capulet.lit/{number}'/>"),
         )
-    });
+    }
     assert!(world.hears(romeo).is_empty());
     world.says(romeo, "<presence to='juliet@capulet.lit/20'/>");
     assert_eq!(refusal(&mut world, romeo), Condition::ResourceConstraint);
@@ -92,7 +92,9 @@ fn a_client_is_disconnected_after_thousands_of_refusals() {
     let mut world = crate::testing::new_world();
     world.options.limits.work_per_minute_max = 60;
     let romeo = world.enter(ROMEO);
-    (0..10_030).for_each(|_| world.says(romeo, SEARCH));
+    for _ in 0..10_030 {
+        world.says(romeo, SEARCH);
+    }
     let ended = world.ended(romeo).map(|error| error.condition);
     assert_eq!(ended, Some(StreamCondition::PolicyViolation));
 }
@@ -134,7 +136,9 @@ fn messages_of_every_type_count() {
         "<message to='{JULIET}' type='headline'><x xmlns='urn:x'>{}</x></message>",
         "x".repeat(1_000)
     );
-    (0..30).for_each(|_| world.says(romeo, &message));
+    for _ in 0..30 {
+        world.says(romeo, &message);
+    }
     let heard = world.hears(juliet);
     assert!((9..=12).contains(&heard.len()), "{}", heard.len());
     assert!(
@@ -156,7 +160,9 @@ fn a_new_log_in_gives_no_new_budget_for_the_day() {
     let juliet = world.enter(JULIET);
     let sends = |world: &mut World, times: usize| {
         let romeo = world.enter(ROMEO);
-        (0..times).for_each(|_| world.says(romeo, &message));
+        for _ in 0..times {
+            world.says(romeo, &message);
+        }
         let errors = world
             .hears(romeo)
             .iter()
@@ -194,7 +200,9 @@ fn answers_that_nobody_asked_for_count_like_messages() {
     world.options.limits.sent_bytes_per_minute_max = 1_000;
     let romeo = world.enter(ROMEO);
     let juliet = world.enter(JULIET);
-    (0..200).for_each(|_| world.says(romeo, &format!("<iq type='result' id='1' to='{JULIET}'/>")));
+    for _ in 0..200 {
+        world.says(romeo, &format!("<iq type='result' id='1' to='{JULIET}'/>"));
+    }
     assert!((30..60).contains(&world.hears(juliet).len()));
     assert!(world.hears(romeo).is_empty(), "an answer is not answered");
 }
@@ -265,11 +273,13 @@ fn crowd(world: &mut World, account: &str) -> Client {
         .map(|number| world.enter(&format!("{account}/{number}")))
         .collect();
     let roster = "<iq type='get' id='r'><query xmlns='jabber:iq:roster'/></iq>";
-    clients
-        .iter()
-        .for_each(|client| world.says(*client, roster));
+    for client in clients.iter() {
+        world.says(*client, roster);
+    }
     world.wait(60);
-    clients.iter().for_each(|client| drop(world.takes(*client)));
+    for client in clients.iter() {
+        drop(world.takes(*client));
+    }
     clients[0]
 }
 
@@ -280,7 +290,9 @@ fn an_account_pays_for_the_copies_of_its_many_clients() {
     let romeo = crowd(&mut world, "romeo@montague.lit");
     let juliet = world.enter(JULIET);
     let message = format!("<message to='{JULIET}' type='chat'><body>x</body></message>");
-    (0..200).for_each(|_| world.says(romeo, &message));
+    for _ in 0..200 {
+        world.says(romeo, &message);
+    }
     let heard = world.hears(juliet).len();
     assert!(
         (45..60).contains(&heard),
@@ -310,7 +322,9 @@ fn a_flood_of_messages_for_many_clients_is_refused_and_one_for_few_is_not() {
         ("nurse@capulet.lit", nurse, 100),
     ] {
         let message = format!("<message to='{to}' type='chat'><body>x</body></message>");
-        (0..100).for_each(|_| world.says(romeo, &message));
+        for _ in 0..100 {
+            world.says(romeo, &message);
+        }
         assert_eq!(world.hears(who).len(), passing);
         assert_eq!(
             world.hears(romeo).len(),

@@ -102,7 +102,9 @@ fn a_flood_for_a_slow_component_is_refused_and_ends_no_connection() {
         let gateway = component(&mut world);
         let limits = &mut world.options.limits;
         (limits.resume_queue_max, limits.resume_queue_bytes_max) = (count_max, bytes_max);
-        (100..300).for_each(|id| calls(&mut world, flooder, id));
+        for id in 100..300 {
+            calls(&mut world, flooder, id);
+        }
         let delivered = world.hears(gateway).len();
         let refused = world.hears(flooder).len();
         assert!(
@@ -157,9 +159,9 @@ fn several_components_share_a_domain_and_cover_for_each_other() {
     let one = component(&mut world);
     let other = component(&mut world);
     for id in 0..3 {
-        people
-            .iter()
-            .for_each(|guest| calls(&mut world, *guest, id));
+        for guest in people.iter() {
+            calls(&mut world, *guest, id);
+        }
     }
     let to_one = world.hears(one);
     let to_other = world.hears(other);
@@ -212,7 +214,9 @@ fn who_waits_for_a_lost_component_is_told_if_it_has_read_the_request() {
     let mut world = world();
     let juliet = world.enter(JULIET);
     let gateway = component(&mut world);
-    (1..=3).for_each(|id| asks(&mut world, juliet, id));
+    for id in 1..=3 {
+        asks(&mut world, juliet, id);
+    }
     world.acks(gateway, 2);
     world.says(
         gateway,
@@ -240,7 +244,9 @@ fn nothing_comes_twice_if_the_configuration_says_so() {
         world.options.components[0].unconfirmed = Unconfirmed::Refuse;
         let juliet = world.enter(JULIET);
         let gateway = component(&mut world);
-        (1..=3).for_each(|id| calls(&mut world, juliet, id));
+        for id in 1..=3 {
+            calls(&mut world, juliet, id);
+        }
         world.acks(gateway, 1);
         let other = is_covered.then(|| component(&mut world));
         world.leaves(gateway);
@@ -272,12 +278,18 @@ fn a_new_connection_does_not_overtake_another_one() {
         .map(|number| world.enter(&format!("guest{number}@capulet.lit/feast")))
         .collect();
     let one = component(&mut world);
-    people.iter().for_each(|guest| calls(&mut world, *guest, 1));
+    for guest in people.iter() {
+        calls(&mut world, *guest, 1);
+    }
     let other = component(&mut world);
-    people.iter().for_each(|guest| calls(&mut world, *guest, 2));
+    for guest in people.iter() {
+        calls(&mut world, *guest, 2);
+    }
     assert_eq!((world.hears(one).len(), world.hears(other).len()), (40, 0));
     world.acks(one, 40);
-    people.iter().for_each(|guest| calls(&mut world, *guest, 3));
+    for guest in people.iter() {
+        calls(&mut world, *guest, 3);
+    }
     let to_one = world.hears(one).len();
     let to_other = world.hears(other).len();
     assert!(

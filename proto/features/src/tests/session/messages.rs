@@ -339,7 +339,9 @@ fn an_account_may_send_so_much_in_a_minute() {
     let body = "x".repeat(1_000);
     let message =
         format!("<message to='juliet@capulet.lit' type='chat'><body>{body}</body></message>");
-    (0..20).for_each(|_| world.says(romeo, &message));
+    for _ in 0..20 {
+        world.says(romeo, &message);
+    }
     let heard = world.hears(juliet).len();
     // The account may exceed its budget by ten seconds.
     assert!((9..=12).contains(&heard), "{heard}");

@@ -244,7 +244,9 @@ fn stored_messages_go_to_the_first_available_client() {
         world.account("juliet@capulet.lit");
         let romeo = world.enter(ROMEO);
         let all: Vec<String> = (0..150).map(|number| number.to_string()).collect();
-        all.iter().for_each(|body| write(&mut world, romeo, body));
+        for body in all.iter() {
+            write(&mut world, romeo, body);
+        }
         let first = world.bind(JULIET);
         let second = world.bind("juliet@capulet.lit/chamber");
         world.store_waits();
@@ -301,7 +303,9 @@ fn much_waits() -> (World, Vec<String>) {
     let all: Vec<String> = (0..40)
         .map(|number| format!("{number}{}", "x".repeat(50_000)))
         .collect();
-    all.iter().for_each(|body| write(&mut world, romeo, body));
+    for body in all.iter() {
+        write(&mut world, romeo, body);
+    }
     (world, all)
 }
 

@@ -104,27 +104,29 @@ fn joins_wait_until_the_client_has_read_the_earlier_rooms() {
         let mut world = crate::testing::new_world();
         world.options.limits.resume_queue_bytes_max = 1024 * 1024;
         let romeo = world.enter(ROMEO);
-        match is_managed {
-            true => drop(world.enables(romeo, true, None)),
-            false => world.stops_reading(romeo),
+        if is_managed {
+            drop(world.enables(romeo, true, None))
+        } else {
+            world.stops_reading(romeo)
         }
-        (0..20).for_each(|room| world.says(romeo, &join(room)));
+        for room in 0..20 {
+            world.says(romeo, &join(room));
+        }
         assert_eq!(receivers(&mut world).len(), 12);
         greet(&mut world, 0, 140_000);
         assert_eq!(receivers(&mut world), ["r12@chat.denmark.lit/R"]);
         greet(&mut world, 1, 140_000);
         world.wait(10);
         assert_eq!(receivers(&mut world).len(), 0);
-        match is_managed {
-            true => world.acks(romeo, 2),
-            false => {
-                assert!(
-                    world
-                        .takes(romeo)
-                        .contains(&ToSocket::ReportWritten(REPORT_ID))
-                );
-                world.handle_sm_event(romeo, SmEvent::Written(REPORT_ID));
-            }
+        if is_managed {
+            world.acks(romeo, 2)
+        } else {
+            assert!(
+                world
+                    .takes(romeo)
+                    .contains(&ToSocket::ReportWritten(REPORT_ID))
+            );
+            world.handle_sm_event(romeo, SmEvent::Written(REPORT_ID));
         }
         assert_eq!(receivers(&mut world).len(), 7);
     }
@@ -157,7 +159,9 @@ fn no_stanza_overtakes_the_join_of_its_room() {
     ] {
         let mut world = crate::testing::new_world();
         let romeo = world.enter(ROMEO);
-        (0..14).for_each(|room| world.says(romeo, &join(room)));
+        for room in 0..14 {
+            world.says(romeo, &join(room));
+        }
         world.outside.clear();
         world.says(romeo, &stanza);
         assert_eq!(receivers(&mut world), at_once, "{stanza}");
@@ -170,7 +174,9 @@ fn no_stanza_overtakes_the_join_of_its_room() {
 fn unavailable_presence_also_leaves_the_rooms_whose_joins_wait() {
     let mut world = crate::testing::new_world();
     let romeo = world.enter(ROMEO);
-    (0..14).for_each(|room| world.says(romeo, &join(room)));
+    for room in 0..14 {
+        world.says(romeo, &join(room));
+    }
     world.says(romeo, "<presence type='unavailable'/>");
     world.wait(1);
     let kinds: Vec<_> = world
@@ -191,7 +197,9 @@ fn the_reserve_pays_for_all_rooms_and_a_new_login_gives_no_new_one() {
     // The reserve has 2,800 points, and a login takes 250.
     let joins_at_once = |world: &mut World| {
         let romeo = world.bind(ROMEO);
-        (0..10).for_each(|room| world.says(romeo, &join(room)));
+        for room in 0..10 {
+            world.says(romeo, &join(room));
+        }
         let count = receivers(world).len();
         world.closes(romeo);
         world.outside.clear();
@@ -275,7 +283,9 @@ fn a_new_avatar_does_not_revert_a_deferred_presence() {
             );
         }
         world.says(romeo, presence);
-        (0..300).for_each(|_| world.wait(1));
+        for _ in 0..300 {
+            world.wait(1);
+        }
         let current = world.session("romeo@montague.lit").unwrap().resources[0]
             .presence
             .clone();
@@ -292,7 +302,9 @@ fn results_and_notifications_for_one_of_many_clients_are_not_limited_as_copies()
     let mut world = crate::testing::new_world();
     world.options.limits.work_per_minute_max = 600;
     let romeo = world.bind(ROMEO);
-    (0..8).for_each(|number| _ = world.bind(&format!("romeo@montague.lit/{number}")));
+    for number in 0..8 {
+        _ = world.bind(&format!("romeo@montague.lit/{number}"));
+    }
     for (kind, payload) in [
         ("headline", "<x xmlns='urn:x'/>"),
         ("normal", "<result xmlns='urn:xmpp:mam:2'/>"),
@@ -300,7 +312,9 @@ fn results_and_notifications_for_one_of_many_clients_are_not_limited_as_copies()
         let message = format!(
             "<message from='r@chat.denmark.lit' to='{ROMEO}' type='{kind}'>{payload}</message>"
         );
-        (0..30).for_each(|_| world.arrives(&message));
+        for _ in 0..30 {
+            world.arrives(&message);
+        }
         assert_eq!(
             world
                 .hears(romeo)
@@ -331,9 +345,10 @@ fn deferred_changes_outlast_their_session_unless_it_has_lost_its_access() {
         );
         world.says(romeo, &join(0));
         assert!(receivers(&mut world).is_empty(), "the stanzas wait");
-        match is_revoked {
-            true => world.session_input("romeo@montague.lit", Input::Order(Order::EndStreams)),
-            false => world.closes(romeo),
+        if is_revoked {
+            world.session_input("romeo@montague.lit", Input::Order(Order::EndStreams))
+        } else {
+            world.closes(romeo)
         }
         assert_eq!(
             receivers(&mut world),

@@ -125,10 +125,9 @@ fn a_sender_with_a_full_share_of_attempts_stops_no_other_sender() {
     let mut world = world();
     let flooder = world.enter("tybalt@capulet.lit/a");
     let juliet = world.enter(JULIET);
-    [flooder, juliet, flooder]
-        .into_iter()
-        .zip(1..)
-        .for_each(|(client, id)| writes(&mut world, client, id));
+    for (client, id) in [flooder, juliet, flooder].into_iter().zip(1..) {
+        writes(&mut world, client, id);
+    }
     let why = Unreachable {
         from: "capulet.lit".into(),
         error: Condition::ResourceConstraint.into(),
@@ -254,7 +253,9 @@ fn floods(world: &mut World, link: Client, receiver: Client, messages: usize) ->
     let message = format!(
         "<message from='nurse@{OTHER}/x' to='{JULIET}' type='error'><body>Anon</body></message>"
     );
-    (0..messages).for_each(|_| world.says(link, &message));
+    for _ in 0..messages {
+        world.says(link, &message);
+    }
     let pause = |told: &ToSocket| {
         if let ToSocket::SlowDown(millis) = told {
             *millis
@@ -360,7 +361,9 @@ fn too_much_for_a_server_causes_one_attempt_to_connect() {
     // With a connection the session stays in memory, as it does for some seconds in a node.
     let juliet = world.enter(JULIET);
     let _inbound = connects_to(&mut world, Inbound);
-    (0..100).for_each(|id| writes(&mut world, juliet, id));
+    for id in 0..100 {
+        writes(&mut world, juliet, id);
+    }
     assert_eq!(connects(&mut world).len(), 1);
     assert_eq!(world.hears(juliet).len(), 100, "every sender is told");
 }
@@ -372,7 +375,9 @@ fn a_sender_that_fills_the_queue_for_a_server_stops_no_other_sender() {
     let flooder = world.enter("tybalt@capulet.lit/a");
     let juliet = world.enter(JULIET);
     writes(&mut world, juliet, 1);
-    (100..200).for_each(|id| writes(&mut world, flooder, id));
+    for id in 100..200 {
+        writes(&mut world, flooder, id);
+    }
     writes(&mut world, juliet, 2);
     assert_eq!(
         (world.hears(flooder).len(), connects(&mut world).len()),
@@ -407,7 +412,9 @@ fn a_room_removes_the_occupants_of_an_unreachable_server_but_not_of_an_overloade
         ));
         if is_flooded {
             world.options.limits.resume_queue_max = 2;
-            (0..200).for_each(|_| world.says(juliet, &say));
+            for _ in 0..200 {
+                world.says(juliet, &say);
+            }
             assert!(
                 world
                     .remote_domain(OTHER)
@@ -429,8 +436,12 @@ fn presence_for_many_contacts_waits_for_the_connection_beside_messages() {
     let mut world = world();
     world.options.limits.resume_queue_max = 10;
     let juliet = world.enter(JULIET);
-    (0..30).for_each(|number| world.says(juliet, &format!("<presence to='c{number}@{OTHER}'/>")));
-    (0..10).for_each(|id| writes(&mut world, juliet, id));
+    for number in 0..30 {
+        world.says(juliet, &format!("<presence to='c{number}@{OTHER}'/>"));
+    }
+    for id in 0..10 {
+        writes(&mut world, juliet, id);
+    }
     let link = connects_to(&mut world, Outbound("capulet.lit".into()));
     assert_eq!(
         (world.hears(link).len(), world.hears(juliet).len()),
@@ -507,7 +518,9 @@ fn our_requests_permit_small_answers_beyond_the_rate_limit() {
         }
         assert_eq!(connects(&mut world).len(), usize::from(partitions));
         let answer = format!("<iq type='result' id='p' from='{OTHER}' to='{JULIET}'>{child}</iq>");
-        (0..answers).for_each(|_| world.says(link, &answer));
+        for _ in 0..answers {
+            world.says(link, &answer);
+        }
         world.hears(juliet).len()
     };
     let charged = delivered(1, 400, 1_024);

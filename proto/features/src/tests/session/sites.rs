@@ -17,7 +17,9 @@ fn world_with(resources: impl Iterator<Item = String>) -> (World, Client) {
     let mut world = new_world();
     enable_sites(&world.options);
     let juliet = world.enter(JULIET);
-    resources.for_each(|resource| appear(&mut world, &resource));
+    for resource in resources {
+        appear(&mut world, &resource);
+    }
     world.hears(juliet);
     (world, juliet)
 }
@@ -78,7 +80,9 @@ fn a_join_does_not_wait_behind_the_joins_of_a_site_that_is_cut_off() {
         )
     };
     // These addresses never answer, like rooms behind a cut.
-    (0..10).for_each(|number| world.says(juliet, &join(&format!("mantua-{number}@capulet.lit"))));
+    for number in 0..10 {
+        world.says(juliet, &join(&format!("mantua-{number}@capulet.lit")));
+    }
     world.says(juliet, &join("hall@conference.capulet.lit"));
     assert!(
         hears(&mut world, juliet).contains(&"presence hall@conference.capulet.lit/J".to_owned())

@@ -13,7 +13,9 @@ fn chat(from: &str) -> String {
 
 /// Invented users of one server send stanzas. Returns the number of refusals.
 fn flood(world: &mut World, count: usize, stanza: impl Fn(&str) -> String) -> usize {
-    (0..count).for_each(|number| world.arrives(&stanza(&format!("u{number}@d{number}.evil.lit"))));
+    for number in 0..count {
+        world.arrives(&stanza(&format!("u{number}@d{number}.evil.lit")));
+    }
     world
         .outside
         .drain(..)
@@ -79,7 +81,9 @@ fn strangers_do_not_end_a_disconnected_session() {
     let (romeo, juliet, _) = super::managed::managed_lovers(&mut world);
     world.leaves(juliet);
     assert_eq!(flood(&mut world, 10, chat), 7);
-    (0..3).for_each(|_| world.arrives(&chat(ROMEO)));
+    for _ in 0..3 {
+        world.arrives(&chat(ROMEO));
+    }
     assert_eq!(hears(&mut world, romeo), [""; 0]);
 }
 
@@ -96,7 +100,9 @@ fn strangers_pay_for_the_answers_to_their_requests() {
         "<iq to='evil.lit' id='1' type='result'><q xmlns='urn:q'>{}</q></iq>",
         "x".repeat(1_000)
     );
-    (0..30).for_each(|_| world.says(juliet, &answer));
+    for _ in 0..30 {
+        world.says(juliet, &answer);
+    }
     assert_eq!(flood(&mut world, 1, request), 1);
     world.says(
         juliet,

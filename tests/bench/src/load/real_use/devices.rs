@@ -137,10 +137,9 @@ impl<'a> Devices<'a> {
         match (login.resumed, device.broken_at.take()) {
             (Some(h), Some(broken_at)) => {
                 device.session.acked(h);
-                device
-                    .session
-                    .unacked()
-                    .for_each(|stanza| clients.send_raw(id, stanza));
+                for stanza in device.session.unacked() {
+                    clients.send_raw(id, stanza);
+                }
                 if is_phone(id) {
                     clients.send_raw(id, stanzas::INACTIVE.as_bytes());
                 }

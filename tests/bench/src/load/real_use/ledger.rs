@@ -190,7 +190,9 @@ mod tests {
     fn missing_repeated_and_reordered_deliveries_are_counted() {
         let mut ledger = Ledger::default();
         let now = Duration::ZERO;
-        (1..=2).for_each(|number| ledger.expect_chat(number, 5, 6, now));
+        for number in 1..=2 {
+            ledger.expect_chat(number, 5, 6, now);
+        }
         assert_eq!(ledger.faults().lost, 20);
         assert_eq!(
             ledger.record(2, Part::Body, phone(5), now),

@@ -20,7 +20,9 @@ async fn friends(world: &World) -> (User, User) {
 /// Waits until the repairs after the start are over, and forgets what the users have received.
 async fn settle(users: &[&User]) {
     sleep(seconds(30)).await;
-    users.iter().for_each(|user| drop(user.take()));
+    for user in users.iter() {
+        drop(user.take());
+    }
 }
 
 fn from(address: &str) -> String {
@@ -442,9 +444,9 @@ async fn crash_with_unstored_room_messages(world: World, node: usize) -> bool {
 
     let store = world.site(VERONA).store;
     store.cut(node, true);
-    halls
-        .iter()
-        .for_each(|hall| juliet.say(hall, &format!("early-{hall}")));
+    for hall in halls.iter() {
+        juliet.say(hall, &format!("early-{hall}"));
+    }
     sleep(seconds(1)).await;
     world.kill(VERONA, false);
     let mut received = juliet.take();
@@ -511,9 +513,9 @@ fn lost_nodes_of_one_site_do_not_affect_the_users_of_another() {
                 locals[number].enter(&hall, &format!("G{number}")).await;
             }
             settle(&locals.iter().chain([&juliet]).collect::<Vec<_>>()).await;
-            [3, 4]
-                .into_iter()
-                .for_each(|node| world.site(VERONA).nodes.kill(node, false));
+            for node in [3, 4] {
+                world.site(VERONA).nodes.kill(node, false);
+            }
             sleep(seconds(90)).await;
             let seen = juliet.take();
             for (number, user) in locals.iter().enumerate() {
@@ -786,7 +788,9 @@ fn occupants_leave_if_the_backlog_of_a_third_site_fills_their_link() {
             }
 
             world.cut_off(PADUA);
-            (0..30).for_each(|number| juliet.say(&hall, &format!("n{number}")));
+            for number in 0..30 {
+                juliet.say(&hall, &format!("n{number}"));
+            }
             sleep(seconds(20)).await;
             world.heal();
 

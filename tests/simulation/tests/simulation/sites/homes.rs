@@ -138,9 +138,9 @@ fn two_sites_that_create_one_room_at_once_share_it_and_its_record_ends_after_it(
         assert!(info.has("item-not-found"));
         assert_eq!(states(&world, &ball), [None], "a query claims no name");
         let users = [(&juliet, "j"), (&kate, "k")];
-        users
-            .iter()
-            .for_each(|(user, nick)| join(user, &ball, nick));
+        for (user, nick) in users.iter() {
+            join(user, &ball, nick);
+        }
         let answers = [
             juliet.expect(&format!("{ball}/j")).await,
             kate.expect(&format!("{ball}/k")).await,
@@ -159,11 +159,11 @@ fn two_sites_that_create_one_room_at_once_share_it_and_its_record_ends_after_it(
             [Some(HomeState::Active)],
             "an occupied room keeps its name"
         );
-        users.iter().for_each(|(user, nick)| {
+        for (user, nick) in users.iter() {
             user.send(&format!(
                 "<presence to='{ball}/{nick}' type='unavailable'/>"
             ))
-        });
+        }
         // The entity stays in memory while an input can be repeated.
         sleep(seconds(700)).await;
         pass(&world, GRACE).await;

@@ -120,9 +120,9 @@ fn a_link_carries_5000_messages_a_second_at_a_round_trip_of_150_ms() {
             // One sender uses one partition.
             for tick in 0..100 {
                 tokio::time::sleep_until(began + millis(4) * tick).await;
-                (0..20).for_each(|index| {
+                for index in 0..20 {
                     romeo.chat(juliet.bare(), &format!("n{}", tick * 20 + index))
-                });
+                }
             }
             sleep(millis(150)).await;
             assert_eq!(received(&juliet), Vec::from_iter(0..2_000));

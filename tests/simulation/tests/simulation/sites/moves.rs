@@ -93,10 +93,9 @@ async fn senders(world: &World) -> [User; 3] {
 
 async fn write(senders: &[User], to: &str, numbers: std::ops::Range<u32>, pause: Duration) {
     for number in numbers {
-        senders
-            .iter()
-            .enumerate()
-            .for_each(|(at, sender)| sender.chat(to, &format!("s{at}-{number}")));
+        for (at, sender) in senders.iter().enumerate() {
+            sender.chat(to, &format!("s{at}-{number}"));
+        }
         sleep(pause).await;
     }
 }
@@ -125,9 +124,9 @@ fn an_account_moves_there_and_back_while_all_sites_write_to_it() {
         sleep(seconds(5)).await;
         let after = archive(&world, PADUA, &address).await;
         assert_eq!(after[..before.len()], before, "the ids stay");
-        (0..3).for_each(|sender| {
+        for sender in 0..3 {
             assert_eq!(numbers(&after, sender), Vec::from_iter(0..600), "s{sender}")
-        });
+        }
         for site in [VERONA, MANTUA] {
             assert_eq!(archive(&world, site, &address).await, []);
             assert!(
@@ -174,9 +173,9 @@ fn a_connected_client_gets_each_message_once_across_a_move() {
         let heard: Vec<_> = elements
             .filter_map(|it| Some((0, it.attr("id")?.to_owned())))
             .collect();
-        (0..3).for_each(|sender| {
+        for sender in 0..3 {
             assert_eq!(numbers(&heard, sender), Vec::from_iter(0..30), "s{sender}")
-        });
+        }
     });
 }
 
@@ -192,13 +191,14 @@ fn a_room_keeps_its_occupants_and_the_order_of_its_messages() {
         }
         users[2].enter(&brief, "s2").await;
         sleep(seconds(1)).await;
-        users.iter().for_each(|user| drop(user.take()));
+        for user in users.iter() {
+            drop(user.take());
+        }
         let talk = async {
             for number in 0..60 {
-                users
-                    .iter()
-                    .enumerate()
-                    .for_each(|(at, user)| user.say(&kept, &format!("s{at}-{number}")));
+                for (at, user) in users.iter().enumerate() {
+                    user.say(&kept, &format!("s{at}-{number}"));
+                }
                 sleep(Duration::from_millis(50)).await;
             }
         };
@@ -223,7 +223,9 @@ fn a_room_keeps_its_occupants_and_the_order_of_its_messages() {
                 .collect::<Vec<_>>()
         });
         assert!(heard[0] == heard[1] && heard[1] == heard[2]);
-        (0..3).for_each(|sender| assert_eq!(numbers(&heard[0], sender), Vec::from_iter(0..60)));
+        for sender in 0..3 {
+            assert_eq!(numbers(&heard[0], sender), Vec::from_iter(0..60));
+        }
         users[2].say(&brief, "still here");
         users[0].expect("still here").await;
     });

@@ -82,7 +82,9 @@ fn a_restarted_room_accepts_only_what_its_occupants_have_written() {
                 format!("<query xmlns='http://jabber.org/protocol/muc#admin'>{item}</query>");
             assert!(juliet.ask("set", &tomb, &query).await.has("type='result'"));
         }
-        users.iter().for_each(|(name, user)| user.say(&tomb, name));
+        for (name, user) in users.iter() {
+            user.say(&tomb, name);
+        }
         sleep(seconds(2)).await;
         drop(users.remove(1));
         world.restart(PADUA).await;

@@ -89,7 +89,9 @@ fn members_of_a_group_see_each_other_across_sites_and_cuts() {
         set_members(&world, &["nurse", "juliet"]).await;
         sleep(seconds(30)).await;
         assert!(is_member(&world, PADUA, "romeo") && !is_member(&world, MANTUA, "romeo"));
-        [&nurse, &juliet].iter().for_each(|user| drop(user.take()));
+        for user in [&nurse, &juliet].iter() {
+            drop(user.take());
+        }
         world.heal();
         for (user, other) in [(&nurse, &juliet), (&juliet, &nurse)] {
             assert!(

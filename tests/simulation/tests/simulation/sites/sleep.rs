@@ -10,8 +10,9 @@ const PHONE: &str = "phone@verona.lit";
 
 fn start_checks(world: &World, site: SiteId) {
     let nodes = world.site(site).nodes;
-    (0..nodes.count())
-        .for_each(|place| nodes.spawn(place, async |system| system.check_sleeping_accounts()));
+    for place in 0..nodes.count() {
+        nodes.spawn(place, async |system| system.check_sleeping_accounts());
+    }
 }
 
 /// Returns the app server, and the owner of the room.

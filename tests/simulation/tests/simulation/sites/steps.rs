@@ -138,9 +138,10 @@ fn at_every_step(script: impl AsyncFn(Run) + Copy + 'static) {
 /// The sender's number of acknowledged letters, after it has sent this many with this interval.
 async fn write_letters(sender: User, to: String, count: u32, interval: Duration) -> (User, u32) {
     for number in 0..count {
-        match to.contains("@conference.") {
-            true => sender.say(&to, &format!("letter-{number}")),
-            false => sender.chat(&to, &format!("letter-{number}")),
+        if to.contains("@conference.") {
+            sender.say(&to, &format!("letter-{number}"))
+        } else {
+            sender.chat(&to, &format!("letter-{number}"))
         }
         sleep(interval).await;
     }

@@ -62,9 +62,9 @@ impl Fixture {
 
     fn with_events() -> Self {
         let mut it = Self::new();
-        [Owner, Friend, Contact]
-            .into_iter()
-            .for_each(|role| drop(it.wants(role, &NODES)));
+        for role in [Owner, Friend, Contact] {
+            drop(it.wants(role, &NODES));
+        }
         it.forget();
         it
     }
@@ -96,9 +96,9 @@ fn only_the_user_reads_bookmarks_whatever_a_client_configures() {
                 "{write}: {heard}"
             );
             it.check_private(&write);
-            NODES
-                .iter()
-                .for_each(|node| it.configure(node, model.unwrap_or("open")));
+            for node in NODES.iter() {
+                it.configure(node, model.unwrap_or("open"));
+            }
             it.add_member(ns::BOOKMARKS);
             it.set(&private(&old("tomb@conference.capulet.lit")));
             it.check_private(&format!("{write}, reconfigured"));

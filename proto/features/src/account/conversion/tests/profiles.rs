@@ -340,7 +340,9 @@ fn stored_copies_are_not_shown() {
     let mut it = Fixture::new();
     for part in [&profile, &avatar] {
         it.publish(part, "presence");
-        part.items.iter().for_each(|(node, _)| it.add_member(node));
+        for (node, _) in part.items.iter() {
+            it.add_member(node);
+        }
     }
     let entry = br#"{"email":"rose@verona.lit"}"#.to_vec();
     let copies = [

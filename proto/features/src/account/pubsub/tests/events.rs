@@ -293,9 +293,9 @@ fn a_client_with_a_negative_priority_gets_events() {
     let (mut world, juliet) = scene();
     let (romeo, _) = logs_in(&mut world, ROMEO, &["a"]);
     world.says(romeo, "<presence><priority>-1</priority></presence>");
-    ["a/2", "b/2"]
-        .into_iter()
-        .for_each(|path| drop(puts(&mut world, juliet, "", path, &[])));
+    for path in ["a/2", "b/2"] {
+        drop(puts(&mut world, juliet, "", path, &[]));
+    }
     assert_eq!(events(&mut world, romeo), "a/2");
 }
 
@@ -530,7 +530,9 @@ fn a_remote_client_gets_the_last_items_once_for_each_login() {
             } else {
                 [&presence, &probe]
             };
-            order.into_iter().for_each(|stanza| world.arrives(stanza));
+            for stanza in order {
+                world.arrives(stanza);
+            }
             let heard =
                 remote_answers(&mut world, &["a"]) + &remote_announces(&mut world, "x", &["a"]);
             assert_eq!(heard, "a/1*", "{probe} {is_first}");

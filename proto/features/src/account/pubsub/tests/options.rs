@@ -179,9 +179,9 @@ fn only_subscribers_get_normal_notifications_after_a_login() {
         juliet,
         "<presence to='nurse@capulet.lit' type='subscribed'/>",
     );
-    [romeo, nurse]
-        .into_iter()
-        .for_each(|client| world.closes(client));
+    for client in [romeo, nurse] {
+        world.closes(client);
+    }
     puts(&mut world, juliet, "", "n/a", &[]);
     assert!(world.hears(juliet).is_empty());
     let [romeo, nurse] = [ROMEO, "nurse@capulet.lit"].map(|jid| world.bind(jid));
@@ -249,9 +249,9 @@ fn options_refuse_requests() {
             place,
             &[("publish_node_full", "retract-oldest"), ("max_items", "1")],
         );
-        ["n/a", "n/b"]
-            .into_iter()
-            .for_each(|path| drop(puts(&mut world, juliet, place, path, &[])));
+        for path in ["n/a", "n/b"] {
+            drop(puts(&mut world, juliet, place, path, &[]));
+        }
         assert!(
             world
                 .hears_xml(romeo)

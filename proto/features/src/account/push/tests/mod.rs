@@ -27,8 +27,9 @@ pub(crate) fn accept(world: &mut World) -> Vec<Stanza> {
         .outside
         .extract_if(.., |stanza| stanza.is_request())
         .collect();
-    all.iter()
-        .for_each(|notification| world.arrives_stanza(notification.result(None)));
+    for notification in all.iter() {
+        world.arrives_stanza(notification.result(None));
+    }
     all
 }
 
@@ -109,8 +110,9 @@ impl Verona {
     /// Accepts the new notifications, and returns them as text.
     fn pushed(&mut self) -> Vec<String> {
         let all = self.world.hears(self.app);
-        all.iter()
-            .for_each(|notification| self.world.says_stanza(self.app, notification.result(None)));
+        for notification in all.iter() {
+            self.world.says_stanza(self.app, notification.result(None));
+        }
         all.iter()
             .map(|notification| String::from_utf8(notification.to_xml()).unwrap())
             .collect()

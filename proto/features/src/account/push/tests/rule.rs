@@ -70,7 +70,9 @@ fn a_confirmed_stanza_causes_no_notification() {
     for (name, change) in CHANGES {
         for is_managed in [true, false] {
             let mut verona = Verona::new(is_managed);
-            (0..50).for_each(|_| verona.sends(CHAT));
+            for _ in 0..50 {
+                verona.sends(CHAT);
+            }
             verona.world.wait(4);
             verona.confirms();
             change(&mut verona);
@@ -85,7 +87,9 @@ fn each_stanza_has_its_own_deadline_and_one_notification_counts_all() {
     verona.sends(CHAT);
     verona.confirms();
     verona.world.wait(3);
-    (0..50).for_each(|_| verona.sends(CHAT));
+    for _ in 0..50 {
+        verona.sends(CHAT);
+    }
     assert_eq!(verona.pushes_within(4), 0);
     verona.world.wait(1);
     let [notification] = &verona.pushed()[..] else {
@@ -203,12 +207,16 @@ fn a_flood_is_delayed_and_does_not_delay_the_call_of_a_contact() {
     );
     verona.becomes_inactive();
     for (sender, stanza) in [(tybalt, CHAT), (tybalt, CALL), (verona.romeo, CHAT)] {
-        (0..130).for_each(|_| verona.world.says(sender, stanza));
+        for _ in 0..130 {
+            verona.world.says(sender, stanza);
+        }
         assert_eq!(verona.pushed().len(), 120);
     }
     verona.sends(CALL);
     assert_eq!(verona.pushed().len(), 1);
-    (0..5).for_each(|_| verona.world.says(tybalt, CHAT));
+    for _ in 0..5 {
+        verona.world.says(tybalt, CHAT);
+    }
     assert_eq!((verona.pushes_within(9), verona.pushes_within(60)), (0, 1));
 }
 
