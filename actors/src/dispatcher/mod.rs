@@ -8,7 +8,7 @@ use jid::BareJid;
 use muster_cluster::{
     Body, BodyError, Epoch, Inbox, Incarnation, Lsn, Peer, Role, Slot, Unreadable, simulation,
 };
-use muster_proto::machine::ToSocket;
+use muster_proto::machine::{SocketId, ToSocket};
 
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
@@ -53,8 +53,10 @@ impl Inbox<NodeMessage> for Dispatcher {
         let Some(context) = self.0.get().and_then(Weak::upgrade) else {
             return Ok(());
         };
+
         let registry = context.kinds.get(kind).ok_or(BodyError::UNKNOWN_TYPE)?;
         let decoded = (registry.kind.decode)(message, body)?;
+
         if let Some((_, body)) = message.body_mut() {
             *body = decoded;
         }
@@ -82,6 +84,7 @@ fn handle_or_defer(context: &Arc<NodeContext>, from: Incarnation, message: NodeM
     }
 }
 
+/// Handles the messages of a batch in their order, and then its acknowledgements.
 fn handle_batch(context: &Arc<NodeContext>, from: Incarnation, mut batch: Batch) {
     if batch
         .unpack(|message| handle_or_defer(context, from, message))
@@ -89,9 +92,11 @@ fn handle_batch(context: &Arc<NodeContext>, from: Incarnation, mut batch: Batch)
     {
         count_dropped("unreadable");
     }
+
     handle_acks(context, from, &batch.acks);
 }
 
+/// Passes on the confirmations of replicated changes and of deliveries.
 fn handle_acks(context: &NodeContext, from: Incarnation, acks: &Acks) {
     for (kind, address, lsn) in &acks.replicas {
         context.call_if_running(*kind, address, Call::ReplicaAck(from, Lsn(*lsn)));
@@ -140,16 +145,8 @@ impl NodeContext {
                 );
             }
             NodeMessage::Batch(batch) => handle_batch(self, from, batch),
-            NodeMessage::Socket { socket, message } if socket.node == self.membership.me() => {
-                match message {
-                    ToSocket::Unreplicated(output) => {
-                        self.sockets.receive_output(self, from, socket, *output)
-                    }
-                    // They could confirm an output that the copy has refused.
-                    ToSocket::Ack(_) | ToSocket::Handled(_)
-                        if self.sockets.is_sealed(socket, from) => {}
-                    message => self.sockets.send(self, socket, message),
-                }
+            NodeMessage::Socket { socket, message } => {
+                self.receive_for_socket(from, socket, message)
             }
             NodeMessage::RequestCopy {
                 kind,
@@ -177,13 +174,12 @@ impl NodeContext {
             } => {
                 self.call_if_running(kind, &address, Call::SocketCopy(socket, copy));
             }
-            NodeMessage::Socket { .. } => {}
             NodeMessage::Snapshot {
                 epoch,
                 lsn,
                 kind,
                 body,
-            } => self.receive_snapshot(from, (epoch, lsn), kind, body),
+            } => self.receive_snapshot(from, epoch, lsn, kind, body),
             NodeMessage::Changes {
                 lsn, kind, body, ..
             } => receive_changes(self, from, lsn, kind, body),
@@ -237,6 +233,28 @@ impl NodeContext {
         }
     }
 
+    /// Passes a message to a socket of this node. A message for any other node is dropped.
+    fn receive_for_socket(
+        self: &Arc<Self>,
+        from: Incarnation,
+        socket: SocketId,
+        message: ToSocket,
+    ) {
+        if socket.node != self.membership.me() {
+            return;
+        }
+
+        match message {
+            ToSocket::Unreplicated(output) => {
+                self.sockets.receive_output(self, from, socket, *output)
+            }
+            // These messages could confirm an output that the sealed copy has refused.
+            ToSocket::Ack(_) | ToSocket::Handled(_) if self.sockets.is_sealed(socket, from) => {}
+            message => self.sockets.send(self, socket, message),
+        }
+    }
+
+    /// Returns the registry of a kind, and the address and the snapshot in a message's body.
     fn unpack(
         &self,
         kind: KindId,
@@ -261,6 +279,7 @@ impl NodeContext {
         let Some((registry, (ref address, mut snapshot))) = self.unpack(kind, body) else {
             return;
         };
+
         let slot = Slot::of(address.as_str().as_bytes());
         // A slot starts after all its entities have arrived, unless the store has lost views. The
         // slot has newer state then.
@@ -297,22 +316,25 @@ impl NodeContext {
             .keep_orphan(registry.kind.role, (kind, address), snapshot);
     }
 
-    /// Receives a snapshot from the owner `of`, and keeps it as a replica.
+    /// Receives a snapshot from its owner, and keeps it as a replica.
     fn receive_snapshot(
         &self,
         owner: Incarnation,
-        (epoch, lsn): (Epoch, u64),
+        epoch: Epoch,
+        lsn: u64,
         kind: KindId,
         body: DecodedBody,
     ) {
         let Some((registry, (address, snapshot))) = self.unpack(kind, body) else {
             return;
         };
+
         // A removed owner must never commit again, because its replicas belong to
         // its successor now.
         if self.membership.is_dead(owner) {
             return;
         }
+
         if registry
             .replicas
             .insert(owner, (epoch, lsn), address.clone(), snapshot)
@@ -335,6 +357,7 @@ fn receive_changes(
     if context.membership.is_dead(owner) {
         return;
     }
+
     let slot = body.slot;
     let time = context.tracker_time();
     let apply = move |context: &NodeContext| {
@@ -356,11 +379,13 @@ fn receive_changes(
             }
         }
     };
+
     let is_queued = context.executors.len() >= QUEUE_THREADS_MIN
         || simulation::is_active() && slot.0.is_multiple_of(SIMULATED_QUEUE_SLOTS);
     let Some(registry) = context.kinds.get(kind).filter(|_| is_queued) else {
         return apply(context.as_ref());
     };
+
     let weak = Arc::downgrade(context);
     registry.replicas.queue(&context.executors, slot, move || {
         if let Some(context) = weak.upgrade() {

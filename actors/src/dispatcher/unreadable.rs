@@ -23,6 +23,7 @@ impl NodeContext {
                 count_dropped("unreadable"); // the sender repeats the message later
             }
         };
+
         match message.kind {
             "Changes" => self.refuse_replica(from, message, ReplicaError::Changes),
             "Snapshot" => self.refuse_replica(from, message, ReplicaError::Unreadable),
@@ -65,6 +66,7 @@ impl NodeContext {
         }
     }
 
+    /// Tells an owner that this node cannot decode its snapshot or its changes.
     fn refuse_replica(&self, from: Incarnation, message: &Unreadable<'_>, why: ReplicaError) {
         let Some((_epoch, lsn, kind, address)) = message.head::<(Epoch, u64, KindId, BareJid)>()
         else {

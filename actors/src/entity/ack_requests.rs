@@ -31,11 +31,12 @@ struct Deadline {
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// A request begins to wait.
+    /// Starts the time limit of a request that begins to wait.
     pub(super) fn limit_ack_wait(&mut self, sid: SessionId, index: u64, ctx: &mut Context<Self>) {
         if self.timers.acks.0.is_empty() {
             later(ctx, ACK_WAIT_MAX, Self::answer_overdue);
         }
+
         self.timers.acks.0.push_back(Deadline {
             at: Instant::now() + ACK_WAIT_MAX,
             sid,
@@ -43,6 +44,7 @@ impl<M: EntityKind> EntityActor<M> {
         });
     }
 
+    /// Answers the requests whose time limit has passed, and sets the timer for the next one.
     fn answer_overdue(&mut self, ctx: &mut Context<Self>) {
         let now = Instant::now();
         while let Some(Deadline { sid, index, .. }) = self

@@ -42,6 +42,7 @@ impl<M: EntityKind> EntityActor<M> {
         let key = delivery
             .key
             .filter(|key| M::IS_ACCOUNT && self.tracker.is_before_records(*key))?;
+
         let is_uncertain = self.tracker.may_have_missed(key)
             || self.duplicates.is_unverified(key.source) && !self.tracker.contains(key);
         if !is_uncertain || !matches!(self.state, State::Ready(_)) {
@@ -77,15 +78,11 @@ impl<M: EntityKind> EntityActor<M> {
             .now
             .since_origin()
             .saturating_sub(Duration::from_secs(first_sent.into()));
-        let after = next_id(
-            0,
-            Timestamp(
-                clocks
-                    .date
-                    .0
-                    .saturating_sub(age.as_millis() as u64 + SKEW_MILLIS_MAX),
-            ),
-        );
+
+        // The search begins at the date of the first attempt, less the possible skew of the clocks.
+        let millis_back = age.as_millis() as u64 + SKEW_MILLIS_MAX;
+        let earliest = Timestamp(clocks.date.0.saturating_sub(millis_back));
+        let after = next_id(0, earliest);
 
         // After this write, the store refuses the late writes of the former owner. No entry
         // has the id 0. The write names the archive, because a separate store for archives
@@ -93,6 +90,7 @@ impl<M: EntityKind> EntityActor<M> {
         let fence = self.write(vec![ARCHIVE.remove(&self.address, 0)], Retry::UntilTimeout);
         let storage = self.context.storage.clone();
         let account = self.address.clone();
+
         async move {
             if fence.await.is_ok()
                 && let Ok(found) = is_archived(&*storage, &account, &message, after).await
@@ -127,6 +125,7 @@ async fn is_archived(
             .as_ref()
             .map_or(account.as_str(), |from| from.as_bare_str()),
     );
+
     loop {
         let page = Page {
             after: Some(after),
@@ -145,7 +144,8 @@ async fn is_archived(
     }
 }
 
-/// The archive adds children to a message, such as its own id (XEP-0313 §3.5).
+/// Whether an entry of the archive is this message. The entry can have more children, because the
+/// archive adds some, such as its own id (XEP-0313 §3.5).
 fn is_entry_of(entry: &Stanza, message: &Stanza) -> bool {
     entry.id == message.id
         && entry.from == message.from

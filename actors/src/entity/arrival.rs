@@ -20,13 +20,16 @@ pub(super) fn finish_step<M: EntityKind>(
     let Some(arrival) = delivery.arrival.as_deref().copied() else {
         return;
     };
+
     if receipts::record(&mut out.effects, address.as_str(), &arrival) {
         // The steps that follow the write concern other messages.
         delivery.arrival = None;
     }
+
     if !arrival.is_backlog || delivery.replies > 0 {
         return;
     }
+
     let pause = machine.backlog_pause(&context.env(&context.options.load()));
     if !pause.is_zero() {
         let completion = delivery.completion.clone();

@@ -38,7 +38,7 @@ const PENDING_STEPS_MAX: usize = 256;
 /// The postponed inputs of a room.
 #[derive(Default)]
 pub(super) struct PostponedInputs {
-    calls: FairQueue<(Instant, Envelope<Call>)>,
+    calls: FairQueue<PostponedInput>,
     /// The stanzas that the room has sent since it last asked the pacer.
     copies: usize,
     /// The room waits for the pacer or for a link.
@@ -47,13 +47,19 @@ pub(super) struct PostponedInputs {
     pub(super) size: SnapshotSize,
 }
 
+struct PostponedInput {
+    /// When the input began to wait.
+    since: Instant,
+    envelope: Envelope<Call>,
+}
+
 impl PostponedInputs {
     pub(super) fn is_empty(&self) -> bool {
         self.calls.is_empty()
     }
 
     pub(super) fn into_calls(mut self) -> impl Iterator<Item = Call> {
-        std::iter::from_fn(move || Some(self.calls.pop()?.1.body))
+        std::iter::from_fn(move || Some(self.calls.pop()?.envelope.body))
     }
 }
 
@@ -65,11 +71,13 @@ struct UsedLinks {
 }
 
 impl UsedLinks {
+    /// Adds the nodes to which these effects go. A step with a fan-out replaces the earlier nodes.
     fn record<M: Machine>(&mut self, context: &NodeContext, effects: &[Effect<M>]) {
         let table = context.membership.table();
         let is_fanout = effects.iter().any(|it| matches!(it, Effect::Fanout { .. }));
         self.nodes
             .retain(|node| !is_fanout && !context.membership.is_dead(*node));
+
         let owner_of = |to: &Jid, stanza| {
             if context.is_account(to) {
                 return table.owner(Role::Sessions, Slot::of(to.as_bare_str().as_bytes()));
@@ -80,6 +88,7 @@ impl UsedLinks {
                     .entity_for(to, Some(stanza), &context.options.load())?;
             table.owner(registry.kind.role, Slot::of(address.as_str().as_bytes()))
         };
+
         for effect in effects {
             let (stanza, receivers) = match effect {
                 Effect::Route(stanza) => (stanza, stanza.to.as_slice()),
@@ -111,6 +120,7 @@ impl UsedLinks {
     }
 }
 
+/// The number of stanzas that an effect routes.
 fn copies<M: Machine>(effect: &Effect<M>) -> usize {
     match effect {
         Effect::Route(_) => 1,
@@ -136,6 +146,7 @@ impl NodeContext {
         let Some(cluster) = self.cluster() else {
             return false;
         };
+
         let held = self.backpressure.0.load(Ordering::Relaxed);
         !self.membership.is_alone()
             && (cluster.is_congested(held) || self.deliveries.is_any_half_full())
@@ -148,6 +159,7 @@ impl<M: EntityKind> EntityActor<M> {
         let Call::Input(input, delivery) = &envelope.body else {
             unreachable!("only inputs are postponed")
         };
+
         // The entries of a partition must keep their order, because the room stores only the
         // id of the last one.
         let partition = delivery
@@ -155,9 +167,11 @@ impl<M: EntityKind> EntityActor<M> {
             .as_ref()
             .map(|arrival| arrival.cursor.producer);
         let sender = partition.or_else(|| self.context.sender_of(input::stanza(input)?));
+
+        let since = Instant::now();
         self.postponed()
             .calls
-            .push(sender, (Instant::now(), envelope));
+            .push(sender, PostponedInput { since, envelope });
     }
 
     /// Charges the stanzas of a step to the pacer. Later inputs wait if the pacer has no credit.
@@ -166,6 +180,7 @@ impl<M: EntityKind> EntityActor<M> {
         if !self.context.membership.is_alone() {
             postponed.links.record(&self.context, effects);
         }
+
         let deliveries: usize = effects.iter().map(copies).sum();
         if M::ID == Room::ID {
             self.context
@@ -173,10 +188,12 @@ impl<M: EntityKind> EntityActor<M> {
                 .top
                 .count_deliveries(&self.address, deliveries);
         }
+
         postponed.copies += deliveries;
         if postponed.copies < COPIES_AT_ONCE || postponed.is_waiting {
             return;
         }
+
         let cost = std::mem::take(&mut postponed.copies) / COPIES_PER_UNIT;
         let pacer = &self.context.overload.pacer;
         let membership = &self.context.membership;
@@ -194,6 +211,7 @@ impl<M: EntityKind> EntityActor<M> {
             nodes.dedup();
             pacer.pace_on(&nodes, cost).map(Either::Right)
         };
+
         if let Some(admitted) = admitted {
             self.wait_for(admitted, ctx);
         }
@@ -202,7 +220,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Handles postponed inputs until the room must wait again.
     fn take_postponed(&mut self, ctx: &mut Context<Self>) {
         while !self.must_wait(ctx)
-            && let Some((since, envelope)) = self.postponed().calls.pop()
+            && let Some(PostponedInput { since, envelope }) = self.postponed().calls.pop()
         {
             match envelope.body {
                 Call::Input(input, delivery)
@@ -222,9 +240,11 @@ impl<M: EntityKind> EntityActor<M> {
         if context.membership.is_alone() {
             return false;
         }
+
         if self.tracker.all_pending().nth(PENDING_STEPS_MAX).is_some() {
             return context.is_congested();
         }
+
         // Rooms with a slow backup node can reserve all bytes. Other rooms then continue with
         // one step at a time.
         let reserved = if self.commits.is_empty() {
@@ -249,6 +269,7 @@ impl<M: EntityKind> EntityActor<M> {
         if matches!(self.state, State::Gone) {
             return false;
         }
+
         if !self.postponed().is_waiting
             && (self.is_congested() || M::FANS_OUT && self.waits_at_size_limit())
         {

@@ -39,11 +39,13 @@ impl<M: EntityKind> EntityActor<M> {
         if input::is_relocation(&input) {
             return self.relocate(input, delivery, ctx);
         }
+
         let kind = ClientInput::of(&input);
         let connection = self.connection_of(&input, &delivery);
         let turn = exactly_once::turn(kind, connection, self.inbox.has_relocation(), || {
             self.unacked.is_clear()
         });
+
         match (turn, kind, delivery.origin) {
             (Turn::AfterRelocation, ..) => self.inbox.for_turn.push((input, delivery)),
             (Turn::Never, _, Some((socket, _))) => {
@@ -94,6 +96,7 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Ready(machine) = &self.state else {
             return Connection::InOrder;
         };
+
         match input {
             _ if !machine.has_connection(*sid) => Connection::Unknown,
             Input::SmEvent { event, .. }
@@ -117,6 +120,7 @@ impl<M: EntityKind> EntityActor<M> {
         let Some(key) = delivery.key else {
             return self.feed(input, delivery, true, ctx);
         };
+
         let time = tracker_time::<M>(&self.context);
         if self.was_handled_before_maintenance(&input, key) {
             return self.confirm_duplicate(delivery, ctx);
@@ -139,6 +143,7 @@ impl<M: EntityKind> EntityActor<M> {
         if let Some(key) = record {
             _ = self.tracker.record(key, time);
         }
+
         if treatment != Treatment::Skip {
             if let Some(stanza) = passing {
                 delivery.routed = exactly_once::routed_input(stanza, M::IS_ACCOUNT);
@@ -146,6 +151,7 @@ impl<M: EntityKind> EntityActor<M> {
             }
             return self.feed(input, delivery, true, ctx);
         }
+
         crate::runtime::metrics::muster_deliveries_duplicate_total().increment(1);
         reached!("account-drops-repeated-room-message", if M::IS_ACCOUNT && input::is_groupchat(&input));
         reached!("duplicate-of-unsafe-input", if self.replica.is_in_flight() || self.writes.is_some());
@@ -158,6 +164,7 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Ready(machine) = &self.state else {
             return false;
         };
+
         match stanza.kind {
             // An external domain replicates each stanza.
             _ if M::SHARES_CONNECTIONS => false,
@@ -189,6 +196,7 @@ impl<M: EntityKind> EntityActor<M> {
         } else {
             delivery.completion.settle();
         }
+
         if self.unacked.is_clear() {
             self.release_waiting(ctx);
         } else if is_first {
@@ -209,6 +217,11 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
+    /// Handles an input that a socket has numbered, and keeps it in `unacked` until
+    /// its effects are safe.
+    ///
+    /// `number` is the stanza's number in stream management, if it has one. `origin` has the socket
+    /// and the socket's own number for this input.
     fn handle_client_event(
         &mut self,
         input: Input,
@@ -217,8 +230,11 @@ impl<M: EntityKind> EntityActor<M> {
         origin: (SocketId, u64),
         ctx: &mut Context<Self>,
     ) {
+        let (socket, input_number) = origin;
         let is_alone = self.context.membership.is_alone();
         let is_closing = input::is_closing(&input);
+
+        // On a single node, most inputs without stream management need no tracking.
         if is_alone
             && number.is_none()
             && !is_closing
@@ -227,16 +243,17 @@ impl<M: EntityKind> EntityActor<M> {
         {
             self.feed(
                 input,
-                DeliveryContext::of_socket(origin.0, origin.1),
+                DeliveryContext::of_socket(socket, input_number),
                 false,
                 ctx,
             );
-            if is_due(origin.1) {
+            if is_due(input_number) {
                 self.context
-                    .send_to_socket(origin.0, ToSocket::Handled(origin.1));
+                    .send_to_socket(socket, ToSocket::Handled(input_number));
             }
             return;
         }
+
         let (completion, open) = CompletionState::new();
         let bytes = input::stanza(&input).map_or(0, Stanza::content_bytes);
         self.unacked.open(sid, origin, number, bytes, open);
@@ -253,11 +270,16 @@ impl<M: EntityKind> EntityActor<M> {
             origin: Some(origin),
             ..DeliveryContext::new(completion, None)
         };
+
         let mut treatment = Treatment::Run;
         if !is_alone
             && let Some(oldest) = self.unacked.oldest(sid, number.is_some())
-            && let Some(key) =
-                exactly_once::event_key(self.name_hash, ClientInput::of(&input), origin.1, oldest)
+            && let Some(key) = exactly_once::event_key(
+                self.name_hash,
+                ClientInput::of(&input),
+                input_number,
+                oldest,
+            )
         {
             let key = self.limit_watermark(key);
             delivery.key = Some(key);
@@ -270,15 +292,18 @@ impl<M: EntityKind> EntityActor<M> {
                 _ = self.tracker.record(key, tracker_time::<M>(&self.context));
             }
         }
+
         delivery.is_repeated = treatment != Treatment::Run;
         if delivery.is_repeated {
             self.await_first_attempt(sid, &delivery.completion);
         }
-        match if treatment != Treatment::Skip {
-            Some(input)
-        } else {
+
+        let input = if treatment == Treatment::Skip {
             input::without_stanza(input)
-        } {
+        } else {
+            Some(input)
+        };
+        match input {
             Some(input) => self.feed(input, delivery, false, ctx),
             None => self.confirm_duplicate(delivery, ctx),
         }
@@ -335,7 +360,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// An input that a request waited for is safe.
+    /// Continues the requests and resumptions that have waited for an input that is safe now.
     pub(super) fn on_input_safe(&mut self, sid: SessionId, ctx: &mut Context<Self>) {
         self.advance_session(sid, ctx);
         if !self.inbox.for_turn.is_empty() && self.unacked.is_clear() {
@@ -387,6 +412,7 @@ impl<M: EntityKind> EntityActor<M> {
         if self.unacked.is_empty() || std::mem::replace(&mut self.timers.reports, true) {
             return;
         }
+
         later(ctx, REPORT_DELAY, |owner, ctx| {
             owner.timers.reports = false;
             owner.report_all(true, ctx);
@@ -400,6 +426,7 @@ impl<M: EntityKind> EntityActor<M> {
         });
     }
 
+    /// Handles the inputs that have waited for their turn, in the order of their arrival.
     fn release_waiting(&mut self, ctx: &mut Context<Self>) {
         for (input, delivery) in std::mem::take(&mut self.inbox.for_turn) {
             match ClientInput::of(&input) {
@@ -422,6 +449,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
+    /// Reports the safe inputs of all sessions. Without `sockets_too`, a socket gets only a
+    /// report that is due.
     fn report_all(&mut self, sockets_too: bool, ctx: &mut Context<Self>) {
         for done in self.unacked.take_reports() {
             self.report_safe(done, sockets_too || done.is_due, ctx);

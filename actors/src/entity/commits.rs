@@ -113,6 +113,7 @@ impl<M: EntityKind> EntityActor<M> {
                 .is_none_or(|last| last.lsn <= held.lsn),
             "steps commit in order"
         );
+
         if self.commits.is_empty() && self.may_release(&held, ctx) {
             self.perform_all(held, ctx);
         } else {
@@ -130,6 +131,8 @@ impl<M: EntityKind> EntityActor<M> {
             self.commits.blocked_checks = 0;
             self.perform_recorded(held, ctx);
         }
+
+        // An empty queue would keep its capacity, so a new one frees that memory.
         self.commits.steps = VecDeque::new();
     }
 
@@ -139,6 +142,7 @@ impl<M: EntityKind> EntityActor<M> {
         if !self.context.ignores_fence() && !self.replica.is_committed(held.lsn) {
             return false;
         }
+
         let is_full =
             |effect: &_| matches!(effect, Effect::Socket(to, _) if self.context.is_full(to.node));
         let waits = self.context.is_fenced() || held.effects.iter().any(is_full);

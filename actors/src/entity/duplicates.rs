@@ -117,11 +117,12 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Some pending effects are safe.
+    /// Confirms the repeated inputs of clients whose awaited effects are all safe now.
     pub(super) fn settle_repeated(&mut self) {
         let Some(waiting) = &mut self.duplicates.0 else {
             return;
         };
+
         let oldest = self
             .tracker
             .all_pending()
@@ -139,6 +140,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Confirms a skipped input after all continuations, commits and writes.
     pub(super) fn confirm_duplicate(&mut self, delivery: DeliveryContext, ctx: &mut Context<Self>) {
         self.flush_changes();
+
         if self.continuations.is_empty() {
             // An empty write passes the commit pipeline and the queue of writes.
             self.step(ctx, delivery, |_, step| {
@@ -154,11 +156,12 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// No continuation is left.
+    /// Confirms the duplicates that have waited for continuations. Call it when none is left.
     pub(super) fn confirm_duplicates(&mut self, ctx: &mut Context<Self>) {
         let Some(waiting) = &mut self.duplicates.0 else {
             return;
         };
+
         for delivery in std::mem::take(&mut waiting.for_continuations) {
             self.confirm_duplicate(delivery, ctx);
         }

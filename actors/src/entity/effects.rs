@@ -126,6 +126,7 @@ impl<M: EntityKind> EntityActor<M> {
             self.replica.is_committed(held.lsn) || sabotage::is_on(sabotage::FENCE_OFF),
             "released effects are committed"
         );
+
         let UncommittedEffects {
             effects,
             mut delivery,
@@ -133,14 +134,16 @@ impl<M: EntityKind> EntityActor<M> {
             commits,
             ..
         } = held;
-        if effects
+
+        let has_several_continuations = effects
             .iter()
             .filter(|effect| has_continuation(effect))
             .nth(1)
-            .is_some()
-        {
+            .is_some();
+        if has_several_continuations {
             delivery.fork();
         }
+
         if commits {
             simulation::commits(M::NAME, self.address.as_str(), || {
                 self.context.membership.epoch()
@@ -152,6 +155,7 @@ impl<M: EntityKind> EntityActor<M> {
             let epoch = self.context.membership.epoch().0;
             tracing::trace!(target: "muster_actors::writes", role = ?M::ROLE, slot, epoch, "committed");
         }
+
         let own = pending.map(|step| self.first_pending_delivery(step, &delivery, &effects));
         let pending = pending.map(|step| step.number);
         let mut writes = StepWrites {
@@ -160,12 +164,14 @@ impl<M: EntityKind> EntityActor<M> {
                 .filter(|_| effects.iter().any(overwrites))
                 .map(Rc::new),
         };
+
         let mut fanouts = None;
         let mut names = EffectNumbering::default();
         let is_first_response = !delivery.has_responded;
         delivery.has_responded |= effects
             .iter()
             .any(|it| matches!(it, Effect::Route(it) if is_response(it)));
+
         let mut bundler = Bundler::default();
         let mut effects = effects.into_iter();
         while let Some(effect) = effects.next() {
@@ -173,6 +179,7 @@ impl<M: EntityKind> EntityActor<M> {
                 self.send_output(socket, message, &delivery, own.as_ref(), &mut names);
                 continue;
             }
+
             let effect_delivery = match (&effect, pending.zip(own.as_ref())) {
                 (Effect::Fanout { stanza, to }, Some((number, own))) if is_long(stanza, to) => {
                     &*fanouts.get_or_insert_with(|| self.fanout_delivery(number, own))
@@ -180,6 +187,7 @@ impl<M: EntityKind> EntityActor<M> {
                 _ => own.as_ref().unwrap_or(&delivery),
             };
             let source = names.next(self.name_hash, effect_delivery, Item::receiver_of(&effect));
+
             match effect {
                 Effect::Route(stanza) if own.is_none() && is_response(&stanza) => {
                     bundler.route(
@@ -197,6 +205,7 @@ impl<M: EntityKind> EntityActor<M> {
                     bundler.route(&self.context, stanza, effect_delivery.for_effect(source))
                 }
                 effect => {
+                    // The bundled stanzas are earlier effects, so they must leave first.
                     if Item::receiver_of(&effect).is_some() {
                         bundler.flush(&self.context);
                     }
@@ -210,6 +219,7 @@ impl<M: EntityKind> EntityActor<M> {
                 }
             }
         }
+
         bundler.flush(&self.context);
         for own in fanouts.into_iter().chain(own) {
             own.completion.settle();
@@ -376,6 +386,7 @@ impl<M: EntityKind> EntityActor<M> {
         if !matches!(self.state, State::Inherited(..)) {
             return;
         }
+
         let is_requested = !self.context.is_fenced() && self.request_copies();
         // At a fixed interval, the attempts of many entities would delay the answers more and more.
         let retry = if is_requested {
@@ -383,6 +394,7 @@ impl<M: EntityKind> EntityActor<M> {
         } else {
             RELEASE_RETRY
         };
+
         later(
             ctx,
             retry.pause_after(since.elapsed(), simulation::random()),
@@ -401,6 +413,7 @@ impl<M: EntityKind> EntityActor<M> {
         {
             return;
         }
+
         let recovered = self.apply_copies();
         if let State::Inherited(machine, envelopes) =
             std::mem::replace(&mut self.state, State::Gone)
@@ -414,10 +427,12 @@ impl<M: EntityKind> EntityActor<M> {
             {
                 self.step(ctx, delivery, |machine, step| then(machine, (), step));
             }
+
             for envelope in envelopes {
                 self.receive(envelope, ctx);
             }
             self.report_dead_socket_nodes(ctx);
+
             // The slot has moved on. Otherwise each node on its way would wait
             // for the same effects.
             if let Exit::Handover(departure) = &mut self.exit {
@@ -427,16 +442,19 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// A machine that was between two owners has missed the deaths of that time. It would keep
-    /// their connections for ever.
+    /// Tells the machine which nodes of its sockets have died. A machine that was between two owners
+    /// has missed those deaths, and would otherwise keep the connections of these nodes for ever.
     fn report_dead_socket_nodes(&mut self, ctx: &mut Context<Self>) {
-        let (State::Ready(machine), context) = (&self.state, &self.context) else {
+        let State::Ready(machine) = &self.state else {
             return;
         };
+        let context = &self.context;
+
         // A machine can arrive before the view that has added a node. Its slot
         // arrives after that view.
         let has_view = context.membership.owns(M::ROLE, self.slot)
             && !context.handovers.awaits(M::ROLE, self.slot);
+
         let nodes = BTreeSet::from_iter(machine.socket_nodes());
         for node in nodes
             .into_iter()
@@ -454,6 +472,7 @@ impl<M: EntityKind> EntityActor<M> {
     fn replay_pending(&mut self, ctx: &mut Context<Self>) {
         let context = self.context.clone();
         let mut requests = Vec::new();
+
         for PendingEffects {
             number,
             at,
@@ -465,11 +484,13 @@ impl<M: EntityKind> EntityActor<M> {
                 requests.push(((**request).clone(), number));
                 continue;
             }
+
             if key.is_some() {
                 self.duplicates.set_last_inherited(number);
             }
             let mut delivery = self.pending_delivery(number, key, Completion::default());
             delivery.key = delivery.key.map(|key| key.repeated(at));
+
             let mut names = EffectNumbering::default();
             let mut fanouts = None;
             let mut bundler = Bundler::default();
@@ -481,6 +502,7 @@ impl<M: EntityKind> EntityActor<M> {
                     }
                     _ => &delivery,
                 };
+
                 let effect_delivery =
                     parent.for_effect(names.next(self.name_hash, &delivery, item.receiver()));
                 let fingerprint = self.effect_fingerprint(&item, (number, index));
@@ -488,6 +510,7 @@ impl<M: EntityKind> EntityActor<M> {
                 if item.receiver().is_some() && !matches!(item, Item::Route(_)) {
                     bundler.flush(&context);
                 }
+
                 match item {
                     _ if context.quarantine.contains(fingerprint) => {
                         self.refuse_effect(&item, effect_delivery)
@@ -520,11 +543,13 @@ impl<M: EntityKind> EntityActor<M> {
                     }
                 }
             }
+
             bundler.flush(&context);
             for it in fanouts.into_iter().chain([delivery]) {
                 it.completion.settle();
             }
         }
+
         let writes = self.replayed_writes();
         if let Some(delivery) = self.takeover_delivery("takeover") {
             self.step(ctx, delivery, |machine, step| {

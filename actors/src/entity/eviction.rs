@@ -27,6 +27,7 @@ impl<M: EntityKind> EntityActor<M> {
         if !matches!(self.state, State::Ready(_)) {
             return;
         }
+
         // The flush of the slot follows the removal of the replicas, so the next
         // owner starts after it.
         if self.exit.is_handover() {
@@ -97,6 +98,7 @@ impl<M: EntityKind> EntityActor<M> {
         let Exit::Eviction(eviction) = &mut self.exit else {
             return;
         };
+
         match call {
             // The last node applies no further view, so it would wait for a dead holder of
             // a replica for ever.
@@ -141,6 +143,7 @@ impl<M: EntityKind> EntityActor<M> {
         let inputs = eviction
             .calls
             .extract_if(.., |call| matches!(call, Call::Input(..)));
+
         is_leaving
             || self.context.kinds.of::<M>().replace_if_quiet(
                 self.slot,

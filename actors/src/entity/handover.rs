@@ -55,6 +55,7 @@ impl<M: EntityKind> EntityActor<M> {
             return;
         };
         let Departure { to, deadline } = **departure;
+
         // The last node applies no further view, so it would wait for a dead holder of a
         // replica for ever. A snapshot with uncommitted changes is like a replica whose
         // confirmation was lost.
@@ -99,6 +100,7 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Ready(machine) = std::mem::replace(&mut self.state, State::Gone) else {
             return;
         };
+
         debug_assert!(
             to == STORE || self.commits.is_empty(),
             "an entity moves only with committed changes"
@@ -107,6 +109,7 @@ impl<M: EntityKind> EntityActor<M> {
             self.continuations.is_empty(),
             "an entity moves only without open queries"
         );
+
         let mut tracker = self.tracker_with_writes();
         // The machine contains all deferred changes.
         tracker.copies = None;
@@ -127,13 +130,10 @@ impl<M: EntityKind> EntityActor<M> {
                     address: self.address.clone(),
                     is_replica: false,
                 };
-                self.context
-                    .lifecycle
-                    .stops
-                    .unwritten
-                    .lock()
-                    .push((name, value));
+                let unwritten = &self.context.lifecycle.stops.unwritten;
+                unwritten.lock().push((name, value));
             }
+
             self.commits = CommitPipeline::default();
             self.replica.end::<M>(&self.context, &self.address);
             return self.retire_and_forward(ctx);
@@ -168,8 +168,10 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// This node keeps a replica, because the new owner could die before it has a backup node.
-    /// The replica must exist before the new owner can revoke it.
+    /// Sends the machine and its tracker to the next owner.
+    ///
+    /// This node keeps a replica, because the new owner could die before it has a backup node. The
+    /// replica is inserted first, because it must exist before the new owner can revoke it.
     fn send_machine(
         &self,
         to: Incarnation,
@@ -184,6 +186,7 @@ impl<M: EntityKind> EntityActor<M> {
             tracker: tracker.clone(),
             old_holders: holders.clone(),
         };
+
         replicas.insert(to, (epoch, 0), self.address.clone(), snapshot);
 
         let message = NodeMessage::Handover {
@@ -195,6 +198,7 @@ impl<M: EntityKind> EntityActor<M> {
         let sent = self
             .context
             .send_with(to, message, &(&self.address, machine, tracker));
+
         if sent.is_err() {
             replicas.forget(to, &self.address);
         }

@@ -32,6 +32,8 @@ const LOAD_TIME_MAX: Duration = Duration::from_secs(300);
 const LOAD_RETRY: Backoff = Backoff::millis(2_000, 8_000);
 
 impl<M: EntityKind> EntityActor<M> {
+    /// Finds the state of the entity. A sleeping account is in memory already. Any other entity is
+    /// read from the store; at a site, its home is looked up first.
     pub(super) fn begin_loading(&mut self, ctx: &mut Context<Self>) {
         if let Some(machine) = self
             .context
@@ -42,24 +44,25 @@ impl<M: EntityKind> EntityActor<M> {
         {
             return self.load_moved(machine.decompress(), ctx);
         }
+
         if !self.context.options.sites.is_enabled() || !M::HAS_HOME {
             return self.load(ctx);
         }
-        self.locate(
-            if M::CLAIMS_NAME {
-                Lookup::Room
-            } else {
-                Lookup::Account
-            },
-            0,
-            ctx,
-        );
+
+        let lookup = if M::CLAIMS_NAME {
+            Lookup::Room
+        } else {
+            Lookup::Account
+        };
+        self.locate(lookup, 0, ctx);
     }
 
+    /// Looks up the home site of this address, and continues in [`Self::on_residence`].
     fn locate(&mut self, lookup: Lookup, asked: usize, ctx: &mut Context<Self>) {
         let sites = self.context.sites.required();
         let address = self.address.clone();
         let found = async move { sites?.locate(&address, lookup).await };
+
         ctx.spawn(
             found
                 .into_actor(self)
@@ -71,11 +74,13 @@ impl<M: EntityKind> EntityActor<M> {
         self.load_since(Instant::now(), ctx);
     }
 
+    /// Reads the entity's records from the store. `since` is the time of the first attempt.
     fn load_since(&mut self, since: Instant, ctx: &mut Context<Self>) {
         let providers = self.context.providers.clone();
         let address = self.address.clone();
         let queries = M::load(&address);
         let states = maintenance::position::<M>(&queries);
+
         let replies = async move {
             if M::IS_ACCOUNT {
                 return providers.read_account(&address, queries).await;
@@ -86,6 +91,7 @@ impl<M: EntityKind> EntityActor<M> {
             );
             Ok(parts.await?.into_iter().flatten().collect())
         };
+
         ctx.spawn(
             replies
                 .into_actor(self)
@@ -117,13 +123,16 @@ impl<M: EntityKind> EntityActor<M> {
         );
     }
 
-    /// A load has failed. No room repeats its message to a sleeping device, so such messages wait,
-    /// and other calls are refused. Returns `false`, and does nothing, if no such message waits or
+    /// Decides after a failed load whether the entity tries again.
+    ///
+    /// No room repeats its message to a sleeping device. So such messages keep waiting, and all
+    /// other calls are refused. Returns `false`, and does nothing, if no such message waits or
     /// the entity must end.
     fn keep_room_messages(&mut self) -> bool {
         let State::Loading(envelopes) = &mut self.state else {
             return false;
         };
+
         let is_kept = |it: &Envelope<Call>| match &it.body {
             Call::Input(input @ Input::Stanza(_), _) => input::is_groupchat(input),
             _ => false,
@@ -131,9 +140,11 @@ impl<M: EntityKind> EntityActor<M> {
         let ends = |it: &Envelope<Call>| {
             matches!(it.body, Call::Leave(_) | Call::Discard(_) | Call::Evict)
         };
+
         if !envelopes.iter().any(is_kept) || envelopes.iter().any(ends) {
             return false;
         }
+
         let (kept, refused) = std::mem::take(envelopes).into_iter().partition(is_kept);
         *envelopes = kept;
         self.refuse_all(refused, Condition::ResourceConstraint);
@@ -149,6 +160,7 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else {
             return;
         };
+
         self.state = State::Inherited(machine, envelopes);
         self.take_over(tokio::time::Instant::now(), ctx);
         self.after_step(ctx);
@@ -162,6 +174,7 @@ impl<M: EntityKind> EntityActor<M> {
             || !self.inbox.is_empty()
             || self.unreplicated.has_open_input()
             || self.exit.is_eviction();
+
         waits || !self.tracker.is_settled() || !self.unacked.is_clear() || self.exit.is_handover()
     }
 
@@ -199,7 +212,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// `asked` is the number of calls that waited when the registrar was asked.
+    /// Continues the load when the home of the address is known. `asked` is the number of calls that
+    /// waited when the registrar was asked.
     fn on_residence(
         &mut self,
         found: Result<Residence, StanzaError>,
@@ -209,12 +223,14 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Loading(envelopes) = &self.state else {
             return;
         };
+
         let may_be_guest = |it: &Envelope<Call>| {
             matches!(
                 it.body,
                 Call::Input(Input::Login { .. } | Input::Order(Order::CheckSessions), _)
             )
         };
+
         match found {
             Ok(Residence::Moved(machine)) => self.load_moved(machine, ctx),
             Ok(Residence::Here) => self.load(ctx),
@@ -224,14 +240,10 @@ impl<M: EntityKind> EntityActor<M> {
             Ok(Residence::Unknown) if envelopes.iter().any(may_be_guest) => self.load(ctx),
             Ok(Residence::Unknown) => {
                 let text = "This site does not know yet whether the account exists. Please try again later.";
-                self.pass_on(
-                    Some(
-                        Condition::ResourceConstraint
-                            .text(text)
-                            .of_type(ErrorType::Wait),
-                    ),
-                    ctx,
-                );
+                let error = Condition::ResourceConstraint
+                    .text(text)
+                    .of_type(ErrorType::Wait);
+                self.pass_on(Some(error), ctx);
             }
             Err(error) => self.pass_on(Some(error), ctx),
         }
@@ -243,6 +255,7 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Loading(mut envelopes) = std::mem::replace(&mut self.state, State::Gone) else {
             return;
         };
+
         for _ in 0..count {
             let Some(envelope) = envelopes.pop_front() else {
                 break;
@@ -260,11 +273,13 @@ impl<M: EntityKind> EntityActor<M> {
                 _ => {}
             }
         }
+
         let asked = envelopes.len();
         let creates = envelopes
             .iter()
             .any(|it| self.effects_if_missing(&it.body).is_none());
         self.state = State::Loading(envelopes);
+
         if asked > 0 {
             self.locate(Lookup::Registrar { creates }, asked, ctx);
         } else if self.writes.is_some() {
@@ -284,6 +299,7 @@ impl<M: EntityKind> EntityActor<M> {
         let Call::Input(input, delivery) = call else {
             return Some(vec![]);
         };
+
         let options = self.context.options.load();
         let mut step = Step::new(self.context.env(&options));
         step.env.arrival = delivery.arrival.as_deref();
@@ -293,6 +309,7 @@ impl<M: EntityKind> EntityActor<M> {
             super::handle(&mut machine, input.clone(), &mut step);
             machine.exists()
         });
+
         let continues = |effect: &Effect<M>| {
             !matches!(
                 effect,
@@ -302,8 +319,8 @@ impl<M: EntityKind> EntityActor<M> {
                     | Effect::Persist(_, None)
             )
         };
-        (!exists.unwrap_or(false) && !step.out.effects.iter().any(continues))
-            .then_some(step.out.effects)
+        let stays_missing = !exists.unwrap_or(false) && !step.out.effects.iter().any(continues);
+        stays_missing.then_some(step.out.effects)
     }
 
     /// Ends the entity. Its stanzas and orders go to their home in order, or are
@@ -312,6 +329,7 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else {
             return;
         };
+
         for envelope in self.retire_or_reload(envelopes, ctx) {
             match (&envelope.body, &error) {
                 (Call::Input(Input::Stanza(_), _), _) | (Call::Input(Input::Order(_), _), None) => {
@@ -321,6 +339,7 @@ impl<M: EntityKind> EntityActor<M> {
                     continue;
                 }
             }
+
             match (envelope.body, &error) {
                 (Call::Input(Input::Stanza(stanza), delivery), None) => {
                     self.context.route_again(stanza, delivery)

@@ -35,7 +35,7 @@ impl NeededKeys {
         }
     }
 
-    /// An input with a key has changed the entity.
+    /// Notes that an input with a key has just changed the entity.
     pub(super) fn add(&mut self) {
         self.newest_at = Some(Instant::now());
     }
@@ -64,6 +64,7 @@ impl<M: EntityKind> EntityActor<M> {
         self.remaining_retention().max(LINGER)
     }
 
+    /// How much longer a sender can repeat the newest input that has a key.
     fn remaining_retention(&self) -> Duration {
         let retention = Duration::from_secs(self.context.deliveries.retention.seconds().into());
         self.keys
@@ -129,11 +130,13 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Ready(machine) = &self.state else {
             return false;
         };
+
         let context = &self.context;
         let address = &self.address;
         let session = (machine.as_ref() as &dyn Any).downcast_ref();
         let account = session.and_then(|session| SleepingAccount::of(session, &context.features));
         let still_ours = || context.membership.owns(M::ROLE, self.slot);
+
         context
             .kinds
             .of::<M>()

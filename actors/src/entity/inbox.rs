@@ -77,7 +77,7 @@ impl Inbox {
 impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
     type Result = ();
 
-    /// Stage 1.
+    /// Stage 1: keeps the call until the entity has started.
     fn handle(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
         match &mut self.state {
             // A removed node waits for this call, and has no lease with which the entity
@@ -96,13 +96,14 @@ impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
             }
             State::Inherited(..) | State::Ready(_) | State::Gone => {}
         }
+
         self.receive(envelope, ctx);
         self.after_step(ctx);
     }
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Stage 2.
+    /// Stage 2: holds an input while it, or an earlier input of its sender, waits for an answer.
     pub(super) fn receive(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
         match self.queue_to_wait_in(&envelope.body) {
             Some(sender) => self.hold(sender, envelope, ctx),
@@ -110,7 +111,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Stage 3. [`Self::handle_input`] is stage 4.
+    /// Stage 3: postpones an input while a room must wait. [`Self::handle_input`] is stage 4.
     pub(super) fn receive_answered(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
         if M::FANS_OUT && matches!(envelope.body, Call::Input(..)) && self.must_wait(ctx) {
             self.postpone(envelope);

@@ -30,17 +30,19 @@ fn busy_partition(domain: &str) {
     );
 }
 
-/// An account is over one of its budgets.
+/// Counts and logs that an account or a peer has exceeded one of its budgets.
 fn over_budget(context: &NodeContext, excess: &BudgetExcess) {
     if excess.account.node().is_none() {
         return crate::federation::peer_metrics::limited(excess);
     }
+
     let action = if excess.is_refused {
         "refused"
     } else {
         "delayed"
     };
     crate::runtime::metrics::muster_over_budget_total(excess.limit, action).increment(1);
+
     if excess.is_logged {
         let jid = context.redacted(&excess.account);
         let limit = excess.limit;
@@ -48,11 +50,12 @@ fn over_budget(context: &NodeContext, excess: &BudgetExcess) {
     }
 }
 
-/// An archive has lost entries because of its limits.
+/// Counts and logs that an archive has lost entries because of its limits.
 fn archive_expired(context: &NodeContext, expired: &ExpiredEntries) {
     let messages = expired.size.entries;
     let bytes = expired.size.bytes;
     crate::runtime::metrics::muster_archive_removed_total().increment(messages);
+
     let Ok(jid) = BareJid::new(&expired.archive.owner) else {
         return;
     };

@@ -90,6 +90,7 @@ impl<M: EntityKind> EntityActor<M> {
             }
             are_handled.push(is_handled);
         }
+
         if !has_new_refusal {
             return self.answer_in_maintenance(are_handled, ctx);
         }
@@ -125,6 +126,7 @@ impl<M: EntityKind> EntityActor<M> {
                 rest.push_back(envelope);
                 continue;
             };
+
             match envelope.body {
                 Call::Input(_, delivery) if is_handled => delivery.completion.settle(),
                 Call::Input(input, delivery) => self.refuse_input(input, delivery),
@@ -136,11 +138,13 @@ impl<M: EntityKind> EntityActor<M> {
             self.state = State::Loading(rest);
             return self.begin_loading(ctx);
         }
+
         let rest = self.retire_or_reload(rest, ctx);
         self.refuse_all(rest, maintenance::refusal().condition);
     }
 
-    /// An order that changes data stays recorded in the store, and is repeated.
+    /// Refuses one input because of the maintenance. An order gets no error: if it changes data, it
+    /// stays recorded in the store and is repeated.
     fn refuse_input(&self, input: Input, delivery: DeliveryContext) {
         let error = maintenance::refusal();
         match &input {
@@ -158,6 +162,7 @@ impl<M: EntityKind> EntityActor<M> {
             Input::Order(_) => {}
             _ => return self.context.refuse(input, error.condition, delivery),
         }
+
         delivery.completion.settle();
     }
 

@@ -34,11 +34,14 @@ const WRITE_BYTES_MAX: u64 = 8 << 20;
 const BATCH_BYTES_MIN: u64 = 1024;
 
 /// A batch that counts for its domain until it is dropped.
-struct WaitingBatch(Arc<DomainBytes>, u64);
+struct WaitingBatch {
+    domain: Arc<DomainBytes>,
+    bytes: u64,
+}
 
 impl Drop for WaitingBatch {
     fn drop(&mut self) {
-        self.0.writes.fetch_sub(self.1, Ordering::Relaxed);
+        self.domain.writes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -50,10 +53,11 @@ pub(crate) struct MemoryShare {
 }
 
 impl MemoryShare {
-    /// `None`: the domain of the address has no quota of memory.
+    /// Returns an empty share, or `None` if the domain of the address has no quota of memory.
     pub(crate) fn new(context: &NodeContext, address: &BareJid) -> Option<Box<Self>> {
         let (domain, _) = context.options.domains.find(address.domain().as_str())?;
         domain.quota.memory_bytes_max?;
+
         let total = context.overload.memory_of(&domain.name);
         Some(Box::new(Self {
             total,
@@ -66,9 +70,10 @@ impl MemoryShare {
     pub(super) fn write(&self, storage: &dyn Storage, batch: Batch) -> Pending<()> {
         let bytes = BATCH_BYTES_MIN.max(batch.bytes() as u64);
         self.total.writes.fetch_add(bytes, Ordering::Relaxed);
-        storage
-            .write(batch)
-            .holding(WaitingBatch(self.total.clone(), bytes))
+        storage.write(batch).holding(WaitingBatch {
+            domain: self.total.clone(),
+            bytes,
+        })
     }
 
     /// The state of the domain's share in the queue of writes.
@@ -98,11 +103,13 @@ impl MemoryShare {
                 "a domain has reached quota.memory_bytes_max; it gets no new sessions"
             );
         }
+
         after / STANZA_FACTOR <= max
     }
 
     /// Returns the bytes of the domain before and after the change.
     fn set(&mut self, bytes: u64) -> (u64, u64) {
+        // If the share shrinks, the difference wraps around, and adding it lowers the total.
         let difference = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
         let before = self.total.entities.fetch_add(difference, Ordering::Relaxed);
         (before, before.wrapping_add(difference))
@@ -134,14 +141,17 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
+    /// Measures the entity, and updates its share of the domain's memory.
     fn measure(&mut self) {
         let Some(share) = &mut self.memory else {
             return;
         };
         share.is_timer_set = false;
+
         let State::Ready(machine) = &self.state else {
             return;
         };
+
         let bytes = ENTITY_BYTES + machine.sessions() * CLIENT_BYTES + machine.bytes();
         share.update(bytes, &self.context, &self.address);
     }
@@ -151,6 +161,7 @@ impl<M: EntityKind> EntityActor<M> {
         let Some(share) = &self.memory else {
             return false;
         };
+
         let total = share.total.entities.load(Ordering::Relaxed);
         let max = || quota(&self.context, &self.address);
         match input {

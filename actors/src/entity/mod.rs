@@ -127,21 +127,24 @@ impl<M: EntityKind> EntityActor<M> {
             }
             actor
         };
+
         Mailbox::start(executor, actor).recipient()
     }
 
-    fn inherit(
-        &mut self,
-        EntitySnapshot {
+    /// Takes the state that another owner has left. The machine starts later, in
+    /// [`Self::try_take_over`].
+    fn inherit(&mut self, snapshot: EntitySnapshot) {
+        let EntitySnapshot {
             machine,
             tracker,
             old_holders,
-        }: EntitySnapshot,
-    ) {
+        } = snapshot;
         let machine = machine.unpacked().unwrap_or(machine);
+
         self.state = State::Inherited(of_kind(machine), VecDeque::new());
         self.keys = idle::NeededKeys::of(&tracker, self.context.now());
-        (self.tracker, self.replica) = (tracker, ReplicaSender::new(old_holders));
+        self.tracker = tracker;
+        self.replica = ReplicaSender::new(old_holders);
     }
 
     fn new(
@@ -174,10 +177,13 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
+    /// Restores the machine from the replies of the store, and handles the calls that have waited.
+    /// If the load has failed, the entity refuses these calls and ends.
     fn loaded(&mut self, replies: Result<Vec<Reply>, StoreError>, ctx: &mut Context<Self>) {
         let State::Loading(mut envelopes) = std::mem::replace(&mut self.state, State::Gone) else {
             return;
         };
+
         let condition = match replies {
             Ok(replies) => {
                 let mut machine = M::new(self.address.clone());
@@ -186,7 +192,9 @@ impl<M: EntityKind> EntityActor<M> {
                         .panic_guard
                         .guard(self.address.as_str(), || machine.restore(replies))
                 });
-                // An administrator can remove an entity with a damaged value.
+
+                // A stored value is damaged. Only the inputs that remove the entity are kept, so that an
+                // administrator can still delete it.
                 if let Ok(Err(_)) = restored {
                     let is_refused = |envelope: &Envelope<Call>| match &envelope.body {
                         Call::Input(input, _) => {
@@ -203,18 +211,18 @@ impl<M: EntityKind> EntityActor<M> {
                     self.refuse_all(refused, Condition::InternalServerError);
                     envelopes = kept;
                 }
-                if restored.is_ok_and(|restored| {
-                    restored.is_ok()
-                        || envelopes
-                            .iter()
-                            .any(|it| matches!(it.body, Call::Input(..)))
-                }) {
+
+                let has_input = envelopes
+                    .iter()
+                    .any(|it| matches!(it.body, Call::Input(..)));
+                if restored.is_ok_and(|restored| restored.is_ok() || has_input) {
                     self.state = State::Ready(Box::new(machine));
                     for envelope in envelopes {
                         self.receive(envelope, ctx);
                     }
                     return self.after_step(ctx);
                 }
+
                 Condition::InternalServerError
             }
             Err(error) => {
@@ -234,6 +242,8 @@ impl<M: EntityKind> EntityActor<M> {
         tracing::error_span!("of", what, slot = self.slot.0, jid = %self.context.redacted(&self.address))
     }
 
+    /// Refuses the inputs among calls that this entity will never handle. A request to leave is
+    /// confirmed, and all other calls are dropped.
     fn refuse_all(&mut self, envelopes: VecDeque<Envelope<Call>>, condition: Condition) {
         for envelope in envelopes {
             match envelope.body {
@@ -259,6 +269,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
+    /// Handles one call that has passed the first three stages of the [`inbox`].
     fn dispatch(&mut self, call: Call, ctx: &mut Context<Self>) {
         match call {
             Call::Input(..) | Call::Leave(_) | Call::ReportRest(_) if self.exit.is_eviction() => {
@@ -313,8 +324,12 @@ impl<M: EntityKind> EntityActor<M> {
                 }
             }
             Call::ReportRest(answer) => self.report_rest(answer),
-            // The asking task can have ended.
-            Call::ReportWork(answer) => _ = self.has_work().then(|| answer.send(())),
+            Call::ReportWork(answer) => {
+                if self.has_work() {
+                    // The asking task can have ended.
+                    _ = answer.send(());
+                }
+            }
             Call::Evict => self.evict(ctx),
             Call::EvictAtRest(answer) => self.evict_at_rest(answer, ctx),
             Call::EvictForMaintenance => self.evict_for_maintenance(ctx),
@@ -335,6 +350,13 @@ impl<M: EntityKind> EntityActor<M> {
                 BLOCKED_STEPS_MAX
             }
         };
+
+        let is_backlogged = || {
+            self.commits
+                .blocked_steps()
+                .is_some_and(|steps| steps >= held_max())
+        };
+
         let condition = if input::is_loss(&input) {
             return self.check_quarantine(input, delivery);
         } else if self
@@ -343,16 +365,12 @@ impl<M: EntityKind> EntityActor<M> {
             .is_over_budget(self.address.as_str())
         {
             Condition::InternalServerError
-        } else if self
-            .commits
-            .blocked_steps()
-            .is_some_and(|steps| steps >= held_max())
-            || self.replica.is_replica_overdue()
-        {
+        } else if is_backlogged() || self.replica.is_replica_overdue() {
             Condition::ResourceConstraint
         } else {
             return self.check_quarantine(input, delivery);
         };
+
         self.context.refuse(input, condition, delivery);
         None
     }
@@ -374,12 +392,16 @@ impl<M: EntityKind> EntityActor<M> {
         {
             self.context.report_awaited_refusal(error);
         }
+
         let retry_key = exactly_once::retry_key(&delivery).filter(|_| is_awaited);
         let Some((input, delivery)) = self.admit(input, delivery) else {
-            return retry_key
-                .into_iter()
-                .for_each(|key| self.tracker.forget(key));
+            // The sender may try a refused message again. That attempt must not count as a duplicate.
+            if let Some(key) = retry_key {
+                self.tracker.forget(key);
+            }
+            return;
         };
+
         let request = input::stanza(&input)
             .filter(|stanza| is_awaited || stanza.is_request())
             .cloned();
@@ -387,6 +409,7 @@ impl<M: EntityKind> EntityActor<M> {
         // The error for a failed step must be reported before the waiting request is confirmed.
         let unconfirmed = is_awaited.then(|| delivery.completion.clone());
         let done = counts_safe.then(|| self.unacked.take_reports());
+
         let delivered = match &self.state {
             State::Ready(it) => exactly_once::delivered_before(
                 delivery.key,
@@ -397,6 +420,7 @@ impl<M: EntityKind> EntityActor<M> {
             _ => Vec::new(),
         };
         reached!("input-skips-served-session", if !delivered.is_empty());
+
         let new_message = self.new_message(&input, &delivery);
         let observation = self.observe(Some(&input));
         let stepped = self.observed_step(ctx, delivery, observation, |machine, step| {
@@ -407,13 +431,17 @@ impl<M: EntityKind> EntityActor<M> {
             // keys at another owner, where nothing may be left to count.
             step.out.counted = std::mem::take(&mut step.out.changed);
             input::abort_if_marked(M::NAME, &input);
-            (step.env.queue, step.out.delivered) = (queue, delivered);
+
+            step.env.queue = queue;
+            step.out.delivered = delivered;
             handle(machine, input, step);
         });
-        if let (true, Some(message)) = (stepped, new_message) {
+
+        if stepped && let Some(message) = new_message {
             self.count_message(message);
         }
-        if let (false, Some(request)) = (stepped, request) {
+
+        if !stepped && let Some(request) = request {
             if let Some(key) = retry_key {
                 self.tracker.forget(key);
             }
@@ -422,12 +450,15 @@ impl<M: EntityKind> EntityActor<M> {
                 self.context.route(error, DeliveryContext::default());
             }
         }
+
         if let Some(completion) = unconfirmed {
             completion.settle();
         }
     }
 
     /// Runs one step of the machine, replicates its changes and performs its effects.
+    ///
+    /// Returns `false` if the step has panicked, or if the entity has no running machine.
     fn observed_step(
         &mut self,
         ctx: &mut Context<Self>,
@@ -438,6 +469,7 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Ready(machine) = &mut self.state else {
             return false;
         };
+
         let context = self.context.clone();
         let _in_progress = context.quarantine.record(delivery.fingerprint);
         let out = Out {
@@ -452,6 +484,7 @@ impl<M: EntityKind> EntityActor<M> {
             },
             out,
         };
+
         let stepped = context
             .panic_guard
             .guard(self.address.as_str(), || run(machine, &mut step))
@@ -461,12 +494,14 @@ impl<M: EntityKind> EntityActor<M> {
         } else {
             Default::default()
         };
+
         let Step {
             env: Env {
                 now, date, random, ..
             },
             mut out,
         } = step;
+
         if !stepped {
             self.send_batch();
             // The step may have changed the machine without recording the changes.
@@ -474,6 +509,7 @@ impl<M: EntityKind> EntityActor<M> {
             delivery.completion.settle();
             return false;
         }
+
         if let Some(observation) = observation {
             let queue = context.storage.queue_state();
             observation.finish(&machine.peers(), machine.is_unknown_account(), &out, queue);
@@ -482,6 +518,7 @@ impl<M: EntityKind> EntityActor<M> {
         for report in out.pushes.iter() {
             context.diagnostics.push_failures.record(report, date);
         }
+
         if delivery.arrival.is_some() {
             if out.changed {
                 // Other sites repeat inputs even to a single node.
@@ -495,21 +532,24 @@ impl<M: EntityKind> EntityActor<M> {
                 &context,
             );
         }
+
         let is_refusal =
             |it: &Effect<M>| matches!(it, Effect::Route(it) if context.is_awaited_refusal(it));
-        if let Some(key) =
-            exactly_once::retry_key(&delivery).filter(|_| out.effects.iter().any(is_refusal))
+        if let Some(key) = exactly_once::retry_key(&delivery)
+            && out.effects.iter().any(is_refusal)
         {
             self.tracker.forget(key);
             delivery.key = None;
         }
-        let (lsn, pending) = self.record_step(&mut out, &delivery, updates, (now, random), ctx);
+
+        let (lsn, pending) = self.record_step(&mut out, &delivery, updates, now, random, ctx);
         let commits = out.changed || out.counted;
         if M::FANS_OUT {
             self.charge_pacer(&out.effects, ctx);
         }
         let _reserved = (M::FANS_OUT && !context.membership.is_alone())
             .then(|| context.backpressure.reserve(&out.effects));
+
         let held = UncommittedEffects {
             lsn,
             effects: out.effects,
@@ -532,10 +572,12 @@ impl<M: EntityKind> EntityActor<M> {
             machine.publish(&self.context.sites);
         }
         self.set_timer(ctx);
+
         if !matches!(self.state, State::Ready(_)) || !self.continuations.is_empty() {
             reached!("leaving-entity-waits-for-answer", if !self.continuations.is_empty() && self.exit.is_handover());
             return;
         }
+
         self.confirm_duplicates(ctx);
         if self.exit.is_handover() {
             self.try_leave(ctx);
@@ -545,6 +587,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 }
 
+/// Restores the type of a state that the registry has kept without its type.
 fn of_kind<T: Any>(state: Box<dyn Any>) -> Box<T> {
     state
         .downcast()
@@ -575,6 +618,7 @@ impl<M: EntityKind> Drop for EntityActor<M> {
     fn drop(&mut self) {
         self.state = State::Gone;
         self.count_sessions();
+
         if std::thread::panicking() {
             self.context
                 .kinds

@@ -31,6 +31,7 @@ pub(super) enum QuietTimer {
     Off,
     /// The entity has been quiet since the timer was set.
     Quiet,
+    /// The entity has taken a step since the timer was set.
     Disturbed,
 }
 
@@ -52,9 +53,11 @@ impl<M: EntityKind> EntityActor<M> {
             self.timers.quiet = QuietTimer::Disturbed;
             return;
         }
+
         let State::Ready(machine) = &self.state else {
             return;
         };
+
         // An idle entity without idempotency keys ends soon.
         if compressed::is_candidate(machine.as_ref())
             && (!self.keys.is_empty() || !machine.is_idle())
@@ -64,6 +67,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
+    /// Ends or passivates an entity that is at rest and has been quiet. Otherwise the
+    /// wait begins again.
     fn on_quiet_timer(&mut self, ctx: &mut Context<Self>) {
         let is_quiet =
             std::mem::replace(&mut self.timers.quiet, QuietTimer::Off) == QuietTimer::Quiet;
@@ -71,6 +76,7 @@ impl<M: EntityKind> EntityActor<M> {
         // most of these stanzas.
         let is_due = is_quiet
             || self.keys.outlast_sessions && self.sessions.sleeping_devices > 0 && self.is_idle();
+
         if !is_due || self.at_rest().is_none() {
             self.passivate_later(ctx);
         } else if !self.try_end(ctx) {
@@ -84,6 +90,7 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Ready(machine) = &self.state else {
             return None;
         };
+
         let now = self.context.now();
         let timer = machine.next_timer().map(|due| due.since(now));
         let timer = timer.map(|wait| wait.saturating_sub(TIMER_LEAD));
@@ -91,15 +98,19 @@ impl<M: EntityKind> EntityActor<M> {
         let shrink = self
             .tracker
             .shrink(self.context.tracker_time().with_fanout(M::FANS_OUT));
+
         Instant::now().checked_add([timer, end, shrink].into_iter().flatten().min()?)
     }
 
+    /// Gives the compressed entity to the registry, and stops this actor. If the entity is not
+    /// ready for that, or a call has arrived, it stays active.
     fn passivate(&mut self, ctx: &mut Context<Self>) {
         let context = self.context.clone();
         let due = self.next_activation();
         let State::Ready(machine) = &mut self.state else {
             return;
         };
+
         let is_ready = self.replica.is_at_rest()
             && !self.timers.reports
             && compressed::is_candidate(machine.as_ref())
@@ -107,16 +118,19 @@ impl<M: EntityKind> EntityActor<M> {
         if !is_ready {
             return self.passivate_later(ctx);
         }
+
         // The summary reads the transient state, so it comes first.
         let session = (machine.as_ref() as &dyn Any)
             .downcast_ref()
             .filter(|_| machine.is_idle());
         let summary =
             session.and_then(|session| (context.features.sleep_hooks()?.summary)(session));
+
         let mut transient = machine.take_transient(context.now());
         if transient.is_none() {
             return self.passivate_later(ctx);
         }
+
         let compressed = Compressed::new(machine.as_ref()).zip(Compressed::new(&self.tracker));
         context
             .kinds
@@ -138,6 +152,9 @@ impl<M: EntityKind> EntityActor<M> {
                     due,
                 })
             });
+
+        // The closure above has taken the transient state only if the registry has
+        // accepted the entity.
         match transient {
             Some(restore) => restore(machine.as_mut()),
             None => {
@@ -151,10 +168,16 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn activate(&mut self, state: PassiveState<M>) {
         let mut machine = state.machine.decompress();
         (state.transient)(machine.as_mut());
-        (self.state, self.tracker) = (State::Ready(machine), *state.tracker.decompress());
-        (self.replica, self.sessions, self.memory) = (state.replica, state.sessions, state.memory);
+
+        self.state = State::Ready(machine);
+        self.tracker = *state.tracker.decompress();
+        self.replica = state.replica;
+        self.sessions = state.sessions;
+        self.memory = state.memory;
         self.keys = state.keys;
-        for share in self.memory.iter_mut() {
+
+        // The timer has ended with the previous actor.
+        if let Some(share) = &mut self.memory {
             share.is_timer_set = false;
         }
     }

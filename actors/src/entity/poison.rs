@@ -18,11 +18,13 @@ impl<M: EntityKind> EntityActor<M> {
         if !self.context.quarantine.is_active() {
             return Some((input, delivery));
         }
+
         let fingerprint = input::fingerprint(&self.address, &input);
         if !self.context.quarantine.contains(fingerprint) {
             delivery.fingerprint = fingerprint;
             return Some((input, delivery));
         }
+
         let Some(replacement) = self
             .context
             .refuse_quarantined(&self.address, input, &delivery)
@@ -84,6 +86,7 @@ impl<M: EntityKind> EntityActor<M> {
             self.context.report_poison(Some(&self.address), None);
             return None;
         }
+
         Some(DeliveryContext {
             fingerprint,
             ..DeliveryContext::default()

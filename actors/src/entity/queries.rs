@@ -62,6 +62,7 @@ impl<M: EntityKind> EntityActor<M> {
         F: Future<Output = Result<Reply, StoreError>> + 'static,
     {
         self.continuations.count += 1;
+
         let on_reply = move |reply: Result<Reply, StoreError>,
                              owner: &mut Self,
                              ctx: &mut Context<Self>| {
@@ -80,6 +81,7 @@ impl<M: EntityKind> EntityActor<M> {
             done.effect.settle();
             owner.after_step(ctx);
         };
+
         self.push_query(answer, on_reply, ctx);
     }
 
@@ -119,6 +121,7 @@ impl<M: EntityKind> EntityActor<M> {
         });
     }
 
+    /// Handles the answers in the order of their queries. It is ready when no query is left.
     fn poll_queries(&mut self, ctx: &mut Context<Self>, task: &mut task::Context<'_>) -> Poll<()> {
         while let Some(queries) = &mut self.continuations.queries
             && let Some(first) = queries.0.front_mut()
@@ -128,6 +131,7 @@ impl<M: EntityKind> EntityActor<M> {
                 (query.then)(answer, self, ctx);
             }
         }
+
         self.continuations.queries = None;
         Poll::Ready(())
     }

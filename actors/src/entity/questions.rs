@@ -70,13 +70,10 @@ fn queue_of(input: &Input, delivery: &DeliveryContext) -> Option<u64> {
     match input {
         // An entity stores only the id of the last entry from each partition of another site.
         _ if delivery.arrival.is_some() => delivery.arrival.as_ref().map(|it| it.cursor.producer),
-        Input::Stanza(_) | Input::Bundle(_) => Some(hash64(
-            input::stanza(input)?
-                .from
-                .as_ref()?
-                .as_bare_str()
-                .as_bytes(),
-        )),
+        Input::Stanza(_) | Input::Bundle(_) => {
+            let from = input::stanza(input)?.from.as_ref()?;
+            Some(hash64(from.as_bare_str().as_bytes()))
+        }
         Input::Login { .. }
         | Input::Client { .. }
         | Input::SmEvent { .. }
@@ -94,6 +91,7 @@ impl<M: EntityKind> EntityActor<M> {
         let Call::Input(input, delivery) = &envelope.body else {
             unreachable!("only inputs wait for answers")
         };
+
         let is_uncertain = self.uncertain_message(input, delivery).is_some();
         let mut all = self.inbox.for_answer.take().unwrap_or_default();
         all.last_number += 1;
@@ -112,6 +110,7 @@ impl<M: EntityKind> EntityActor<M> {
         if !is_uncertain {
             self.ask(sender, &mut held, &mut all.open, ctx);
         }
+
         all.queues.entry(sender).or_default().push_back(held);
         self.release_answered(all, sender, ctx);
     }
@@ -121,6 +120,7 @@ impl<M: EntityKind> EntityActor<M> {
         let Call::Input(input, delivery) = call else {
             return None;
         };
+
         let needs_answer = self.uncertain_message(input, delivery).is_some()
             || self.context.options.rules.asks() && self.question(input, delivery, &[]).is_some();
         if needs_answer {
@@ -131,6 +131,8 @@ impl<M: EntityKind> EntityActor<M> {
         queue_of(input, delivery).filter(|sender| held.queues.contains_key(sender))
     }
 
+    /// The next question that a filter must answer about an input. `asked` names the filters that
+    /// have been asked already.
     fn question(
         &self,
         input: &Input,
@@ -140,21 +142,24 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Ready(machine) = &self.state else {
             return None;
         };
-        machine.question(
-            input,
-            asked,
-            &Env {
-                arrival: delivery.arrival.as_deref(),
-                ..self.context.env(&self.context.options.load())
-            },
-        )
+
+        let options = self.context.options.load();
+        let env = Env {
+            arrival: delivery.arrival.as_deref(),
+            ..self.context.env(&options)
+        };
+        machine.question(input, asked, &env)
     }
 
     /// Sends the next question about an input, if there is one.
     fn ask(&self, sender: u64, held: &mut HeldInput, open: &mut Shares, ctx: &mut Context<Self>) {
-        let (Call::Input(_, delivery), false) = (&held.envelope.body, held.is_open) else {
+        let Call::Input(_, delivery) = &held.envelope.body else {
             return;
         };
+        if held.is_open {
+            return;
+        }
+
         if held.is_archived.is_none()
             && let Some((message, first_sent)) = self.uncertain_message(&held.answered, delivery)
         {
@@ -168,6 +173,7 @@ impl<M: EntityKind> EntityActor<M> {
             return;
         };
         held.asked.push(question.filter.clone());
+
         let from = question
             .message
             .from
@@ -189,6 +195,7 @@ impl<M: EntityKind> EntityActor<M> {
             };
             client(identity, question).await
         };
+
         self.await_answer(
             sender,
             held,
@@ -212,10 +219,12 @@ impl<M: EntityKind> EntityActor<M> {
     ) {
         held.is_open = true;
         let number = held.number;
+
         ctx.spawn(answer.into_actor(self).map(move |answer, owner, ctx| {
             let Some(mut all) = owner.inbox.for_answer.take() else {
                 return;
             };
+
             if let Some(held) = all
                 .queues
                 .get_mut(&sender)
@@ -227,6 +236,7 @@ impl<M: EntityKind> EntityActor<M> {
                 apply(owner, held, &mut all.open, answer);
                 owner.ask(sender, held, &mut all.open, ctx);
             }
+
             owner.release_answered(all, sender, ctx);
             owner.after_step(ctx);
         }));
@@ -252,9 +262,12 @@ impl<M: EntityKind> EntityActor<M> {
             }
             self.release_held(held, ctx);
         }
+
         self.inbox.for_answer = Some(all).filter(|all| !all.queues.is_empty());
     }
 
+    /// Passes an input with all its answers to the next stage. A message that the archive has is
+    /// confirmed as a duplicate instead.
     fn release_held(&mut self, mut held: HeldInput, ctx: &mut Context<Self>) {
         if let Call::Input(input, delivery) = &mut held.envelope.body {
             // All inputs of a source wait in one queue, so the tracker has learned nothing about it

@@ -23,11 +23,13 @@ const STALE_WAIT: Duration = Duration::from_secs(3);
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(10);
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Pending effects are safe. The replica can forget them.
+    /// Removes pending effects that have become safe. The replica learns that later,
+    /// and forgets them too.
     pub(super) fn on_effects_safe(&mut self, number: u32, ctx: &mut Context<Self>) {
         self.tracker.done(number);
         self.settle_repeated();
         self.replica.defer_done(number);
+
         if self.replica.unsent_done() == 1 {
             later(ctx, DONE_WAIT, |owner: &mut Self, ctx| {
                 owner.flush_if(owner.replica.unsent_done() > 0, ctx)
@@ -42,7 +44,8 @@ impl<M: EntityKind> EntityActor<M> {
         out: &mut Out<M>,
         delivery: &DeliveryContext,
         updates: RequestUpdates,
-        (now, random): (ClusterTime, u64),
+        now: ClusterTime,
+        random: u64,
         ctx: &mut Context<Self>,
     ) -> (Lsn, Option<PendingStep>) {
         let mut delta = TrackerDelta::default();
@@ -50,6 +53,7 @@ impl<M: EntityKind> EntityActor<M> {
         let has_requests = !updates.all.is_empty();
         let is_only_request = updates.is_only_change;
         delta.pending_earlier = self.record_requests(updates, now);
+
         if !out.changed {
             self.unreplicated.add(delivery, &out.effects);
         } else if !self.context.membership.is_alone() {
@@ -62,6 +66,7 @@ impl<M: EntityKind> EntityActor<M> {
             for (index, response) in keyed {
                 out.effects[index] = response;
             }
+
             delta.seen =
                 exactly_once::step_key(delivery, &out.effects, !delta.pending_earlier.is_empty());
             if let Some(key) = delta.seen {
@@ -69,6 +74,7 @@ impl<M: EntityKind> EntityActor<M> {
                     .record(key, self.context.tracker_time().with_fanout(M::FANS_OUT));
                 self.keys.add();
             }
+
             if out
                 .effects
                 .iter()
@@ -90,6 +96,7 @@ impl<M: EntityKind> EntityActor<M> {
         if has_requests {
             self.settle_repeated();
         }
+
         let was_stale = self.replica.is_stale();
         if !(out.changed || out.counted)
             || !has_requests && self.defer_step(out, delivery, delta.seen).is_some()
@@ -101,15 +108,14 @@ impl<M: EntityKind> EntityActor<M> {
             }
             return (appended, None);
         }
+
         delta.copies = self.update_copy_holders();
         let pending = delta.pending.as_ref().map(|it| PendingStep {
             number: it.number,
             key: it.key,
         });
-        (
-            self.append(std::mem::take(&mut out.changes), delta, ctx),
-            pending,
-        )
+        let lsn = self.append(std::mem::take(&mut out.changes), delta, ctx);
+        (lsn, pending)
     }
 
     /// Removes the writes of that step from the tracker. The removal is an entry of the log, so
@@ -129,9 +135,11 @@ impl<M: EntityKind> EntityActor<M> {
         if M::FANS_OUT {
             self.count_growth(&changes, &delta);
         }
+
         let State::Ready(machine) = &self.state else {
             return self.replica.appended();
         };
+
         let had_batch = self.replica.has_batch();
         let is_in_flight = self.replica.is_in_flight();
         // An entity moves only while no effects wait, and a batch makes them wait longer.
@@ -141,6 +149,7 @@ impl<M: EntityKind> EntityActor<M> {
         let lsn = self
             .replica
             .append(&self.context, self.slot, state, changes, delta, may_wait);
+
         if !had_batch && self.replica.has_batch() {
             let flush = |owner: &mut Self, ctx: &mut Context<Self>| {
                 owner.flush_if(owner.replica.has_batch(), ctx)
@@ -186,6 +195,7 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Ready(machine) = &self.state else {
             return;
         };
+
         let nobody_waits = self.commits.is_empty();
         if nobody_waits && machine.is_idle() && self.tracker.is_empty() {
             // Nothing needs a replica, and the node that keeps one may be about to leave.

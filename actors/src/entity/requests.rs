@@ -40,6 +40,7 @@ pub(super) fn finish_step<M: EntityKind>(
     {
         machine.record_input(step);
     }
+
     let requests = std::mem::take(&mut step.out.requests);
     let mut updates = Vec::new();
     // One request can cause the change for which another one needs its record.
@@ -59,6 +60,7 @@ pub(super) fn finish_step<M: EntityKind>(
         }
         machine.record_input(step);
     }
+
     let is_only_change =
         !has_own_changes && updates.iter().any(|(_, update)| update.added.is_some());
     RequestUpdates {
@@ -110,19 +112,23 @@ impl<M: EntityKind> EntityActor<M> {
         let (mut refused, mut requests): (Vec<_>, Vec<_>) = requests
             .into_iter()
             .partition(|(request, _)| quarantine.contains(of_stanza(&request.stanza)));
+
         // The requests run in one step, so their continuations share one fingerprint.
         let stanzas = Vec::from_iter(requests.iter().map(|(request, _)| &request.stanza));
         let fingerprint = quarantine.fingerprint(|| Fingerprint::of_event(&address, &stanzas));
         if quarantine.contains(fingerprint) {
             refused.append(&mut requests);
         }
+
         for (request, number) in refused {
             context.refuse_poison(&request.stanza, &DeliveryContext::default());
             self.on_effects_safe(number, ctx);
         }
+
         if requests.is_empty() {
             return;
         }
+
         let requests = requests
             .into_iter()
             .map(|(it, number)| (it, self.replica_entry(number)))
@@ -153,6 +159,7 @@ impl<M: EntityKind> EntityActor<M> {
             _ => None,
         };
         context.send_to_socket(socket, response);
+
         if let Some(number) = receipt {
             let output = UnreplicatedOutput {
                 receipt: Some((number, false)),

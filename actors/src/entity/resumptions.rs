@@ -39,8 +39,8 @@ impl ExpectedRepetitions {
     }
 }
 
-/// A number that a repetition of the stanza has too. A client can add a delay (XEP-0203), so the
-/// content counts only without an id.
+/// A hash of a stanza that is the same for its repetition. A client can add a delay (XEP-0203) when
+/// it repeats a stanza, so the content counts only if the stanza has no id.
 pub(super) fn digest(stanza: &Stanza) -> u64 {
     let identity = stanza
         .id
@@ -74,8 +74,8 @@ impl<M: EntityKind> EntityActor<M> {
         sessions.retain(|sid, _| machine.has_connection(*sid));
     }
 
-    /// Refuses a stanza that has the number of an expected repetition, and is none. `completion` is
-    /// that of its input.
+    /// Refuses a new stanza that has the number of an expected repetition. `completion` belongs to
+    /// the stanza's input.
     pub(super) fn refuse_unless_repeated(
         &self,
         sid: SessionId,
@@ -99,6 +99,7 @@ impl<M: EntityKind> EntityActor<M> {
         else {
             return;
         };
+
         let text = "The server expected the repetition of an unacknowledged stanza. Send this stanza again.";
         if let Some(error) = stanza.error(Condition::UnexpectedRequest.text(text)) {
             self.context.route(

@@ -15,15 +15,18 @@ impl<M: EntityKind> EntityActor<M> {
         } else {
             SessionCount::default()
         };
+
         let before = std::mem::replace(&mut self.sessions, now);
         if before != now {
             self.context.kinds.of::<M>().recount_sessions(before, now);
         }
+
         // The end of the last session counts too, because a new month can have
         // begun since the login.
         if (before.sessions == 0) != (now.sessions == 0) {
             self.context.diagnostics.usage.note_active(&self.address);
         }
+
         if before.sessions != now.sessions {
             self.context.diagnostics.online.recount(
                 &self.address,

@@ -69,6 +69,7 @@ impl<M: EntityKind> EntityActor<M> {
         let (Some(eighth), State::Ready(machine)) = (self.eighth_bytes(), &self.state) else {
             return false;
         };
+
         let size = &mut self.inbox.for_capacity.get_or_insert_default().size;
         let max = FULL_EIGHTHS * eighth;
         let is_outdated =
@@ -78,8 +79,10 @@ impl<M: EntityKind> EntityActor<M> {
             .is_none_or(|at| size.bytes + size.growth > max && is_outdated(at))
         {
             size.bytes = encoded_len(&(machine, &self.tracker));
-            (size.measured_at, size.growth) = (Some(Instant::now()), 0);
+            size.measured_at = Some(Instant::now());
+            size.growth = 0;
         }
+
         let is_full = size.bytes > max || self.tracker.pending_receivers() > PENDING_RECEIVERS_MAX;
         size.full_since = is_full.then(|| size.full_since.unwrap_or_else(Instant::now));
         size.full_since
@@ -99,6 +102,7 @@ impl<M: EntityKind> EntityActor<M> {
         let (Some(stanza), Some(eighth)) = (input::stanza(input), self.eighth_bytes()) else {
             return false;
         };
+
         let eighths = if matches!(stanza.kind, Kind::Iq(_)) {
             REQUESTS_EIGHTHS
         } else {

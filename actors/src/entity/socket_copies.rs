@@ -37,17 +37,22 @@ impl<M: EntityKind> EntityActor<M> {
         let table = self.context.membership.table();
         let zone = |node| table.member_of(node).map(|member| &member.zone);
         let here = zone(membership.me());
+
         socket.node != membership.me()
             && !membership.is_dead(socket.node)
             && (zone(socket.node) != here
                 || membership.backup(M::ROLE, self.slot).and_then(zone) == here)
     }
 
-    /// Chooses the holders for the following steps. Returns them if they have changed.
+    /// Chooses the sockets that hold the copies of the following steps.
+    ///
+    /// Returns `None` if the holders have not changed, and `Some(None)` if the entity
+    /// no longer needs any.
     pub(super) fn update_copy_holders(&mut self) -> Option<Option<Box<CopyHolders>>> {
         let State::Ready(machine) = &self.state else {
             return None;
         };
+
         // The list also tells the next owner that held presence can be missing. So it stays until
         // the last session ends.
         let is_needed = match self.tracker.copies {
@@ -59,6 +64,7 @@ impl<M: EntityKind> EntityActor<M> {
         if !is_needed {
             return self.tracker.copies.take().map(|_| None);
         }
+
         let clients = || {
             machine
                 .managed_clients()
@@ -72,6 +78,7 @@ impl<M: EntityKind> EntityActor<M> {
         {
             return None;
         }
+
         let holders = CopyHolders {
             owner: self.context.membership.me(),
             clients: clients().collect(),
@@ -107,6 +114,7 @@ impl<M: EntityKind> EntityActor<M> {
         if self.exit.is_handover() || !exactly_once::may_defer(out.changed, &out.effects) {
             return None;
         }
+
         let mut outputs = machine.unreplicated_outputs(out, &holders.clients)?;
         let is_only_output = outputs.len() == 1;
         for ((sid, _), output) in outputs
@@ -118,8 +126,10 @@ impl<M: EntityKind> EntityActor<M> {
             let key = exactly_once::copy_key(delivery, seen, *sid, is_whole_response)?;
             output.key = Some((key.source, key.number));
         }
+
         let bytes: Option<usize> = out.changes.iter().map(M::batch_bytes).sum();
         let bytes = bytes.filter(|bytes| *bytes <= DEFERRED_BYTES_MAX)?;
+
         let replicated = self.replica.appended().0;
         let unsent = self.replica.room_to_defer()?;
         unsent.defer(seen, bytes, |deferred| {
@@ -132,6 +142,7 @@ impl<M: EntityKind> EntityActor<M> {
         if unsent.is_full() {
             self.flush_changes();
         }
+
         for ((_, socket), output) in outputs {
             if !output.stanzas.is_empty() {
                 out.effects.retain(
@@ -165,22 +176,17 @@ impl<M: EntityKind> EntityActor<M> {
                 &delivery.completion,
             );
             output.receipt = number.map(|number| {
-                (
-                    number,
-                    !is_broadcast(stanza, &context.options.load()) || delivery.arrival.is_some(),
-                )
+                let is_urgent =
+                    !is_broadcast(stanza, &context.options.load()) || delivery.arrival.is_some();
+                (number, is_urgent)
             });
         }
-        if context
-            .send(
-                socket.node,
-                NodeMessage::Socket {
-                    socket,
-                    message: ToSocket::Unreplicated(output),
-                },
-            )
-            .is_err()
-        {
+
+        let message = NodeMessage::Socket {
+            socket,
+            message: ToSocket::Unreplicated(output),
+        };
+        if context.send(socket.node, message).is_err() {
             count_dropped("client_output");
             self.flush_changes();
         }
@@ -189,6 +195,7 @@ impl<M: EntityKind> EntityActor<M> {
 
 /// The work of the next owner.
 impl<M: EntityKind> EntityActor<M> {
+    /// The copy that the node of this socket has sent, if it has arrived.
     fn received_copy(&self, socket: SocketId) -> Option<&SocketCopy> {
         let State::Inherited(_, envelopes) = &self.state else {
             return None;
@@ -207,7 +214,7 @@ impl<M: EntityKind> EntityActor<M> {
             .copies
             .iter()
             .flat_map(|it| &it.clients)
-            .map(|client| client.1);
+            .map(|(_, socket)| *socket);
         sockets.filter(|it| {
             it.node != membership.me()
                 && !membership.is_dead(it.node)
@@ -220,6 +227,7 @@ impl<M: EntityKind> EntityActor<M> {
         let Some(dead_owner) = self.tracker.copies.as_ref().map(|it| it.owner) else {
             return false;
         };
+
         self.replica
             .mark_missing::<M>(&self.context, self.slot, &self.address);
         self.missing_copies().all(|socket| {
@@ -236,6 +244,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Adds the copies to the inherited machine and its tracker. Returns the work for a later step.
     pub(super) fn apply_copies(&mut self) -> Option<Then<M, ()>> {
         let holders = self.tracker.copies.take()?;
+
         let context = &self.context;
         let copy_of = |socket: SocketId| match socket.node == context.membership.me() {
             _ if sabotage::is_on(sabotage::SOCKET_COPIES_EMPTY) => Some(SocketCopy::default()),
@@ -247,6 +256,7 @@ impl<M: EntityKind> EntityActor<M> {
             .iter()
             .map(|&(sid, socket)| (sid, copy_of(socket)))
             .collect();
+
         let time = context.tracker_time();
         for &(source, number) in copies
             .iter()
@@ -257,6 +267,7 @@ impl<M: EntityKind> EntityActor<M> {
             self.tracker
                 .record(IdempotencyKey::from_parts(source, number), time);
         }
+
         let State::Inherited(machine, _) = &mut self.state else {
             return None;
         };

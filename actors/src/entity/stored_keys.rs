@@ -71,7 +71,9 @@ impl<M: EntityKind> EntityActor<M> {
         let Reply::Map(fields) = states else {
             return None;
         };
-        let (_, json) = fields.remove(fields.iter().position(|(name, _)| name == KEYS_FIELD)?);
+
+        let index = fields.iter().position(|(name, _)| name == KEYS_FIELD)?;
+        let (_, json) = fields.remove(index);
 
         let mut keys = serde_json::from_slice::<StoredKeys>(&json).ok();
         match &mut keys {
@@ -90,7 +92,8 @@ impl<M: EntityKind> EntityActor<M> {
         keys.filter(|_| !sabotage::is_on(sabotage::MAINTENANCE_FORGETS_KEYS))
     }
 
-    /// The maintenance is over, and the entity is about to get its machine.
+    /// Gives the stored keys to the tracker. The maintenance is over, and the entity is about
+    /// to get its machine.
     pub(super) fn restore_keys(&mut self, keys: StoredKeys) {
         self.duplicates.set_former_owner(keys.owner);
         self.tracker.restore_keys(keys);

@@ -33,6 +33,7 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Ready(machine) = &self.state else {
             return;
         };
+
         let timer_due = machine.next_timer();
         // A timer that is too early is set again when it fires. So nothing needs to be done when
         // the machine postpones it.
@@ -42,6 +43,7 @@ impl<M: EntityKind> EntityActor<M> {
             (_, Some((_, timer))) => drop(ctx.cancel_future(timer)),
             (Some(_), None) => {}
         }
+
         self.timers.machine = timer_due.map(|timer_due| {
             let wait = timer_due.since(self.context.now()).max(WAIT_MIN);
             let timer = ctx.run_later(wait, |owner, ctx| {
@@ -53,6 +55,7 @@ impl<M: EntityKind> EntityActor<M> {
         });
     }
 
+    /// Runs the timer step of the machine, if it is due.
     fn on_timer(&mut self, ctx: &mut Context<Self>) {
         let State::Ready(machine) = &self.state else {
             return;
@@ -64,12 +67,14 @@ impl<M: EntityKind> EntityActor<M> {
         {
             return;
         }
+
         let Some(due) = machine
             .next_timer()
             .filter(|due| *due <= self.context.now())
         else {
             return;
         };
+
         // Each successor inherits the timer. A timer in quarantine is postponed.
         let fingerprint = self
             .context

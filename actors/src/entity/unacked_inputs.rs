@@ -117,7 +117,7 @@ impl<I> UnackedInputs<I> {
         );
     }
 
-    /// The newest input of the session has a stanza with this digest.
+    /// Sets the digest of the stanza in the session's newest input.
     pub fn set_last_digest(&mut self, sid: SessionId, digest: u64) {
         if let Some(entry) = self.last_entry(sid) {
             entry.digest = digest;
@@ -134,7 +134,7 @@ impl<I> UnackedInputs<I> {
         })
     }
 
-    /// The newest input of the session does not count as a stanza of its managed stream.
+    /// Notes that the newest input of the session does not count as a stanza of its managed stream.
     pub fn remove_last_number(&mut self, sid: SessionId) {
         if let Some(entry) = self.last_entry(sid) {
             entry.number = None;
@@ -158,6 +158,7 @@ impl<I> UnackedInputs<I> {
         )
     }
 
+    /// Appends an input to the queue of its session, and returns the index of that input.
     fn push(&mut self, sid: SessionId, entry: Entry<I>) -> u64 {
         let index = self
             .queues
@@ -174,6 +175,7 @@ impl<I> UnackedInputs<I> {
                 });
                 self.queues.len() - 1
             });
+
         let queue = &mut self.queues[index];
         // A client repeats all unacknowledged stanzas with each resumption. During an outage
         // these can be thousands.
@@ -185,13 +187,14 @@ impl<I> UnackedInputs<I> {
         {
             queue.forget_repeated();
         }
+
         queue.bytes += entry.bytes;
         queue.new_bytes = queue.bytes.min(queue.new_bytes + entry.bytes);
         queue.entries.push_back(entry);
         queue.first + queue.entries.len() as u64 - 1
     }
 
-    /// A waiting input is being handled.
+    /// Notes that a waiting input is being handled now.
     pub fn begin(&mut self, sid: SessionId, index: u64, open: Arc<CompletionState>) {
         if let Some(entry) = self.entry(sid, index) {
             entry.state = State::Open(open);
@@ -294,10 +297,9 @@ impl<I> UnackedInputs<I> {
     pub fn take_new(&mut self, sid: SessionId) -> Option<((SocketId, u64), usize)> {
         let queue = self.queues.iter_mut().find(|queue| queue.sid == sid)?;
         let is_due = queue.new_bytes > 0 && queue.entries.iter().any(|entry| entry.is_due);
-        Some((
-            queue.entries.back().filter(|_| is_due)?.origin,
-            std::mem::take(&mut queue.new_bytes),
-        ))
+        let origin = queue.entries.back().filter(|_| is_due)?.origin;
+
+        Some((origin, std::mem::take(&mut queue.new_bytes)))
     }
 
     /// All inputs whose effects are not safe, with their sessions.
@@ -326,6 +328,7 @@ impl<I> UnackedInputs<I> {
         });
         let first = done.next();
         let rest: Vec<SafePrefix> = done.collect();
+
         first.into_iter().chain(rest)
     }
 
@@ -355,6 +358,7 @@ impl<I> ClientQueue<I> {
     fn forget_repeated(&mut self) {
         // Indexes of the removed requests must not name later entries.
         self.first += self.entries.len() as u64;
+
         let mut highest = None;
         self.entries.retain(|entry| {
             let is_new = entry
@@ -365,15 +369,17 @@ impl<I> ClientQueue<I> {
             }
             is_new || matches!(&entry.state, State::Open(open) if !open.is_safe())
         });
+
         self.bytes = self.entries.iter().map(|entry| entry.bytes).sum();
     }
 
-    /// Removes safe inputs.
+    /// Removes the safe inputs at the front of the queue, and merges them into one report in `done`.
     fn collect(&mut self) {
         let is_safe = |entry: &mut Entry<I>| match &entry.state {
             State::Open(open) => open.is_safe(),
             State::Waits(_) => false,
         };
+
         while let Some(entry) = self.entries.pop_front_if(is_safe) {
             self.first += 1;
             self.bytes -= entry.bytes;
@@ -390,15 +396,18 @@ impl<I> ClientQueue<I> {
         }
     }
 
+    /// A due report comes first. Otherwise the oldest unsafe input decides the action.
     fn next(&mut self, again: impl FnOnce(&I) -> Option<I>) -> Option<NextAction<I>> {
         self.collect();
         if let Some(done) = self.done.take_if(|done| done.is_due) {
             return Some(NextAction::Report(done));
         }
+
         let somebody_waits = self
             .entries
             .iter()
             .any(|entry| entry.is_due || entry.waits());
+
         match &self.entries.front()?.state {
             State::Open(open) if somebody_waits && !open.is_watched() => {
                 Some(NextAction::Await(open.clone()))

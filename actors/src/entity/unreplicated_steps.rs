@@ -123,6 +123,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
+    /// Starts the timer that looks for inputs that have become safe, if the replica has
+    /// stanzas of open steps.
     fn check_open_steps_later(&mut self, ctx: &mut Context<Self>) {
         let Some(steps) = &mut self.unreplicated.0 else {
             return;

@@ -93,6 +93,7 @@ impl<M: EntityKind> EntityActor<M> {
         self.context
             .sites
             .share_memberships(&self.address, &writes, &done.effect);
+
         let epoch = if writes.is_empty() {
             Epoch::ZERO
         } else {
@@ -116,6 +117,7 @@ impl<M: EntityKind> EntityActor<M> {
                 handover_key: None,
             })
         });
+
         accepted.epoch = accepted.epoch.max(epoch);
         accepted.replayed += usize::from(matches!(next, AfterWrite::Takeover));
         accepted.queue.push_back(AcceptedWrite {
@@ -136,11 +138,14 @@ impl<M: EntityKind> EntityActor<M> {
         self.write_in(self.write_epoch(), writes, retry)
     }
 
-    /// A leaving entity does not wait for a store that fails. With the older epoch, its writes
-    /// cannot follow those of the next owner.
+    /// The fencing token for a write: usually the current epoch.
+    ///
+    /// A leaving entity does not wait for a store that fails. It uses the previous epoch then, so that
+    /// its writes cannot follow those of the next owner.
     fn write_epoch(&self) -> Epoch {
         let membership = &self.context.membership;
         let epoch = membership.epoch();
+
         let may_be_late = self.context.storage.queue_state() != QueueState::Normal
             && (self.exit.is_handover() || !membership.owns(M::ROLE, self.slot));
         if may_be_late { epoch.previous() } else { epoch }
@@ -163,6 +168,7 @@ impl<M: EntityKind> EntityActor<M> {
         let Some(writes) = self.writes.as_ref().filter(|writes| !writes.is_rejected) else {
             return false;
         };
+
         // The owner after a stop needs a new view.
         let is_fenced = to == STORE || writes.epoch < self.context.membership.epoch();
         !is_fenced || self.context.storage.queue_state() == QueueState::Normal
@@ -171,14 +177,17 @@ impl<M: EntityKind> EntityActor<M> {
     /// The worst state of the queues that an input would add to: that of this node, the share of
     /// the domain in it, and that of the receiver's node.
     pub(super) fn queue_state(&self, input: &Input, is_of_client: bool) -> QueueState {
-        let (state, cause) = match () {
-            () if self.lacks_memory_for(input) => (QueueState::Overfull, RefusalCause::Memory),
-            () if self.is_too_large_for(input) => (QueueState::Overfull, RefusalCause::Overload),
-            () => (
+        let (state, cause) = if self.lacks_memory_for(input) {
+            (QueueState::Overfull, RefusalCause::Memory)
+        } else if self.is_too_large_for(input) {
+            (QueueState::Overfull, RefusalCause::Overload)
+        } else {
+            (
                 self.write_queue_state(input, is_of_client),
                 RefusalCause::Store,
-            ),
+            )
         };
+
         if state >= QueueState::Full && input::stanza(input).is_some() {
             cause.report(if cause == RefusalCause::Memory {
                 self.address.domain().as_str()
@@ -189,29 +198,35 @@ impl<M: EntityKind> EntityActor<M> {
         state
     }
 
+    /// The part of [`Self::queue_state`] that concerns the queues of writes.
     fn write_queue_state(&self, input: &Input, is_of_client: bool) -> QueueState {
         let own = self.context.storage.queue_state();
         let own = self
             .memory
             .as_ref()
             .map_or(own, |share| own.max(share.queue_state()));
-        if self
+
+        let has_rejected_write = self
             .writes
             .as_ref()
-            .is_some_and(|writes| writes.is_rejected)
+            .is_some_and(|writes| writes.is_rejected);
+        if has_rejected_write
             && (input::stanza(input).is_some() || matches!(input, Input::Outbox(_)))
         {
             return QueueState::Overfull;
         }
+
         let Some(stanza) = input::stanza(input) else {
             return own;
         };
+
         // These stanzas can cause orders, or change the members of a room.
         if self.context.sites.are_retries_full()
             && (stanza.kind == Kind::Iq(IqType::Set) || M::FANS_OUT && !input::is_groupchat(input))
         {
             return QueueState::Overfull;
         }
+
         let outage = &self.context.store_outage;
         match &stanza.to {
             _ if !is_of_client || !outage.is_ongoing() => own,
@@ -301,22 +316,19 @@ impl<M: EntityKind> EntityActor<M> {
         true
     }
 
-    fn written(
-        &mut self,
-        AcceptedWrite { done, next, .. }: AcceptedWrite<M>,
-        ctx: &mut Context<Self>,
-    ) {
+    /// Continues the work that has waited for a write which the store has confirmed.
+    fn written(&mut self, write: AcceptedWrite<M>, ctx: &mut Context<Self>) {
+        let AcceptedWrite { done, next, .. } = write;
+
         let (delivery, then): (_, OnReply<M>) = match next {
             AfterWrite::Input(delivery, None) => {
                 if self.finish_write(done.step, ctx) {
-                    self.submit(
-                        UncommittedEffects::without_change(
-                            self.replica.appended(),
-                            vec![],
-                            delivery,
-                        ),
-                        ctx,
+                    let held = UncommittedEffects::without_change(
+                        self.replica.appended(),
+                        vec![],
+                        delivery,
                     );
+                    self.submit(held, ctx);
                 } else {
                     delivery.completion.settle();
                 }
@@ -337,6 +349,7 @@ impl<M: EntityKind> EntityActor<M> {
                 )
             }
         };
+
         // The machine first gets the answers to its earlier queries, which did not see this write.
         self.continue_in_order(
             std::future::ready(Ok(Reply::Done)),
@@ -352,6 +365,7 @@ impl<M: EntityKind> EntityActor<M> {
         let Some(mut accepted) = self.writes.take() else {
             return;
         };
+
         let epoch = self.write_epoch();
         accepted.epoch = accepted.epoch.max(epoch);
         for write in &mut accepted.queue {
@@ -361,6 +375,7 @@ impl<M: EntityKind> EntityActor<M> {
                 Retry::UntilWritten { held_bytes: 0 },
             );
         }
+
         self.writes = Some(accepted);
     }
 
@@ -380,6 +395,7 @@ impl<M: EntityKind> EntityActor<M> {
                 }
                 continue;
             }
+
             let Some(first) = accepted.queue.front_mut() else {
                 break;
             };
@@ -388,6 +404,7 @@ impl<M: EntityKind> EntityActor<M> {
                 accepted.pause = Some(Box::pin(sleep(
                     RETRY.pause(accepted.failures, simulation::random()),
                 )));
+
                 accepted.failures += 1;
                 accepted.is_rejected = error != StoreError::Stale;
                 // Work such as the trim of an archive has no sender who would get an error.
@@ -403,11 +420,13 @@ impl<M: EntityKind> EntityActor<M> {
                     tracing::warn!(%jid, %error, "the store has rejected a write; it is repeated");
                 }
             } else if let Some(write) = accepted.queue.pop_front() {
-                (accepted.failures, accepted.is_rejected) = (0, false);
+                accepted.failures = 0;
+                accepted.is_rejected = false;
                 accepted.replayed -= usize::from(matches!(write.next, AfterWrite::Takeover));
                 self.written(write, ctx);
             }
         }
+
         self.writes = None;
         self.after_step(ctx);
         Poll::Ready(())

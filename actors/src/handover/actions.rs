@@ -44,7 +44,7 @@ impl HandoverDriver<'_> {
         }
     }
 
-    /// The store has no further snapshots for these slots.
+    /// Continues these slots, for which the store has no further snapshots.
     pub(crate) fn snapshots_restored(&self, slots: Vec<SlotKey>) {
         self.handovers
             .with(|moves| moves.finish(Action::RestoreSnapshots, &slots));
@@ -71,7 +71,8 @@ impl HandoverDriver<'_> {
         actions
     }
 
-    /// Returns whether the action is complete. Otherwise a later event finishes it.
+    /// Performs one action for these slots. Returns whether the action is complete. Otherwise a later
+    /// event finishes it.
     fn perform_action(&self, action: Action, slots: &[SlotKey]) -> bool {
         match action {
             Action::Promote(owner) => {
@@ -103,8 +104,8 @@ impl HandoverDriver<'_> {
                 for role in Role::ALL {
                     let slots = slots
                         .iter()
-                        .filter(|it| it.0 == role)
-                        .map(|it| it.1)
+                        .filter(|(slot_role, _)| *slot_role == role)
+                        .map(|(_, slot)| *slot)
                         .collect();
                     self.send_slots_moved(
                         to,
@@ -122,6 +123,8 @@ impl HandoverDriver<'_> {
         true
     }
 
+    /// Routes the parked calls of these slots that a view before the epoch `before` has routed.
+    /// With `to`, they follow their slot to that node.
     fn release_parked(&self, slots: &[SlotKey], before: Epoch, to: Option<Incarnation>) {
         for slot_key in slots {
             let calls = self
@@ -172,6 +175,7 @@ impl HandoverDriver<'_> {
         may_lack_state: bool,
     ) {
         let slots = Vec::from_iter(slots.iter().map(|slot| (role, *slot)));
+
         self.handovers.with(|moves| {
             for slot_key in &slots {
                 let Some(moving) = moves.slots.get_mut(*slot_key) else {
@@ -183,6 +187,7 @@ impl HandoverDriver<'_> {
                 }
             }
         });
+
         self.advance_slots(slots);
     }
 }

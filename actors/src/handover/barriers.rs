@@ -34,7 +34,8 @@ impl HandoverDriver<'_> {
         }));
     }
 
-    /// That node has applied the view of this epoch.
+    /// Records that a node has applied the view of this epoch. The slots advance if it
+    /// was the last node.
     pub fn handle_view_ack(&self, node: Incarnation, epoch: Epoch) {
         let was_last = self.handovers.with(|moves| {
             let before = moves.barriers.acknowledged_by([node]);
@@ -63,7 +64,7 @@ impl HandoverDriver<'_> {
             .with(|moves| self.acknowledged_epoch(moves) >= epoch)
     }
 
-    /// That node has answered the running flush.
+    /// Records that a node has answered the running flush.
     pub fn handle_flushed(&self, node: Incarnation) {
         self.handovers
             .with(|moves| moves.barriers.answer_flush(node));
@@ -80,6 +81,7 @@ impl HandoverDriver<'_> {
             } else {
                 Vec::new()
             };
+
             let flushed = moves.barriers.end_flush();
             moves.finish(Action::Flush, &flushed);
             moves.finish(Action::ReportLoss, &flushed);

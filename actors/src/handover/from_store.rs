@@ -24,7 +24,7 @@ pub(crate) fn has_draining_owner(table: &RoutingTable) -> bool {
 }
 
 /// Returns whether the slots that this table gives to this node must wait for the store.
-pub(super) fn expect(context: &NodeContext, [old, new]: [&RoutingTable; 2]) -> bool {
+pub(super) fn expect(context: &NodeContext, old: &RoutingTable, new: &RoutingTable) -> bool {
     let stops = &context.lifecycle.stops;
     let was_active = old
         .member_of(context.membership.me())

@@ -74,6 +74,7 @@ impl HandoverDriver<'_> {
         let is_active = table
             .member_of(self.membership.me())
             .is_some_and(Member::is_active);
+
         if !is_active
             || !is_settled(own, table.epoch())
             || lacks_backup_nodes(&table)
@@ -99,6 +100,7 @@ impl HandoverDriver<'_> {
     pub(super) fn report_lost_state(&self, slots: &[SlotKey]) {
         let slots: HashSet<SlotKey> = slots.iter().copied().collect();
         reached!("owner-dies-before-repair");
+
         let mut survivors = vec![];
         for registry in self.context.kinds.iter() {
             registry.call_each(|address| {
@@ -172,6 +174,7 @@ impl HandoverDriver<'_> {
         self.forward_lost_rooms(&lost);
 
         let slots: HashSet<SlotKey> = lost.slots.into_iter().collect();
+
         self.context.kinds.of::<Session>().request_check();
         let survivors: HashSet<u64> = lost.survivors.into_iter().collect();
         let context = self.context.clone();
@@ -195,6 +198,7 @@ impl HandoverDriver<'_> {
                 moving.losses.push(is_lost.clone());
             }
         });
+
         let call = |_: &_| {
             Some(Call::Input(
                 Input::AddressesLost(is_lost.clone()),

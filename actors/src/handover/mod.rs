@@ -64,6 +64,7 @@ impl HandoverDriver<'_> {
         if new.epoch() <= acted || self.context.lifecycle.stops.has_reached(Stage::Frozen) {
             return;
         }
+
         let me = self.membership.me();
         let is_mine = |view: &View| view.member_of(me).is_some();
         let is_missed = |view: &View| view.epoch > acted && is_mine(view);
@@ -108,7 +109,7 @@ impl HandoverDriver<'_> {
 
         // Each new slot waits or has its entities before the table routes a message to it.
         self.context.drop_replicas_of_returning_owners(&old, &new);
-        let taken = self.expect_slots([&old, &new], &diff, may_lack_replicas);
+        let taken = self.expect_slots(&old, &new, &diff, may_lack_replicas);
         let promoted = self.promote(&taken);
 
         self.context.change_table(&new, &diff.dead);
@@ -116,7 +117,7 @@ impl HandoverDriver<'_> {
 
         // No new message reaches the entities of a lost slot now, so they can leave.
         self.redirect_moves(&new, &diff, may_lack_replicas);
-        self.release_slots([&old, &new], &diff);
+        self.release_slots(&old, &new, &diff);
         self.handle_deaths(&diff, is_failover);
         self.update_replicas(&old, &new);
 
@@ -146,6 +147,7 @@ impl HandoverDriver<'_> {
                 |member: Option<&muster_cluster::Member>| member.map(|member| member.incarnation);
             (of(table.owner(role, slot)), of(table.backup(role, slot)))
         };
+
         self.context.replicate_to_new_backups(|role, slot| {
             let (owner, backup) = pair(new, role, slot);
             // A machine that is about to leave may wait for a dead node.
@@ -161,13 +163,14 @@ impl HandoverDriver<'_> {
     /// all replicas. That is the usual failover, and it waits for no other node.
     fn expect_slots(
         &self,
-        [old, new]: [&RoutingTable; 2],
+        old: &RoutingTable,
+        new: &RoutingTable,
         diff: &TableDiff,
         may_lack_replicas: bool,
     ) -> HashMap<SlotKey, Incarnation> {
         let me = self.membership.me();
         let others = active_others(new, me);
-        let needs_snapshots = from_store::expect(self.context, [old, new]);
+        let needs_snapshots = from_store::expect(self.context, old, new);
         let settled = self.settled_nodes(&diff.dead, old.epoch());
         let mut taken = HashMap::default();
 
@@ -210,6 +213,7 @@ impl HandoverDriver<'_> {
         if diff.dead.is_empty() {
             return;
         }
+
         let me = self.membership.me();
         let others = active_others(new, me);
 
@@ -236,7 +240,7 @@ impl HandoverDriver<'_> {
 
     /// Begins the departures of the lost slots. Tells the entities of all leaving slots
     /// where they go now.
-    fn release_slots(&self, [old, new]: [&RoutingTable; 2], diff: &TableDiff) {
+    fn release_slots(&self, old: &RoutingTable, new: &RoutingTable, diff: &TableDiff) {
         self.handovers.with(|moves| {
             for (slot_key, to) in &diff.leaving {
                 let moving = moves.slots.add(*slot_key);
@@ -247,6 +251,7 @@ impl HandoverDriver<'_> {
         let leaving: SlotSet = self
             .handovers
             .select(|handover| handover.destination().is_some());
+
         for registry in self.context.kinds.iter() {
             registry.forget_sleeping_in(|slot| !self.membership.owns(registry.kind.role, slot));
             if leaving.is_empty() || diff.leaving.is_empty() && diff.dead.is_empty() {
@@ -269,6 +274,7 @@ impl HandoverDriver<'_> {
             (registry.kind.role, slot),
             (registry.kind.id, address.clone()),
         );
+
         if self.context.lifecycle.stops.has_reached(Stage::Frozen) {
             registry.call_if_running(slot, address, Call::Leave(STORE));
         } else if let Some(to) = to {
@@ -277,7 +283,7 @@ impl HandoverDriver<'_> {
         }
     }
 
-    /// The departure of a slot need no longer wait for this entity.
+    /// Records that an entity has left, so that the departure of its slot no longer waits for it.
     pub(crate) fn entity_left(&self, slot_key: SlotKey, entity: EntityName) {
         let is_last = self.handovers.with(|moves| {
             moves.stalled_since = None;
@@ -294,8 +300,11 @@ impl HandoverDriver<'_> {
         }
     }
 
+    /// Tells the entities, requests and sockets of this node which nodes a view has removed, and
+    /// which slots have lost their state with them.
     fn handle_deaths(&self, diff: &TableDiff, is_failover: bool) {
         reached!("slots-moved-before-view-of-death", if !diff.dead.is_empty() && self.handovers.early.lock().waiting.iter().any(|it| matches!(it.1, NodeMessage::SlotsMoved { .. })));
+
         for node in &diff.dead {
             tracing::debug!(
                 incarnation = node.0,
@@ -307,9 +316,11 @@ impl HandoverDriver<'_> {
             self.context.requests.report_death(*node);
             self.context.end_revocations(*node);
         }
+
         if is_failover {
             self.context.sockets.finish_failover();
         }
+
         if !diff.state_lost.is_empty() {
             let slots = diff.state_lost.iter().copied().collect();
             self.handle_lost_state(LostState {
@@ -325,6 +336,7 @@ impl HandoverDriver<'_> {
     fn catch_up(&self, handle: Handler) {
         self.handovers.early.lock().is_catching_up = true;
         let mut later = VecDeque::new();
+
         loop {
             let mut ahead = self.handovers.early.lock();
             if ahead.waiting.is_empty() {
@@ -335,6 +347,7 @@ impl HandoverDriver<'_> {
                 ahead.is_catching_up = false;
                 return;
             }
+
             let waiting = std::mem::take(&mut ahead.waiting);
             drop(ahead);
             for (from, message) in waiting {

@@ -59,7 +59,10 @@ impl HandoverDriver<'_> {
         });
 
         let mut lost = vec![false; usize::from(Slot::COUNT)];
-        for (_, slot) in interrupted.into_iter().filter(|it| it.0 == Role::Sessions) {
+        for (_, slot) in interrupted
+            .into_iter()
+            .filter(|(role, _)| *role == Role::Sessions)
+        {
             lost[slot.index()] = true;
         }
         lost.contains(&true).then_some(lost)
@@ -76,6 +79,7 @@ impl HandoverDriver<'_> {
         if !is_old_owner || self.handovers.leaving_count() > 0 {
             return None;
         }
+
         let requests = self.context.requests.clone();
         let others = self.membership.others();
         Some(async move {

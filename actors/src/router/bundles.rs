@@ -71,6 +71,7 @@ struct OpenBundle {
 }
 
 impl OpenBundle {
+    /// Whether the stanza continues this bundle.
     fn accepts(&self, stanza: &Stanza, part: Part) -> bool {
         let continues = match Part::of(&self.first) {
             Some(Part::ArchiveResult) => part != Part::Notification,
@@ -102,6 +103,8 @@ impl Bundler {
             if part != Part::Response {
                 return delivery.completion.settle();
             }
+
+            // A page of an archive takes the key of its response, which also ends the bundle.
             std::mem::replace(&mut open.delivery, delivery)
                 .completion
                 .settle();
@@ -134,6 +137,7 @@ impl Bundler {
         else {
             return;
         };
+
         let Some(account) = first
             .to
             .as_ref()
@@ -159,6 +163,7 @@ fn is_for_local_client(stanza: &Stanza, context: &NodeContext) -> bool {
     let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
         return false;
     };
+
     to.is_full()
         && from.node().is_some()
         && context.sites.others().is_none()

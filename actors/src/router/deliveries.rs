@@ -58,7 +58,7 @@ impl NodeContext {
     /// owner confirms it.
     ///
     /// # Errors
-    /// Gives the message back.
+    /// Gives the message back if the table has changed, or if the message cannot be sent or kept.
     fn deliver(
         self: &Arc<Self>,
         to: Incarnation,
@@ -70,10 +70,12 @@ impl NodeContext {
         if delivery.key.is_none() && routed.stanza().is_some() {
             delivery.key = Some(IdempotencyKey::volatile());
         }
+
         let epoch = table.epoch();
         let key = delivery.key;
         let arrival = delivery.arrival.clone();
         let first_epoch = delivery.first_epoch.filter(|first| *first != epoch);
+
         let number = {
             let messages = self.deliveries.of(to);
             // This check happens under the lock, because a new table collects the
@@ -81,6 +83,7 @@ impl NodeContext {
             if !self.membership.is_current_table(table) {
                 return Err(DeliveryError::Moved(routed, delivery));
             }
+
             let mut unconfirmed = messages.lock();
             let is_link_full = !unconfirmed.unsent.is_empty();
             if unconfirmed.count >= UNCONFIRMED_MAX || is_link_full && !routed.must_be_delivered() {
@@ -90,6 +93,7 @@ impl NodeContext {
                     Condition::ResourceConstraint,
                 ));
             }
+
             delivery.first_epoch.get_or_insert(epoch);
             let number = unconfirmed.push(routed.clone(), delivery);
             if is_link_full {
@@ -98,6 +102,7 @@ impl NodeContext {
             }
             number
         };
+
         let message = NodeMessage::Delivery {
             epoch,
             number,
@@ -205,6 +210,7 @@ impl NodeContext {
         Ok(())
     }
 
+    /// Removes an unconfirmed message for that node, and returns it.
     fn take_back(&self, from: Incarnation, number: u64) -> Option<InFlight> {
         self.deliveries
             .unconfirmed
@@ -230,7 +236,7 @@ impl NodeContext {
         }
     }
 
-    /// That node cannot decode a message. Repeating it would not help.
+    /// Refuses a message that the node `by` cannot decode. Repeating it would not help.
     pub fn undelivered(self: &Arc<Self>, by: Incarnation, number: u64) {
         if let Some(InFlight {
             routed, delivery, ..
@@ -240,7 +246,8 @@ impl NodeContext {
         }
     }
 
-    /// Receives a message from another node.
+    /// Receives a message from another node, and confirms it when its work is safe. A repetition of a
+    /// message that is still open is dropped.
     pub fn receive(
         self: &Arc<Self>,
         from: Incarnation,
@@ -266,15 +273,14 @@ impl NodeContext {
         };
         let is_urgent = routed.is_awaited(&self.options.load()) || arrival.is_some();
         let completion = Completion::new(move || open.confirm(is_urgent));
-        self.route_message(
-            routed,
-            DeliveryContext {
-                from_node: Some(from),
-                first_epoch: Some(first_epoch),
-                arrival,
-                ..DeliveryContext::new(completion, key)
-            },
-        );
+
+        let delivery = DeliveryContext {
+            from_node: Some(from),
+            first_epoch: Some(first_epoch),
+            arrival,
+            ..DeliveryContext::new(completion, key)
+        };
+        self.route_message(routed, delivery);
     }
 
     /// Routes a received message on this node.
@@ -299,7 +305,7 @@ impl NodeContext {
         }
     }
 
-    /// That node confirms these messages.
+    /// Settles the messages that the node `by` has confirmed.
     pub fn confirmed(&self, by: Incarnation, numbers: impl Iterator<Item = u64>) {
         let messages: Vec<InFlight> = {
             let nodes = self.deliveries.unconfirmed.read();
@@ -312,6 +318,7 @@ impl NodeContext {
                 .filter_map(|number| unconfirmed.take(number))
                 .collect()
         };
+
         for in_flight in messages {
             in_flight.delivery.completion.settle();
         }
@@ -326,6 +333,7 @@ impl NodeContext {
             .view()
             .member_of(self.membership.me())
             .is_none();
+
         let mut refused = Vec::new();
         let mut void = Vec::new();
         {
@@ -335,12 +343,14 @@ impl NodeContext {
                 // own its sessions now.
                 void.extend(unconfirmed.values_mut().map(|it| it.get_mut().clear()));
             }
+
             let orphans: Vec<InFlight> = dead
                 .iter()
                 .filter_map(|node| unconfirmed.remove(node))
                 .flat_map(|unconfirmed| unconfirmed.into_inner().into_repetitions(self.now()))
                 .collect();
             reached!("forwarded-message-is-repeated", if orphans.iter().any(|it| it.delivery.from_node.is_some()));
+
             let (here, elsewhere): (Vec<_>, Vec<_>) = orphans.into_iter().partition(|in_flight| {
                 owner_of(&in_flight.routed, &self.kinds, new) == Some(self.membership.me())
             });
@@ -348,6 +358,7 @@ impl NodeContext {
                 self.deliver_locally(in_flight);
             }
             self.membership.set_table(new.clone());
+
             for InFlight {
                 routed, delivery, ..
             } in elsewhere
@@ -366,6 +377,7 @@ impl NodeContext {
                 }
             }
         }
+
         drop(void);
         for (routed, delivery) in refused {
             self.route_message(routed, delivery);
@@ -385,6 +397,7 @@ impl NodeContext {
         for (to, unconfirmed) in self.deliveries.unconfirmed.read().iter() {
             self.send_unsent(*to, &mut unconfirmed.lock());
         }
+
         let mut last_outage = self.deliveries.last_outage.lock();
         if self.store_outage.is_ongoing() {
             *last_outage = Some(Instant::now());
@@ -399,6 +412,7 @@ impl NodeContext {
             count += unconfirmed.queue_late(self.now());
             self.send_unsent(*to, &mut unconfirmed);
         }
+
         if count > 0 {
             tracing::warn!(
                 count,
@@ -408,10 +422,12 @@ impl NodeContext {
     }
 }
 
+/// The owner of a message's address in that table. A fan-out has no single owner.
 fn owner_of(routed: &RoutedMessage, kinds: &Kinds, table: &RoutingTable) -> Option<Incarnation> {
     let RoutedMessage::Input(kind, address, _) = routed else {
         return None;
     };
+
     let role = kinds.get(*kind)?.kind.role;
     table
         .owner(role, Slot::of(address.as_str().as_bytes()))

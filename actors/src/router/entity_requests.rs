@@ -25,6 +25,7 @@ fn response(id: u64, stanza: &Stanza) -> RequestMessage {
     RequestMessage::Response(id, Ok(String::from_utf8_lossy(&stanza.to_xml()).into()))
 }
 
+/// Parses the response that another node has sent as XML.
 pub(crate) fn parse_response(xml: &str) -> Result<Stanza, RequestError> {
     Stanza::parse(xml.as_bytes())
         .map_err(|_| RequestError::Failed("the response is no stanza".into()))
@@ -53,6 +54,7 @@ impl NodeContext {
         let Some((node, id)) = ours.and_then(parse_request_address) else {
             return Err(stanza);
         };
+
         if stanza.is_answer() {
             self.respond(node, response(id, &stanza));
         }
@@ -84,6 +86,10 @@ impl NodeContext {
 
     /// Sends a request to an account or a room in the name of the server. The
     /// request leaves at once.
+    ///
+    /// # Errors
+    /// Fails if no response arrives in time, if the response is no stanza, or if the node has no
+    /// domain from which it can send.
     pub fn request_entity(
         self: &Arc<Self>,
         request: Stanza,
@@ -98,6 +104,7 @@ impl NodeContext {
             ))
             .ok()
         });
+
         let sent = from.map(|from| {
             let id = self.options.host_request_id(pending.id.to_string());
             self.route(
@@ -105,6 +112,7 @@ impl NodeContext {
                 DeliveryContext::default(),
             );
         });
+
         async move {
             sent.ok_or(RequestError::Unreachable)?;
             parse_response(&pending.wait(RESPONSE_TIME_MAX).await?)
@@ -113,12 +121,16 @@ impl NodeContext {
 }
 
 /// Starts a delivery and waits for its completion.
+///
+/// # Errors
+/// [`RequestError::Timeout`] if the delivery is not safe in time, or if its completion is lost.
 pub async fn until_safe(deliver: impl FnOnce(Completion)) -> Result<(), RequestError> {
     let (done, safe) = oneshot::channel();
     deliver(Completion::new(move || {
         // The sending task may have ended.
         let _ = done.send(());
     }));
+
     match tokio::time::timeout(RESPONSE_TIME_MAX, safe).await {
         Ok(Ok(())) => Ok(()),
         _ => Err(RequestError::Timeout),

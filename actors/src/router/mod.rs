@@ -44,6 +44,9 @@ impl NodeContext {
         if self.is_awaited_refusal(&stanza) {
             self.report_awaited_refusal(&stanza);
         }
+
+        // A stanza for a domain can be the response to a request of this node, another
+        // node or another site.
         let stanza = if stanza.to.as_ref().is_some_and(|to| to.node().is_none()) {
             if let Some(site) = self.options.asking_site(&stanza) {
                 return self.route_elsewhere(Location::At(site), Content::Stanza(stanza), delivery);
@@ -55,6 +58,7 @@ impl NodeContext {
         } else {
             stanza
         };
+
         if let Some(sites) = self.sites.others() {
             return sites.route(stanza, delivery);
         }
@@ -83,6 +87,7 @@ impl NodeContext {
         self.route_elsewhere(location, Content::Stanza(stanza), delivery);
     }
 
+    /// Sends a stanza or an order to another site.
     fn route_elsewhere(&self, location: Location, content: Content, delivery: DeliveryContext) {
         match self.sites.others() {
             Some(sites) => sites.send(location, content, delivery),
@@ -103,6 +108,7 @@ impl NodeContext {
             kind = stanza.kind.name(),
             "routed"
         );
+
         let refusal = self.options.refusal_while_inactive(&stanza);
         if refusal.is_none()
             && let Some((registry, address)) =
@@ -115,6 +121,7 @@ impl NodeContext {
                 Call::Input(Input::Stanza(stanza), delivery),
             );
         }
+
         let refusal = refusal.unwrap_or_else(|| self.options.load().refusal(to.domain().as_str()));
         self.route_error(&stanza, refusal, &delivery);
         delivery.completion.settle();
@@ -140,6 +147,7 @@ impl NodeContext {
         } else {
             to
         };
+
         let table = self.membership.table();
         let mut elsewhere: HashMap<Incarnation, Vec<Jid>> = HashMap::default();
         for receiver in to {
@@ -159,6 +167,7 @@ impl NodeContext {
                 }
             }
         }
+
         for (node, to) in elsewhere {
             let routed = RoutedMessage::Fanout(stanza.clone(), to);
             if let Err((routed, delivery)) =
@@ -167,6 +176,7 @@ impl NodeContext {
                 self.route_message(routed, delivery);
             }
         }
+
         delivery.completion.settle();
     }
 
@@ -197,11 +207,10 @@ impl NodeContext {
         // it at the next owner.
         let registry = self.kind_at(account);
         let slot = Slot::of(account.as_str().as_bytes());
-        if self
+        let is_leaving = self
             .handovers
-            .with_slot((registry.kind.role, slot), |it| it.handover.is_leaving())
-            == Some(true)
-        {
+            .with_slot((registry.kind.role, slot), |it| it.handover.is_leaving());
+        if is_leaving == Some(true) {
             let call = |done| Call::Input(Input::Order(order.clone()), delivery(done));
             if until_safe(|done| registry.call_if_running(slot, account, call(done)))
                 .await
@@ -210,6 +219,7 @@ impl NodeContext {
                 return Ok(());
             }
         }
+
         let send = |completion| self.order(account, order, delivery(completion));
         match self.options.load().location(account) {
             Location::At(_) if self.sites.are_retries_full() => Err(RequestError::Busy),
@@ -257,6 +267,9 @@ impl NodeContext {
     fn call_in(self: &Arc<Self>, registry: &EntityRegistry, address: &BareJid, mut call: Call) {
         let kind = &registry.kind;
         let slot = Slot::of(address.as_str().as_bytes());
+
+        // The routing table can change at any moment. The call then comes back,
+        // and is routed again.
         loop {
             let table = self.membership.table();
             let mut receiver = table.owner(kind.role, slot).map(|owner| owner.incarnation);
@@ -340,6 +353,7 @@ impl NodeContext {
         let owner = table
             .owner(registry.kind.role, slot)
             .map(|owner| owner.incarnation);
+
         let delivered = match next_owner
             .or(owner)
             .filter(|node| *node != self.membership.me())
@@ -353,6 +367,7 @@ impl NodeContext {
                 self.membership.is_current_table(&table)
             }),
         };
+
         match delivered {
             Ok(()) => {}
             Err(Undelivered::Moved(call)) => {
@@ -367,6 +382,7 @@ impl NodeContext {
         let Some(registry) = self.kinds.get(kind) else {
             return self.refuse_call(call, Condition::FeatureNotImplemented);
         };
+
         let slot = Slot::of(address.as_str().as_bytes());
         let Some(call) = self
             .handovers
@@ -374,6 +390,7 @@ impl NodeContext {
         else {
             return;
         };
+
         if registry.call(slot, address, call, None, || true).is_err() {
             count_dropped("delivery");
         }
@@ -391,9 +408,11 @@ impl NodeContext {
         if !self.membership.is_current_table(table) {
             return Err(call);
         }
+
         let Call::Input(input, delivery) = call else {
             return Ok(());
         };
+
         let address = address.clone();
         let epoch = table.epoch();
 
@@ -468,10 +487,13 @@ impl NodeContext {
         Ok(())
     }
 
+    /// Refuses the input of a call. Its socket learns that the input is handled,
+    /// and need not keep it.
     fn refuse_call(self: &Arc<Self>, call: Call, condition: Condition) {
         let Call::Input(input, delivery) = call else {
             return;
         };
+
         let origin = delivery.origin;
         self.refuse(input, condition, delivery);
         if let Some((socket, handled)) = origin {
@@ -484,6 +506,7 @@ impl NodeContext {
         if socket.node == self.membership.me() {
             return self.sockets.send(self, socket, message);
         }
+
         if let Err((message, _)) = self.send(socket.node, NodeMessage::Socket { socket, message }) {
             count_dropped("client_output");
             if let NodeMessage::Socket { message, .. } = message {
@@ -499,6 +522,7 @@ impl NodeContext {
             ToSocket::Resumed(how) => how.jid.to_bare(),
             _ => return,
         };
+
         let gone = Input::Closed {
             socket,
             resumable: true,

@@ -46,7 +46,8 @@ impl NodeContext {
     /// connection have no gap.
     fn refuse_poison_of_socket(
         self: &Arc<Self>,
-        (account, socket): (&jid::BareJid, SocketId),
+        account: &jid::BareJid,
+        socket: SocketId,
         number: Option<u32>,
         stanza: &Stanza,
     ) -> SmEvent {
@@ -59,6 +60,7 @@ impl NodeContext {
             self.report_poison(Some(account), Some(stanza));
             poison::answer(stanza)
         };
+
         if let Some(number) = number {
             return SmEvent::Answered(number, error);
         }
@@ -78,9 +80,11 @@ impl NodeContext {
         ) {
             RefusalCause::Overload.report("");
         }
+
         if let Input::Outbox(input) = input {
             return self.sites.notify(NodeEvent::OutboxBusy(input, delivery));
         }
+
         self.report_refusal(input, condition, &delivery);
         delivery.completion.settle();
     }
@@ -123,10 +127,11 @@ impl NodeContext {
                     return;
                 };
                 match stanza.from {
-                    None => stanza
-                        .error(condition)
-                        .into_iter()
-                        .for_each(|error| self.send_to_socket(socket, ToSocket::Stanza(error))),
+                    None => {
+                        if let Some(error) = stanza.error(condition) {
+                            self.send_to_socket(socket, ToSocket::Stanza(error));
+                        }
+                    }
                     // Another server or a component. The entity of its domain cannot send
                     // errors to it either.
                     Some(_) => self.send_to_socket(socket, too_busy()),
@@ -184,7 +189,8 @@ impl NodeContext {
                 return None;
             }
         };
-        let event = self.refuse_poison_of_socket((address, socket), number, &stanza);
+
+        let event = self.refuse_poison_of_socket(address, socket, number, &stanza);
         Some(Input::SmEvent { sid, socket, event })
     }
 }
