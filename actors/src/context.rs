@@ -221,6 +221,7 @@ impl NodeContext {
     ) -> Arc<Self> {
         let panic_guard =
             PanicGuard::new((!parts.log_jids).then(|| parts.options.sasl_secret.clone()));
+
         Arc::new_cyclic(|context: &Weak<Self>| {
             let membership = Arc::new(Membership::default());
             let requests = Arc::new(Requests::new(
@@ -228,6 +229,7 @@ impl NodeContext {
                 membership.clone(),
                 parts.executors.clone(),
             ));
+
             Self {
                 sites: SiteHandle::new(parts.options.sites.clone(), requests.clone()),
                 overload: Overload::new(
@@ -376,7 +378,8 @@ impl NodeContext {
             .flush(|node| self.send_keys_changed(node, ALL_ACCOUNTS))
     }
 
-    /// Returns `false` if the link is full.
+    /// Tells a node that the credentials of an account have changed. Returns `false`
+    /// if the link is full.
     fn send_keys_changed(&self, to: Incarnation, account: &str) -> bool {
         let sent = self.send(
             to,
@@ -422,6 +425,7 @@ impl NodeContext {
         let Some(message) = self.link(to).merge(message) else {
             return Ok(());
         };
+
         let sent = if message.is_new_work() {
             cluster.offer(to, message)
         } else {
@@ -483,8 +487,12 @@ impl NodeContext {
         is_selected: impl Fn(&BareJid) -> bool,
         inspect: impl Fn(&M) + Send + Sync + 'static,
     ) {
-        let inspect: Inspector =
-            Arc::new(move |machine| machine.downcast_ref().into_iter().for_each(&inspect));
+        let inspect: Inspector = Arc::new(move |machine| {
+            if let Some(machine) = machine.downcast_ref::<M>() {
+                inspect(machine);
+            }
+        });
+
         self.kinds
             .of::<M>()
             .call_each(|address| is_selected(address).then(|| Call::Inspect(inspect.clone())));
@@ -536,6 +544,7 @@ impl NodeLinks for NodeContext {
                 .send(to, NodeMessage::Request(message))
                 .map_err(|_| RequestError::Unreachable);
         }
+
         self.requests.receive(to, message);
         Ok(())
     }

@@ -47,7 +47,10 @@ pub trait OtherSites: Any + Send + Sync {
     /// Reads data about the sites from this site's store.
     async fn load(&self, data: SiteData);
 
-    /// Finds the site that may run an entity. The error is for the senders of its stanzas.
+    /// Finds the site that may run an entity.
+    ///
+    /// # Errors
+    /// The home cannot be determined now. The error is for the senders of the entity's stanzas.
     async fn locate(&self, address: &BareJid, lookup: Lookup) -> Result<Residence, StanzaError>;
 
     /// Changes the use of an account's name. The caller holds the lock of the account,
@@ -56,9 +59,15 @@ pub trait OtherSites: Any + Send + Sync {
 
     /// Reads from the store of a site. `None`: reads a list of all sites, or the data of an
     /// account at its home.
+    ///
+    /// # Errors
+    /// A store has failed, or a site cannot be reached.
     async fn read(&self, site: Option<SiteId>, read: Read) -> Result<Gathered, StoreError>;
 
     /// Sends the JSON of a request to another site. Callers use [`SiteHandle::ask`].
+    ///
+    /// # Errors
+    /// See [`SiteError`].
     async fn exchange(
         &self,
         site: SiteId,
@@ -75,11 +84,16 @@ pub trait OtherSites: Any + Send + Sync {
     /// not answered in time.
     async fn online_users(&self, domain: Box<str>) -> (Vec<OnlineUsers>, Vec<String>);
 
-    /// Finds an invitation at any site. It can have expired a moment ago. The error
-    /// is for the new user.
+    /// Finds an invitation at any site. It can have expired a moment ago.
+    ///
+    /// # Errors
+    /// The invitation was not found. The error is for the new user.
     async fn invitation(&self, token: &Token) -> Result<Invitation, StanzaError>;
 
-    /// Creates an account at the site that has its invitation. The error is for the new user.
+    /// Creates an account at the site that has its invitation.
+    ///
+    /// # Errors
+    /// The site has refused the account, or has not answered. The error is for the new user.
     async fn register(
         &self,
         account: BareJid,
@@ -89,6 +103,9 @@ pub trait OtherSites: Any + Send + Sync {
 
     /// Opens a connection for the stream of one client to the home of its account,
     /// within 15 seconds.
+    ///
+    /// # Errors
+    /// See [`SiteError`].
     async fn open_relay(&self, home: SiteId) -> Result<SiteConnection, SiteError>;
 }
 
@@ -317,12 +334,14 @@ impl SiteHandle {
             let response = self.requests.answer_here(request).await;
             return response.map_err(|error| SiteError::Failed(error.to_string()));
         }
+
         let invalid = |error: serde_json::Error| SiteError::Failed(format!("{}: {error}", R::NAME));
         let request = serde_json::to_value(request).map_err(invalid)?;
         let response = self
             .required()?
             .exchange(site, R::NAME, request, R::TIME_MAX)
             .await?;
+
         jid::untrusted(|| serde_json::from_value(response)).map_err(invalid)
     }
 }

@@ -246,12 +246,14 @@ impl DeliveryContext {
     pub fn into_effect(self, source: KeySource) -> Self {
         let (actor, name) = source.numbers();
         let mut name = name.wrapping_add(u64::from(self.replies) << 32);
+
         if let Some(uses) = &self.name_uses {
             let mut uses = uses.lock();
             let count = uses.entry(name).or_default();
             name = name.wrapping_add(*count << 48);
             *count += 1;
         }
+
         Self::new(
             self.completion,
             self.key
@@ -347,6 +349,7 @@ impl CompletionState {
         }
     }
 
+    /// Runs the registered function, at most once.
     fn close(&self) {
         let then = self.callback.lock().take();
         if let Some(then) = then {
@@ -368,7 +371,8 @@ impl Completion {
         self.0.clone()
     }
 
-    /// Everything that this completion represents is safe.
+    /// Declares that everything which this completion represents is safe. The last clone that is
+    /// settled runs the registered function.
     pub fn settle(mut self) {
         let Some(open) = self.0.take() else { return };
         if open.state.fetch_sub(1, Ordering::AcqRel) == WATCHED | 1 {
@@ -379,7 +383,7 @@ impl Completion {
 
 impl Clone for Completion {
     fn clone(&self) -> Self {
-        for open in self.0.iter() {
+        if let Some(open) = &self.0 {
             open.state.fetch_add(1, Ordering::AcqRel);
         }
         Self(self.0.clone())
@@ -388,7 +392,7 @@ impl Clone for Completion {
 
 impl Drop for Completion {
     fn drop(&mut self) {
-        for open in self.0.iter() {
+        if let Some(open) = &self.0 {
             open.state.fetch_or(LOST, Ordering::AcqRel);
         }
     }

@@ -101,7 +101,7 @@ pub fn is_owed(input: &Input) -> bool {
     routed(input).last().is_some_and(must_be_delivered)
 }
 
-/// As [`stanza`], for a change.
+/// As [`stanza`], but mutable. A bundle gives `None`.
 pub(crate) fn stanza_mut(input: &mut Input) -> Option<&mut Stanza> {
     match input {
         Input::Stanza(stanza) | Input::Client { stanza, .. } => Some(stanza),

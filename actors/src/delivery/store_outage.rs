@@ -50,6 +50,7 @@ impl StoreOutage {
         reports.retain(|_, (state, at)| {
             *state != QueueState::Normal && at.elapsed() < REPORT_TIME_MAX
         });
+
         self.has_reports
             .store(!reports.is_empty(), Ordering::Relaxed);
         before.is_some()

@@ -153,19 +153,7 @@ impl NodeContext {
                 address,
                 socket,
                 dead_owner,
-            } => {
-                let copy = Box::new(self.sockets.seal_copy(socket, dead_owner));
-                // The new owner repeats its request after an error.
-                drop(self.send(
-                    from,
-                    NodeMessage::SocketCopy {
-                        kind,
-                        address,
-                        socket,
-                        copy,
-                    },
-                ));
-            }
+            } => self.send_socket_copy(from, kind, address, socket, dead_owner),
             NodeMessage::SocketCopy {
                 kind,
                 address,
@@ -254,6 +242,28 @@ impl NodeContext {
         }
     }
 
+    /// Sends the copy of a connection to the new owner of its entity. Later outputs of the dead
+    /// owner are dropped.
+    fn send_socket_copy(
+        &self,
+        new_owner: Incarnation,
+        kind: KindId,
+        address: BareJid,
+        socket: SocketId,
+        dead_owner: Incarnation,
+    ) {
+        let copy = Box::new(self.sockets.seal_copy(socket, dead_owner));
+        let message = NodeMessage::SocketCopy {
+            kind,
+            address,
+            socket,
+            copy,
+        };
+
+        // The new owner repeats its request after an error.
+        drop(self.send(new_owner, message));
+    }
+
     /// Returns the registry of a kind, and the address and the snapshot in a message's body.
     fn unpack(
         &self,
@@ -337,7 +347,7 @@ impl NodeContext {
 
         if registry
             .replicas
-            .insert(owner, (epoch, lsn), address.clone(), snapshot)
+            .insert(owner, epoch, lsn, address.clone(), snapshot)
         {
             self.link(owner).confirm_replica(kind, address, lsn);
         } else {

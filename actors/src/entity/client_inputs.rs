@@ -139,7 +139,7 @@ impl<M: EntityKind> EntityActor<M> {
         let passing = input::stanza(&input).filter(|it| self.may_pass_on(it));
         let owner = passing.map(|_| self.context.membership.me());
         let (treatment, record) =
-            exactly_once::treat_routed(key, owner, (&self.tracker, time), is_new_attempt);
+            exactly_once::treat_routed(key, owner, &self.tracker, time, is_new_attempt);
         if let Some(key) = record {
             _ = self.tracker.record(key, time);
         }

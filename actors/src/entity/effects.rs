@@ -248,7 +248,8 @@ impl<M: EntityKind> EntityActor<M> {
                 match names.stanza_key(
                     self.name_hash,
                     delivery,
-                    (socket, &stanza),
+                    socket,
+                    &stanza,
                     self.tracker.failovers(),
                 ) {
                     Some(key) if is_passed_on => self.send_response(
@@ -280,7 +281,7 @@ impl<M: EntityKind> EntityActor<M> {
             shares_connections: M::SHARES_CONNECTIONS,
         };
         let is_local = |to: &BareJid| is_local(to, &self.context.options);
-        let waits = exactly_once::awaits_effects(sender, delivery, (step.key, effects), is_local);
+        let waits = exactly_once::awaits_effects(sender, delivery, step.key, effects, is_local);
 
         let input = waits.then(|| delivery.completion.clone());
         self.pending_delivery(step.number, step.key, input.unwrap_or_default())
@@ -442,8 +443,9 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Tells the machine which nodes of its sockets have died. A machine that was between two owners
-    /// has missed those deaths, and would otherwise keep the connections of these nodes for ever.
+    /// Tells the machine which nodes of its sockets have died. A machine that was between
+    /// two owners has missed those deaths, and would otherwise keep the connections of
+    /// these nodes for ever.
     fn report_dead_socket_nodes(&mut self, ctx: &mut Context<Self>) {
         let State::Ready(machine) = &self.state else {
             return;

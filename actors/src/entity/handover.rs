@@ -187,7 +187,7 @@ impl<M: EntityKind> EntityActor<M> {
             old_holders: holders.clone(),
         };
 
-        replicas.insert(to, (epoch, 0), self.address.clone(), snapshot);
+        replicas.insert(to, epoch, 0, self.address.clone(), snapshot);
 
         let message = NodeMessage::Handover {
             epoch,

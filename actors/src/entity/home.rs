@@ -212,8 +212,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Continues the load when the home of the address is known. `asked` is the number of calls that
-    /// waited when the registrar was asked.
+    /// Continues the load when the home of the address is known. `asked` is the number of calls
+    /// that waited when the registrar was asked.
     fn on_residence(
         &mut self,
         found: Result<Residence, StanzaError>,

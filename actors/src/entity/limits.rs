@@ -11,10 +11,10 @@ muster_metrics::declare! {
 
 /// Reports the limits that a step of the entity at `address` has reached.
 pub fn report<M: Machine>(context: &NodeContext, address: &BareJid, out: &Out<M>) {
-    for excess in out.budget_excess.iter() {
+    if let Some(excess) = &out.budget_excess {
         over_budget(context, excess);
     }
-    for expired in out.expired.iter() {
+    if let Some(expired) = &out.expired {
         archive_expired(context, expired);
     }
     if out.is_partition_busy {

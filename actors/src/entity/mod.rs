@@ -193,8 +193,8 @@ impl<M: EntityKind> EntityActor<M> {
                         .guard(self.address.as_str(), || machine.restore(replies))
                 });
 
-                // A stored value is damaged. Only the inputs that remove the entity are kept, so that an
-                // administrator can still delete it.
+                // A stored value is damaged. Only the inputs that remove the entity are kept, so
+                // that an administrator can still delete it.
                 if let Ok(Err(_)) = restored {
                     let is_refused = |envelope: &Envelope<Call>| match &envelope.body {
                         Call::Input(input, _) => {
@@ -301,7 +301,7 @@ impl<M: EntityKind> EntityActor<M> {
                 if let State::Ready(machine) = &self.state {
                     let state = (&self.address, machine.as_ref(), &self.tracker);
                     self.replica
-                        .on_nack(&self.context, self.slot, state, by, (lsn, why));
+                        .on_nack(&self.context, self.slot, state, by, lsn, why);
                 }
                 self.release(ctx);
             }
@@ -395,7 +395,8 @@ impl<M: EntityKind> EntityActor<M> {
 
         let retry_key = exactly_once::retry_key(&delivery).filter(|_| is_awaited);
         let Some((input, delivery)) = self.admit(input, delivery) else {
-            // The sender may try a refused message again. That attempt must not count as a duplicate.
+            // The sender may try a refused message again. That attempt must not
+            // count as a duplicate.
             if let Some(key) = retry_key {
                 self.tracker.forget(key);
             }

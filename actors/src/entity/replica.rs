@@ -60,7 +60,8 @@ impl<M: EntityKind> EntityActor<M> {
             let keyed = exactly_once::keyed_responses(
                 self.name_hash,
                 delivery,
-                (has_requests, random),
+                has_requests,
+                random,
                 &out.effects,
             );
             for (index, response) in keyed {

@@ -373,7 +373,8 @@ impl<I> ClientQueue<I> {
         self.bytes = self.entries.iter().map(|entry| entry.bytes).sum();
     }
 
-    /// Removes the safe inputs at the front of the queue, and merges them into one report in `done`.
+    /// Removes the safe inputs at the front of the queue, and merges them into
+    /// one report in `done`.
     fn collect(&mut self) {
         let is_safe = |entry: &mut Entry<I>| match &entry.state {
             State::Open(open) => open.is_safe(),

@@ -140,8 +140,8 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// The fencing token for a write: usually the current epoch.
     ///
-    /// A leaving entity does not wait for a store that fails. It uses the previous epoch then, so that
-    /// its writes cannot follow those of the next owner.
+    /// A leaving entity does not wait for a store that fails. It uses the previous epoch then, so
+    /// that its writes cannot follow those of the next owner.
     fn write_epoch(&self) -> Epoch {
         let membership = &self.context.membership;
         let epoch = membership.epoch();

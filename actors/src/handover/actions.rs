@@ -71,8 +71,8 @@ impl HandoverDriver<'_> {
         actions
     }
 
-    /// Performs one action for these slots. Returns whether the action is complete. Otherwise a later
-    /// event finishes it.
+    /// Performs one action for these slots. Returns whether the action is complete. Otherwise a
+    /// later event finishes it.
     fn perform_action(&self, action: Action, slots: &[SlotKey]) -> bool {
         match action {
             Action::Promote(owner) => {

@@ -88,19 +88,13 @@ impl HandoverDriver<'_> {
 
         let epoch = self.membership.epoch();
         for ((node, role, transfer), slots) in requests {
-            if self
-                .context
-                .send(
-                    node,
-                    NodeMessage::RequestSlots {
-                        epoch,
-                        role,
-                        slots,
-                        transfer,
-                    },
-                )
-                .is_err()
-            {
+            let request = NodeMessage::RequestSlots {
+                epoch,
+                role,
+                slots,
+                transfer,
+            };
+            if self.context.send(node, request).is_err() {
                 count_dropped("slot_request"); // the request is repeated later
             }
         }
@@ -141,22 +135,25 @@ impl HandoverDriver<'_> {
             );
             slots.retain(|slot| !failed.contains(slot));
         }
+
         self.send_slots_moved(new_owner, role, slots, transfer, false);
     }
 
     /// Keeps the replica of a dead owner until all members have answered. The entity itself can
     /// still arrive before that.
     pub fn keep_orphan(&self, role: Role, entity: EntityName, snapshot: EntitySnapshot) {
-        self.handovers
-            .with_slot((role, slot_of(&entity.1)), |moving| {
-                if moving
-                    .handover
-                    .requests()
-                    .any(|(_, transfer)| transfer.replicas_of.is_some())
-                {
-                    moving.orphans.push((entity, snapshot));
-                }
-            });
+        let (_, address) = &entity;
+        let slot_key = (role, slot_of(address));
+
+        self.handovers.with_slot(slot_key, |moving| {
+            if moving
+                .handover
+                .requests()
+                .any(|(_, transfer)| transfer.replicas_of.is_some())
+            {
+                moving.orphans.push((entity, snapshot));
+            }
+        });
     }
 
     /// Turns the replicas of these slots into entities. Each slot comes with its dead owner.
@@ -180,6 +177,7 @@ impl HandoverDriver<'_> {
                 replicas.push(((registry.kind.id, address), replica.snapshot));
             }
         }
+
         for slot_key in slots.keys() {
             self.handovers
                 .with_slot(*slot_key, |moving| replicas.append(&mut moving.orphans));
@@ -191,6 +189,7 @@ impl HandoverDriver<'_> {
                 promoted.push((kind, address));
             }
         }
+
         if !promoted.is_empty() {
             tracing::info!(
                 count = promoted.len(),
@@ -200,7 +199,8 @@ impl HandoverDriver<'_> {
         promoted
     }
 
-    /// Returns `false` if the entity runs here already, or has moved on.
+    /// Starts an entity from its replica. Returns `false` if the entity runs here
+    /// already, or has moved on.
     fn promote_replica(&self, kind: KindId, address: &BareJid, snapshot: EntitySnapshot) -> bool {
         let Some(registry) = self.context.kinds.get(kind) else {
             return false;
@@ -215,6 +215,7 @@ impl HandoverDriver<'_> {
         true
     }
 
+    /// Whether the entity is leaving this node, or has left it during the present move of its slot.
     fn has_moved_on(&self, registry: &EntityRegistry, address: &BareJid) -> bool {
         let entity = (registry.kind.id, address.clone());
 
@@ -270,7 +271,7 @@ mod tests {
             tracker: DeliveryTracker::default(),
             old_holders: vec![],
         };
-        replicas.insert(Incarnation(8), (Epoch(1), 1), address, snapshot);
+        replicas.insert(Incarnation(8), Epoch(1), 1, address, snapshot);
 
         context.membership.set_table(table(2, Up).into());
         context.mark_stale_replicas();

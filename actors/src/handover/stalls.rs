@@ -38,6 +38,7 @@ impl HandoverDriver<'_> {
         }
     }
 
+    /// The names of the nodes for which a barrier or a request for slots waits.
     fn awaited_nodes(&self, moves: &Moves) -> Vec<String> {
         let table = self.membership.table();
         let is_asked = |node: Incarnation| {

@@ -27,7 +27,7 @@ pub fn is_candidate<M: EntityKind>(machine: &M) -> bool {
 }
 
 impl<M: Serialize + DeserializeOwned> Compressed<M> {
-    /// `None`: the snapshot is too large, or could not be read again.
+    /// Compresses a machine. `None`: the snapshot is too large, or could not be read again.
     pub fn new(machine: &M) -> Option<Self> {
         let bytes = to_bytes(machine)
             .filter(|it| it.len() <= BYTES_MAX && from_bytes::<M>(it).is_some())?;

@@ -38,7 +38,7 @@ use crate::other_sites::SiteHandle;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KindId(pub u8);
 
-/// Puts the state that is not replicated back into an decompressed machine.
+/// Puts the state that is not replicated back into a decompressed machine.
 pub type RestoreTransient<M> = Box<dyn FnOnce(&mut M) + Send>;
 
 /// A state machine that the cluster runs as an entity, with one owner and one replica.
@@ -211,7 +211,7 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
         None
     }
 
-    /// All inputs of a connection up to the stanza of that number are safe.
+    /// Tells the machine that all inputs of a connection up to the stanza of that number are safe.
     fn count(&mut self, _sid: SessionId, _number: u32, _step: &mut Step<'_, Self>) {}
 
     /// Commits a change without content, so that the replica gets the key of the input and the

@@ -43,6 +43,7 @@ pub struct ClientAck {
 }
 
 impl Acks {
+    /// Adds the number of a safe delivery. It extends the last range if it can.
     pub(super) fn add_delivery(&mut self, number: u64) {
         match self.deliveries.last_mut() {
             Some((first, count))
@@ -54,42 +55,45 @@ impl Acks {
         }
     }
 
+    /// Adds the last change of a replica. It replaces an earlier entry for the same entity.
     pub(super) fn add_replica(&mut self, kind: KindId, address: BareJid, lsn: u64) {
-        match self
+        let known = self
             .replicas
             .iter_mut()
-            .rfind(|known| known.0 == kind && known.1 == address)
-        {
-            Some(known) => known.2 = lsn,
+            .rfind(|(known_kind, known_address, _)| {
+                *known_kind == kind && *known_address == address
+            });
+        match known {
+            Some((_, _, known_lsn)) => *known_lsn = lsn,
             None => self.replicas.push((kind, address, lsn)),
         }
     }
 
     /// Removes the acknowledgements of clients, as single messages.
     pub(crate) fn take_inputs(&mut self) -> impl Iterator<Item = NodeMessage> {
-        self.clients.drain(..).map(
-            |ClientAck {
-                 epoch,
-                 address,
-                 sid,
-                 socket,
-                 h,
-             }| {
-                let input = Input::SmEvent {
-                    sid,
-                    socket,
-                    event: SmEvent::Acked(h),
-                };
-                NodeMessage::Input {
-                    epoch,
-                    origin: None,
-                    first_epoch: None,
-                    kind: Session::ID,
-                    address,
-                    input,
-                }
-            },
-        )
+        self.clients.drain(..).map(|ack| {
+            let ClientAck {
+                epoch,
+                address,
+                sid,
+                socket,
+                h,
+            } = ack;
+            let input = Input::SmEvent {
+                sid,
+                socket,
+                event: SmEvent::Acked(h),
+            };
+
+            NodeMessage::Input {
+                epoch,
+                origin: None,
+                first_epoch: None,
+                kind: Session::ID,
+                address,
+                input,
+            }
+        })
     }
 
     /// The numbers of the deliveries that are safe.
@@ -193,8 +197,11 @@ impl Batch {
         let is_for = |epoch: Epoch, kind: KindId, address: &BareJid| {
             self.entity
                 .as_ref()
-                .is_none_or(|it| it.0 == epoch && it.1 == kind && it.2 == *address)
+                .is_none_or(|(known_epoch, known_kind, known_address)| {
+                    *known_epoch == epoch && *known_kind == kind && known_address == address
+                })
         };
+
         match message {
             NodeMessage::Socket { socket, message } if self.entity.is_none() => {
                 self.add_output(socket, message)
@@ -217,8 +224,11 @@ impl Batch {
         }
     }
 
+    /// Adds a message for a socket. Gives it back if it shares neither its socket nor its stanza
+    /// with an earlier output.
     fn add_output(&mut self, socket: SocketId, mut message: ToSocket) -> Option<NodeMessage> {
         let known = self.sockets.iter().rposition(|known| *known == socket);
+        // If an earlier output has the same stanza, this one keeps only its `to`.
         let original = stanza_of(&mut message).and_then(|stanza| {
             let index = self.outputs.iter_mut().position(|output| {
                 output.original.is_none()
@@ -229,12 +239,14 @@ impl Batch {
             *stanza = copy;
             Some(index)
         });
+
         if known.is_none() {
             if original.is_none() && !self.outputs.is_empty() {
                 return Some(NodeMessage::Socket { socket, message });
             }
             self.sockets.push(socket);
         }
+
         self.outputs.push(Output {
             socket: known.unwrap_or(self.sockets.len() - 1),
             original,
@@ -247,6 +259,8 @@ impl Batch {
     /// messages are missing.
     pub(crate) fn unpack(&mut self, mut take: impl FnMut(NodeMessage)) -> Option<()> {
         self.acks.take_inputs().for_each(&mut take);
+
+        // Each copy gets the content of its original back.
         for index in 0..self.outputs.len() {
             let (earlier, rest) = self.outputs.split_at_mut(index);
             let Some(original) = rest[0].original else {
@@ -259,6 +273,7 @@ impl Batch {
             }
             *copy = whole;
         }
+
         for Output {
             socket, message, ..
         } in self.outputs.drain(..)
@@ -268,6 +283,7 @@ impl Batch {
                 message,
             });
         }
+
         let entities = std::iter::repeat_n(self.entity.take(), self.stanzas.len());
         for (index, ((key, input), entity)) in self.stanzas.drain(..).zip(entities).enumerate() {
             let (epoch, kind, address) = entity?;
@@ -282,6 +298,7 @@ impl Batch {
                 arrival: None,
             });
         }
+
         Some(())
     }
 

@@ -191,17 +191,21 @@ pub fn decode<M: EntityKind>(
     let slot_of = |address: &BareJid| Slot::of(address.as_str().as_bytes());
     if let NodeMessage::Changes { .. } = message {
         let changes: ChangesBody<M::Change> = body.decode()?;
+        let (address, ..) = &changes;
+        let slot = slot_of(address);
         return Ok(DecodedBody {
-            slot: slot_of(&changes.0),
+            slot,
             content: Some(Box::new(changes)),
         });
     }
+
     let (address, machine, tracker): MachineBody<M> = body.decode()?;
     let snapshot = EntitySnapshot {
         machine,
         tracker,
         old_holders: vec![],
     };
+
     Ok(DecodedBody {
         slot: slot_of(&address),
         content: Some(Box::new((address, snapshot))),

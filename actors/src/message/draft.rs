@@ -33,6 +33,7 @@ impl Draft for BatchDraft {
 }
 
 impl BatchDraft {
+    /// Sends the batch and empties it. A single message without acknowledgements is sent as it is.
     fn send(&mut self, link: &mut DraftLink<'_>) {
         let mut is_sent = true;
         if self.batch.count() <= 1 && self.batch.acks == Acks::default() {
@@ -40,10 +41,12 @@ impl BatchDraft {
         } else {
             let message = NodeMessage::Batch(std::mem::take(&mut self.batch));
             is_sent = link.send(&message);
+            // The batch is taken back, so that the next one reuses its memory.
             if let NodeMessage::Batch(batch) = message {
                 self.batch = batch;
             }
         }
+
         if !is_sent {
             count_dropped(if self.batch.acks.replicas.is_empty() {
                 "delivery_ack"
@@ -51,17 +54,19 @@ impl BatchDraft {
                 "replica_ack"
             });
         }
+
         self.batch.clear();
-        (self.bytes, self.is_urgent) = (0, false);
+        self.bytes = 0;
+        self.is_urgent = false;
     }
 
     /// Decides when the batch leaves, after an addition.
     fn schedule(&mut self, link: &mut DraftLink<'_>, is_urgent: bool) {
         let acks = &self.batch.acks;
-        if self.batch.count() + acks.deliveries.len() + acks.replicas.len() + acks.clients.len()
-            >= ENTRIES_MAX
-            || self.bytes >= BYTES_MAX
-        {
+        let entries =
+            self.batch.count() + acks.deliveries.len() + acks.replicas.len() + acks.clients.len();
+
+        if entries >= ENTRIES_MAX || self.bytes >= BYTES_MAX {
             self.send(link);
         } else if is_urgent && !self.is_urgent {
             self.is_urgent = true;
@@ -87,18 +92,22 @@ impl Link<'_> {
         let Some(bytes) = Batch::bytes_of(&mut message).filter(|bytes| *bytes < BYTES_MAX) else {
             return Some(message);
         };
+
         let mut left = Some(message);
         self.edit(|draft, link| {
             if !link.has_room(draft.bytes + bytes) {
                 return;
             }
+
             if let Some(unrelated) = left.take().and_then(|message| draft.batch.add(message)) {
                 draft.send(link);
                 left = draft.batch.add(unrelated);
             }
+
             draft.bytes += bytes;
             draft.schedule(link, true);
         });
+
         left
     }
 

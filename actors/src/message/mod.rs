@@ -327,12 +327,14 @@ pub(crate) fn is_broadcast(stanza: &Stanza, options: &Options) -> bool {
     let Some(from) = &stanza.from else {
         return false;
     };
+
     let is_for_many = match stanza.kind {
         Kind::Presence(_) => true,
         Kind::Message(MessageType::Groupchat) => !stanza.facts.only_chat_state(),
         Kind::Message(MessageType::Headline) => !from.is_full(),
         _ => false,
     };
+
     is_for_many && options.host(from.domain().as_str()).is_some()
 }
 

@@ -82,6 +82,7 @@ pub(super) fn memory_kills() -> u64 {
         .unwrap_or(0)
 }
 
+/// Pairs the numbers of a record, so that each pair is one entry.
 fn entries(mut numbers: impl Iterator<Item = u64>) -> impl Iterator<Item = (u64, u64)> {
     std::iter::from_fn(move || numbers.next().zip(numbers.next()))
 }
@@ -95,6 +96,7 @@ impl CrashLog {
             .ok()
             .and_then(|json| serde_json::from_slice(&json).ok());
         let mut crashes: Vec<Crash> = listed.unwrap_or_default();
+
         if let Ok(bytes) = fs::read(&path) {
             let mut entries = entries(bytes.as_chunks().0.iter().copied().map(u64::from_ne_bytes));
             let is_by_itself = entries
@@ -106,18 +108,21 @@ impl CrashLog {
                 tracing::warn!(file = %list.display(), %error, "the list of crashes cannot be written");
             }
         }
+
         // The file keeps its blocks, so it also works on a full disk.
         let file = File::options()
             .write(true)
             .create(true)
             .truncate(false)
             .open(&path)?;
+
         let numbers = [const { AtomicU64::new(0) }; 2 * (1 + THREADS_MAX)];
         numbers[1].store(memory_kills, Ordering::Relaxed);
         let in_progress = Arc::new(CrashRecord { file, numbers });
         if !in_progress.save() {
             return Err(io::Error::last_os_error());
         }
+
         muster_openssl::record_fatal_signals(in_progress.clone());
         Ok(Self {
             path,
@@ -136,6 +141,7 @@ impl CrashLog {
             static SERIAL: Cell<u64> = const { Cell::new(0) };
             static CURRENT: Cell<Option<Fingerprint>> = const { Cell::new(None) };
         }
+
         let entry = &self.in_progress.numbers[INDEX.with(|index| *index)..];
         entry[0].store(input.map_or(0, |input| input.0.get()), Ordering::Relaxed);
         entry[1].store(SERIAL.replace(SERIAL.get() + 1), Ordering::Relaxed);
@@ -154,13 +160,16 @@ impl CrashLog {
     pub(super) fn check(&self, now: Timestamp, memory_kills: u64) {
         let numbers = &self.in_progress.numbers;
         let mut checked = self.checked.lock();
+
         numbers[1].store(memory_kills, Ordering::Relaxed);
         self.save();
+
         let numbers = numbers.iter().map(|number| number.load(Ordering::Relaxed));
         let busy = entries(numbers).skip(1).filter(|(input, _)| *input != 0);
         *checked = busy
             .map(|entry| (entry, checked.get(&entry).map_or(1, |count| count + 1)))
             .collect();
+
         let hung = checked
             .iter()
             .filter(|(_, count)| **count == HANG_CHECKS)

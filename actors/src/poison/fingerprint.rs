@@ -22,6 +22,7 @@ impl Fingerprint {
         let sender = sender.as_str().as_bytes();
         let kind = stanza.kind.type_name().unwrap_or_default().as_bytes();
         let extra = stanza.extra.as_deref().unwrap_or_default().as_bytes();
+
         match (stanza.kind, &stanza.id) {
             // A room adds another archive id to the content each time.
             (Kind::Message(_), Some(id)) => Self::of(&[

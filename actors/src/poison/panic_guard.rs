@@ -64,6 +64,7 @@ impl PanicGuard {
                 .map(ToString::to_string)
                 .or_else(|| panic.downcast_ref::<String>().cloned())
                 .unwrap_or_default();
+
             crate::runtime::metrics::muster_panics_total().increment(1);
             tracing::error!(
                 jid = self.redacted(address),
@@ -81,16 +82,19 @@ impl PanicGuard {
         if panics.is_empty() {
             return false;
         }
+
         panics.get(address).is_some_and(|times| {
             times.iter().filter(|at| at.elapsed() < WINDOW).count() >= PANICS_MAX
         })
     }
 
+    /// Counts a panic of this address.
     fn record(&self, address: &str, now: Instant) {
         let mut panics = self.panics.lock();
         if panics.len() >= ADDRESSES_MAX {
             panics.retain(|_, times| times.last().is_some_and(|at| now - *at < WINDOW));
         }
+
         let times = panics.entry(address.into()).or_default();
         times.retain(|at| now - *at < WINDOW);
         times.push(now);

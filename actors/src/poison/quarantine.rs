@@ -67,11 +67,14 @@ struct CrashHistory {
 
 /// An input is recorded as being handled until this is dropped. Then the record has the
 /// enclosing input again.
-pub struct InProgress<'a>(&'a CrashLog, Option<Fingerprint>);
+pub struct InProgress<'a> {
+    log: &'a CrashLog,
+    enclosing: Option<Fingerprint>,
+}
 
 impl Drop for InProgress<'_> {
     fn drop(&mut self) {
-        self.0.record(self.1);
+        self.log.record(self.enclosing);
     }
 }
 
@@ -87,22 +90,23 @@ impl Quarantine {
     /// inputs that other nodes have found.
     pub fn open(&self, directory: &Path) {
         match CrashLog::open(directory, now(), memory_kills()) {
-            Ok(log) => self
-                .log
-                .get_or_init(|| log)
-                .crashes
-                .lock()
-                .iter()
-                .for_each(|crash| self.note_death(crash.at)),
+            Ok(log) => {
+                let log = self.log.get_or_init(|| log);
+                for crash in log.crashes.lock().iter() {
+                    self.note_death(crash.at);
+                }
+            }
             Err(error) => {
                 tracing::error!(folder = %directory.display(), %error, "this node cannot record which messages cause a crash");
             }
         }
     }
 
-    /// The process ends cleanly.
+    /// Records that the process ends cleanly.
     pub fn close(&self) {
-        self.log.get().into_iter().for_each(CrashLog::close);
+        if let Some(log) = self.log.get() {
+            log.close();
+        }
     }
 
     /// Begins to record inputs if a member has died between two tables. A member that has
@@ -123,7 +127,9 @@ impl Quarantine {
         if !has_died || self.log.get().is_none() {
             return None;
         }
+
         self.note_death(now());
+
         let failover = &mut self.deaths.lock().failover;
         let pause = failover
             .filter(|at| at.elapsed() < CASCADE_TIME)
@@ -132,19 +138,21 @@ impl Quarantine {
         pause
     }
 
+    /// Begins to record inputs after a death at this time. A repeated death makes the
+    /// recording last longer.
     fn note_death(&self, at: Timestamp) {
         let mut deaths = self.deaths.lock();
         let is_repeated = deaths
             .last
             .replace(at)
             .is_some_and(|last| is_recent(last, at));
-        deaths.recording_until = Timestamp(
-            at.0 + if is_repeated {
-                RETENTION_MS
-            } else {
-                RECORDING_MS
-            },
-        );
+        let recording_millis = if is_repeated {
+            RETENTION_MS
+        } else {
+            RECORDING_MS
+        };
+        deaths.recording_until = Timestamp(at.0 + recording_millis);
+
         self.is_active.store(true, Ordering::Relaxed);
         self.activated.notify_one();
     }
@@ -178,7 +186,8 @@ impl Quarantine {
     /// Records that this thread handles the input.
     pub fn record(&self, input: Option<Fingerprint>) -> Option<InProgress<'_>> {
         let log = input.and_then(|_| self.log.get())?;
-        Some(InProgress(log, log.record(input)))
+        let enclosing = log.record(input);
+        Some(InProgress { log, enclosing })
     }
 
     /// Exchanges crashes with the store, and decides which inputs are refused. The node's own
@@ -191,11 +200,13 @@ impl Quarantine {
             log.check(now, memory_kills());
         }
         let exchanged = tokio::time::timeout(STORE_TIME_MAX, self.exchange(storage, now)).await;
+
         let mut deaths = self.deaths.lock();
         deaths
             .crashes
             .extend(self.own_crashes(now).map(|crash| (crash.id.clone(), crash)));
         deaths.crashes.retain(|_, crash| is_recent(crash.at, now));
+
         let mut counts: HashMap<Fingerprint, usize> = HashMap::new();
         for crash in deaths.crashes.values() {
             // Several threads of one process can handle copies of one message.
@@ -204,11 +215,13 @@ impl Quarantine {
             }
         }
         counts.retain(|_, count| *count >= CRASHES_MAX);
+
         self.is_active.store(
             deaths.recording_until.is_pending(now, RETENTION_MS) || !counts.is_empty(),
             Ordering::Relaxed,
         );
         self.refused.store(Arc::new(counts.into_keys().collect()));
+
         exchanged.unwrap_or_else(|_| Err(StoreError::Unavailable("it does not answer".into())))
     }
 
@@ -221,6 +234,7 @@ impl Quarantine {
         let mut writes: Vec<_> = missing
             .map(|crash| CRASHES.set(CLUSTER, &crash.id, &crash))
             .collect();
+
         for (id, json) in fields {
             match CRASHES.decode_value(CLUSTER, &id, json)? {
                 Some(crash) if is_recent(crash.at, now) => {
@@ -229,6 +243,7 @@ impl Quarantine {
                 _ => writes.push(CRASHES.remove(CLUSTER, &id)),
             }
         }
+
         if writes.is_empty() {
             Ok(())
         } else {
@@ -236,6 +251,7 @@ impl Quarantine {
         }
     }
 
+    /// The recent crashes in this node's log that blame an input.
     fn own_crashes(&self, now: Timestamp) -> impl Iterator<Item = Crash> {
         let all = self
             .log

@@ -21,6 +21,7 @@ impl NodeContext {
         slots: &HashSet<Slot>,
     ) -> HashSet<Slot> {
         let mut failed = HashSet::default();
+
         for registry in self
             .kinds
             .iter()
@@ -29,6 +30,7 @@ impl NodeContext {
             let orphans = registry
                 .replicas
                 .take(|owner, slot| owner == dead_owner && slots.contains(&slot));
+
             for (address, Replica { lsn, snapshot, .. }) in orphans {
                 reached!("backup-sends-replica-to-new-owner");
                 let send = |cluster| {
@@ -39,13 +41,15 @@ impl NodeContext {
                 if self.cluster().is_some_and(send) {
                     self.send_drop_replica(snapshot.old_holders, registry.kind.id, &address);
                 } else {
+                    // The replica stays here until the new owner asks for its slot again.
                     failed.insert(slot_of(&address));
                     registry
                         .replicas
-                        .insert(dead_owner, (Epoch::ZERO, lsn), address, snapshot);
+                        .insert(dead_owner, Epoch::ZERO, lsn, address, snapshot);
                 }
             }
         }
+
         failed
     }
 
@@ -69,9 +73,10 @@ impl NodeContext {
                 }) == Some(true)
             };
 
-            for (address, replica) in registry.replicas.take(|of, slot| {
+            let outdated = registry.replicas.take(|of, slot| {
                 !owns(old, of, slot) && owns(new, of, slot) && !is_awaited(of, slot)
-            }) {
+            });
+            for (address, replica) in outdated {
                 self.send_replica_error(
                     replica.owner,
                     registry.kind.id,
@@ -87,6 +92,7 @@ impl NodeContext {
     pub fn mark_stale_replicas(&self) {
         let table = self.membership.table();
         let me = self.membership.me();
+
         for registry in self.kinds.iter() {
             registry.replicas.mark_stale(|of, slot| {
                 let owner = table
@@ -133,7 +139,8 @@ impl NodeContext {
         }
     }
 
-    /// The owner no longer needs its replica here, and no other node needs the older ones.
+    /// Drops a replica that its owner no longer needs, and tells the holders of older
+    /// replicas to drop theirs.
     pub fn drop_replica(&self, of: Incarnation, kind: KindId, address: &BareJid) {
         if let Some(registry) = self.kinds.get(kind) {
             self.send_drop_replica(registry.replicas.forget(of, address), kind, address);

@@ -23,8 +23,10 @@ static PERMITS: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(available_parallelism().map_or(1, usize::from).div_ceil(2)));
 /// The number of the last encoding of this process.
 static LAST: AtomicU64 = AtomicU64::new(0);
-/// In simulations, machines in one of so many slots count as large, and encoding takes this time.
-const SIMULATED: (u16, Duration) = (4, Duration::from_millis(30));
+/// In simulations, machines in one of so many slots count as large.
+const SIMULATED_LARGE_SLOTS: u16 = 4;
+/// The time that an encoding takes in simulations.
+const SIMULATED_ENCODING_TIME: Duration = Duration::from_millis(30);
 /// A machine with more records than this is encoded on another thread. One record takes
 /// about a microsecond.
 const LARGE_RECORDS: usize = 500;
@@ -46,7 +48,7 @@ pub struct Encoding {
 /// Whether encoding a snapshot of the machine would delay the other entities of its thread.
 pub fn is_needed<M: EntityKind>(machine: &M, slot: Slot) -> bool {
     machine.records() > LARGE_RECORDS
-        || simulation::is_active() && slot.0.is_multiple_of(SIMULATED.0)
+        || simulation::is_active() && slot.0.is_multiple_of(SIMULATED_LARGE_SLOTS)
 }
 
 impl Encoding {
@@ -62,10 +64,12 @@ impl Encoding {
         let address = address.clone();
         let epoch = context.membership.epoch();
         let context = context.clone();
+
         actix_rt::spawn(async move {
             if simulation::is_active() {
-                tokio::time::sleep(SIMULATED.1).await;
+                tokio::time::sleep(SIMULATED_ENCODING_TIME).await;
             }
+
             let encoder = context.clone();
             let work = move || encoder.encode(to, message, &body);
             let encoded = offload_with(PERMITS.acquire(), work)
@@ -73,6 +77,7 @@ impl Encoding {
                 .unwrap_or(Err(Condition::InternalServerError));
             context.call_if_running(M::ID, &address, Call::Encoded(number, encoded));
         });
+
         Self {
             number,
             epoch,
@@ -108,6 +113,7 @@ impl Encoding {
                 .send_encoded(to, message)
                 .map_err(|error| with_condition(error).1)
         };
+
         send(encoded)?;
         self.queued
             .into_iter()

@@ -21,10 +21,11 @@ pub struct MissingReplica {
 }
 
 impl MissingReplica {
-    /// An entity of this slot has no replica.
+    /// Lists an entity of this slot as having no replica.
     pub fn new<M: EntityKind>(context: &Arc<NodeContext>, slot: Slot, address: &BareJid) -> Self {
         let slot = (M::ROLE, slot);
         let entity = (M::ID, address.clone());
+
         context
             .repair
             .missing
@@ -32,6 +33,7 @@ impl MissingReplica {
             .entry(slot)
             .or_default()
             .push(entity.clone());
+
         Self {
             context: context.clone(),
             slot,
@@ -65,6 +67,7 @@ impl Drop for MissingReplica {
                 }
             }
         }
+
         if self.in_flight {
             self.set_in_flight(false);
             self.context.send_queued_snapshots(1);
@@ -79,12 +82,16 @@ impl NodeContext {
     }
 
     /// Sends missing snapshots. Called repeatedly.
+    ///
+    /// If no snapshot is in flight or queued, every entity that still lacks a replica tries again.
     pub fn send_missing_snapshots(self: &Arc<Self>) {
         self.send_queued_snapshots(IN_FLIGHT_MAX);
+
         let stuck = self.repair.in_flight.load(Ordering::Acquire) == 0;
         if !stuck || !self.repair.waiting.lock().is_empty() {
             return;
         }
+
         let missing: Vec<_> = self
             .repair
             .missing
@@ -104,12 +111,14 @@ impl NodeContext {
     /// would find no room and wait again.
     fn send_queued_snapshots(&self, count_max: usize) {
         let room = IN_FLIGHT_MAX.saturating_sub(self.repair.in_flight.load(Ordering::Acquire));
+
         // A change sends the snapshot without waiting.
         let is_missing = |entity: &EntityName| {
+            let (kind, address) = entity;
             let slot = self
                 .kinds
-                .get(entity.0)
-                .map(|it| (it.kind.role, slot_of(&entity.1)));
+                .get(*kind)
+                .map(|it| (it.kind.role, slot_of(address)));
             slot.is_some_and(|slot| {
                 self.repair
                     .missing
@@ -118,6 +127,7 @@ impl NodeContext {
                     .is_some_and(|all| all.contains(entity))
             })
         };
+
         let waiting = std::iter::from_fn(|| self.repair.waiting.lock().pop_front());
         for (kind, address) in waiting.filter(is_missing).take(room.min(count_max)) {
             self.call_if_running(kind, &address, Call::Replicate);

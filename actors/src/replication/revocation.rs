@@ -69,7 +69,8 @@ impl NodeContext {
         }
     }
 
-    /// A view has removed that node. A removed node drops all its replicas before it joins again.
+    /// Completes the revocations that wait for a node which a view has removed. That is safe,
+    /// because a removed node drops all its replicas before it joins again.
     pub(crate) fn end_revocations(&self, dead: Incarnation) {
         let waiting = self.repair.revocations.lock().remove(&dead);
         for (kind, address) in waiting.into_iter().flatten() {

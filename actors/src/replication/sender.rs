@@ -84,6 +84,7 @@ impl<C: Serialize> ReplicaSender<C> {
         if self.is_unreplicated(context) {
             return None;
         }
+
         let membership = &context.membership;
         if membership.owns(role, slot) {
             return membership.backup(role, slot);
@@ -167,6 +168,7 @@ impl<C: Serialize> ReplicaSender<C> {
         if !self.log.is_in_sync() || delta.copies.is_some() || !delta.pending_earlier.is_empty() {
             return false;
         }
+
         let Some(bytes) = changes.iter().map(M::batch_bytes).sum::<Option<usize>>() else {
             return false;
         };
@@ -175,14 +177,15 @@ impl<C: Serialize> ReplicaSender<C> {
                 .pending
                 .as_ref()
                 .map_or(0, muster_cluster::encoded_len);
+
         let unsent = self.unsent.get_or_insert_default();
         let fits = unsent.batch(changes, delta.seen, bytes);
         unsent.pending.extend(delta.pending.take_if(|_| fits));
         fits
     }
 
-    /// The machine has changed: sends the changes or a snapshot. Returns the number
-    /// of the last change.
+    /// Sends the changes of a step to the backup node, or a snapshot if that node has no replica.
+    /// Returns the number of the last change.
     ///
     /// With `may_wait`, the changes can join a batch. The caller sends it with [`Self::flush`].
     pub fn append<M: EntityKind<Change = C>>(
@@ -194,10 +197,12 @@ impl<C: Serialize> ReplicaSender<C> {
         mut delta: TrackerDelta,
         may_wait: bool,
     ) -> Lsn {
+        let (address, ..) = state;
         // Changes that are not recorded count as one. So does a removal of writes.
         let lsn = self.extend_log(changes.len().max(1));
+
         match (self.replica_holder(context, M::ROLE, slot), self.holder()) {
-            (None, _) => self.drop_backup::<M>(context, state.0),
+            (None, _) => self.drop_backup::<M>(context, address),
             (Some(backup), Some(at)) if backup == at => {
                 let is_batched = may_wait && self.batch::<M>(&mut changes, &mut delta);
                 if !is_batched {
@@ -206,7 +211,7 @@ impl<C: Serialize> ReplicaSender<C> {
             }
             (Some(backup), at) => {
                 if at.is_some() {
-                    self.mark_missing::<M>(context, slot, state.0);
+                    self.mark_missing::<M>(context, slot, address);
                 }
                 self.send_snapshot(context, slot, backup, state);
             }
@@ -225,6 +230,7 @@ impl<C: Serialize> ReplicaSender<C> {
             // A new backup gets the batch as part of a snapshot.
             self.refresh(context, slot, state);
         }
+
         if self.unsent.is_none() {
             return;
         }
@@ -234,6 +240,7 @@ impl<C: Serialize> ReplicaSender<C> {
         else {
             return;
         };
+
         let lsn = self.extend_log(0);
         self.send_changes(
             context,
@@ -254,6 +261,7 @@ impl<C: Serialize> ReplicaSender<C> {
         let Some(mut deferred) = self.unsent.take_if(|unsent| unsent.can_wait()) else {
             return self.flush(context, slot, state);
         };
+
         self.unsent.get_or_insert_default().done = std::mem::take(&mut deferred.done);
         self.flush(context, slot, state);
         // Otherwise the next snapshot contains the changes.
@@ -282,26 +290,31 @@ impl<C: Serialize> ReplicaSender<C> {
         state: MachineRef<'_, M>,
         (lsn, mut changes, mut delta): (Lsn, Vec<M::Change>, TrackerDelta),
     ) {
+        let (address, ..) = state;
         if let Some(unsent) = self.unsent.take() {
             unsent.prepend_to(&mut changes, &mut delta);
         }
+
         let message = NodeMessage::Changes {
             epoch: context.membership.epoch(),
             lsn: lsn.0,
             kind: M::ID,
             body: DecodedBody::default(),
         };
-        let body = (state.0, changes, delta);
+        let body = (address, changes, delta);
+
+        // These changes must not overtake the snapshot that is being encoded.
         if let Some(encoding) = &mut self.encoding {
             if !encoding.hold(context.encode(at, message, &body)) {
-                self.fail::<M>(context, slot, state.0);
+                self.fail::<M>(context, slot, address);
             }
             return;
         }
+
         match context.send_with(at, message, &body) {
             Ok(()) => {}
             Err(Condition::FeatureNotImplemented) => self.send_snapshot(context, slot, at, state),
-            Err(_) => self.fail::<M>(context, slot, state.0),
+            Err(_) => self.fail::<M>(context, slot, address),
         }
     }
 
@@ -336,6 +349,7 @@ impl<C: Serialize> ReplicaSender<C> {
             .get_or_insert_with(|| Box::new(MissingReplica::new::<M>(context, slot, address)));
     }
 
+    /// Sends a snapshot. A large machine is encoded on another thread.
     fn send_snapshot<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
@@ -343,13 +357,9 @@ impl<C: Serialize> ReplicaSender<C> {
         backup: Incarnation,
         state: MachineRef<'_, M>,
     ) {
-        self.send_snapshot_with(
-            context,
-            slot,
-            backup,
-            state,
-            encoding::is_needed(state.1, slot),
-        );
+        let (_, machine, _) = state;
+        let in_background = encoding::is_needed(machine, slot);
+        self.send_snapshot_with(context, slot, backup, state, in_background);
     }
 
     /// Sends a snapshot. It is encoded on another thread if `in_background` is set.
@@ -361,6 +371,7 @@ impl<C: Serialize> ReplicaSender<C> {
         state: MachineRef<'_, M>,
         in_background: bool,
     ) {
+        let (address, ..) = state;
         let lsn = self.log.appended();
         let began = Instant::now();
         let paused_until = self
@@ -368,19 +379,21 @@ impl<C: Serialize> ReplicaSender<C> {
             .as_ref()
             .and_then(|failure| failure.paused_until);
         if paused_until.is_some_and(|until| until > began) {
-            return self.fail::<M>(context, slot, state.0);
+            return self.fail::<M>(context, slot, address);
         }
+
         let snapshot = NodeMessage::Snapshot {
             epoch: context.membership.epoch(),
             lsn: lsn.0,
             kind: M::ID,
             body: DecodedBody::default(),
         };
+
         let mut begun = None;
         if in_background {
             begun = Some(Box::new(Encoding::begin(context, backup, snapshot, state)));
         } else if let Err(condition) = context.send_with(backup, snapshot, &state) {
-            return self.pause::<M>(context, slot, state.0, began, condition);
+            return self.pause::<M>(context, slot, address, began, condition);
         }
 
         reached!("incomplete-replica-is-replaced", if self.log.unconfirmed_snapshot().is_some() && self.holder() != Some(backup));
@@ -388,12 +401,13 @@ impl<C: Serialize> ReplicaSender<C> {
         self.log.set_backup(backup);
         self.failure = None;
         self.encoding = begun;
-        for lack in self.missing.iter_mut() {
-            lack.set_in_flight(true);
+        if let Some(missing) = &mut self.missing {
+            missing.set_in_flight(true);
         }
     }
 
-    /// A large snapshot was encoded. It goes to the backup before all later changes.
+    /// Sends a large snapshot that another thread has encoded, and then the changes that
+    /// have waited for it.
     pub fn encoded<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
@@ -402,18 +416,21 @@ impl<C: Serialize> ReplicaSender<C> {
         number: u64,
         encoded: Result<Encoded, Condition>,
     ) {
+        let (address, ..) = state;
         let encoding = self.encoding.take_if(|encoding| encoding.is(number));
         let (Some(encoding), Some(at)) = (encoding, self.holder()) else {
             return;
         };
+
         // Other nodes assume that everything of former epochs has arrived.
         if encoding.epoch != context.membership.epoch() {
             reached!("view-changes-during-snapshot");
             return match self.replica_holder(context, M::ROLE, slot) {
                 Some(backup) => self.send_snapshot(context, slot, backup, state),
-                None => self.drop_backup::<M>(context, state.0),
+                None => self.drop_backup::<M>(context, address),
             };
         }
+
         let began = encoding.began;
         match encoded.and_then(|encoded| encoding.send(context, at, encoded)) {
             Ok(()) => {}
@@ -422,11 +439,11 @@ impl<C: Serialize> ReplicaSender<C> {
             Err(Condition::FeatureNotImplemented) => {
                 self.send_snapshot_with(context, slot, at, state, false);
             }
-            Err(condition) => self.pause::<M>(context, slot, state.0, began, condition),
+            Err(condition) => self.pause::<M>(context, slot, address, began, condition),
         }
     }
 
-    /// A snapshot could not be sent. The next one waits.
+    /// Records that a snapshot could not be sent, and sets the pause before the next one.
     fn pause<M: EntityKind>(
         &mut self,
         context: &Arc<NodeContext>,
@@ -436,16 +453,18 @@ impl<C: Serialize> ReplicaSender<C> {
         condition: Condition,
     ) {
         crate::runtime::metrics::muster_replicas_failed_total().increment(1);
+
         let failure = self.failure.get_or_insert_default();
         failure.paused_until = Some(Instant::now() + began.elapsed() * PAUSE_FACTOR);
         failure.is_permanent = !matches!(
             condition,
             Condition::ResourceConstraint | Condition::RecipientUnavailable
         );
+
         self.fail::<M>(context, slot, address);
     }
 
-    /// The backup node lacks a change. The next change or the repair sends a snapshot.
+    /// Records that the backup node lacks a change. The next change or the repair sends a snapshot.
     pub fn fail<M: EntityKind>(
         &mut self,
         context: &Arc<NodeContext>,
@@ -458,6 +477,7 @@ impl<C: Serialize> ReplicaSender<C> {
 
         self.retire_holder();
         self.missing = None;
+
         if self
             .failure
             .as_ref()
@@ -465,6 +485,7 @@ impl<C: Serialize> ReplicaSender<C> {
         {
             self.drop_backup::<M>(context, address);
         }
+
         self.mark_missing::<M>(context, slot, address);
     }
 
@@ -490,6 +511,8 @@ impl<C: Serialize> ReplicaSender<C> {
         self.revoke::<M>(context, address, holders);
     }
 
+    /// Asks these nodes to drop their replicas. A node that is no longer a member counts
+    /// as revoked at once.
     fn revoke<M: EntityKind>(
         &mut self,
         context: &NodeContext,
@@ -505,7 +528,7 @@ impl<C: Serialize> ReplicaSender<C> {
         }
     }
 
-    /// That node has dropped its replica, or a view has removed the node.
+    /// Records that a node has dropped its replica, or that a view has removed the node.
     pub fn on_revoked(&mut self, holder: Incarnation) {
         self.log.revoked(holder);
     }
@@ -524,7 +547,8 @@ impl<C: Serialize> ReplicaSender<C> {
         alone_since.is_some_and(|since| since.elapsed() > ALONE_TIME_MAX)
     }
 
-    /// The backup holds every change up to this one.
+    /// Records that the node `by` holds every change up to `lsn`, and revokes the replicas that
+    /// this makes obsolete.
     pub fn on_ack<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
@@ -543,18 +567,22 @@ impl<C: Serialize> ReplicaSender<C> {
         }
     }
 
-    /// That node lacks the replica or a change. The current backup gets a snapshot.
+    /// Handles the report that the node `by` lacks the replica or a change. The current
+    /// backup gets a snapshot.
     pub fn on_nack<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
         slot: Slot,
         state: MachineRef<'_, M>,
         by: Incarnation,
-        (lsn, why): (Lsn, ReplicaError),
+        lsn: Lsn,
+        why: ReplicaError,
     ) {
         if self.holder() != Some(by) {
             return;
         }
+
+        let (address, ..) = state;
         match why {
             // The snapshot that was sent since contains that change.
             ReplicaError::Changes
@@ -567,18 +595,20 @@ impl<C: Serialize> ReplicaSender<C> {
             // from time to time.
             ReplicaError::Unreadable => {
                 self.failure.get_or_insert_default().is_permanent = true;
-                self.fail::<M>(context, slot, state.0);
+                self.fail::<M>(context, slot, address);
             }
         }
     }
 
-    /// The replica is lost. Another node gets a snapshot, if there is one.
+    /// Replaces a lost replica. Another node gets a snapshot, if there is one.
     fn replace<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
         slot: Slot,
         state: MachineRef<'_, M>,
     ) {
+        let (address, ..) = state;
+
         match self.replica_holder(context, M::ROLE, slot) {
             // The next owner gets the whole entity soon, and no effect waits.
             Some(_) if !self.is_in_flight() && !context.membership.owns(M::ROLE, slot) => {
@@ -586,10 +616,10 @@ impl<C: Serialize> ReplicaSender<C> {
                 self.missing = None;
             }
             Some(backup) => {
-                self.mark_missing::<M>(context, slot, state.0);
+                self.mark_missing::<M>(context, slot, address);
                 self.send_snapshot(context, slot, backup, state);
             }
-            None => self.drop_backup::<M>(context, state.0),
+            None => self.drop_backup::<M>(context, address),
         }
     }
 
@@ -603,7 +633,8 @@ impl<C: Serialize> ReplicaSender<C> {
         self.log.holders().collect()
     }
 
-    /// The entity ends at once, and does not wait until its replicas are gone.
+    /// Tells all holders to drop their replicas, without waiting for an answer. It is for an entity
+    /// that ends at once.
     pub fn end<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
@@ -614,7 +645,8 @@ impl<C: Serialize> ReplicaSender<C> {
         context.send_drop_replica(self.replica_holders(), M::ID, address);
     }
 
-    /// Another node, or none, will hold the replica. The present one keeps it until it is revoked.
+    /// Stops sending changes to the present backup node. That node keeps its replica
+    /// until it is revoked.
     fn retire_holder(&mut self) {
         self.log.retire_backup();
         self.encoding = None;

@@ -103,6 +103,7 @@ impl<C> Unsent<C> {
         if total > BATCH_BYTES_MAX {
             return false;
         }
+
         self.batch_bytes = total;
         self.changes.append(changes);
         self.seen.extend(seen);

@@ -246,8 +246,8 @@ impl NodeContext {
         }
     }
 
-    /// Receives a message from another node, and confirms it when its work is safe. A repetition of a
-    /// message that is still open is dropped.
+    /// Receives a message from another node, and confirms it when its work is safe. A repetition of
+    /// a message that is still open is dropped.
     pub fn receive(
         self: &Arc<Self>,
         from: Incarnation,

@@ -51,10 +51,12 @@ impl Deref for LiveOptions {
 pub(crate) struct BorrowedOptions(OnceLock<Box<(Arc<Options>, Self)>>);
 
 impl BorrowedOptions {
+    /// The newest options. Each version that this has returned stays alive as long as `self`.
     pub(crate) fn newest(&self, live: &LiveOptions) -> &Options {
         let (options, later) = &**self
             .0
             .get_or_init(|| Box::new((live.load_full(), Self::default())));
+
         if Arc::ptr_eq(options, &live.load()) {
             options
         } else {

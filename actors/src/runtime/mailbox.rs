@@ -84,6 +84,7 @@ pub fn later<A>(
 {
     let actor = ctx.address().downgrade();
     let wait = aligned(wait, simulation::wall_clock());
+
     actix_rt::spawn(async move {
         tokio::time::sleep(wait).await;
         if let Some(actor) = actor.upgrade() {
@@ -110,10 +111,9 @@ fn aligned(wait: Duration, now: Duration) -> Duration {
     if wait < ALIGNED_WAIT_MIN {
         return wait;
     }
-    wait.saturating_sub(Duration::new(
-        0,
-        (now + wait).subsec_nanos() % TIMER_GRID.subsec_nanos(),
-    ))
+
+    let past_grid = (now + wait).subsec_nanos() % TIMER_GRID.subsec_nanos();
+    wait.saturating_sub(Duration::new(0, past_grid))
 }
 
 impl<B: Send> Message for Envelope<B> {
@@ -137,12 +137,9 @@ impl<A: Actor> Mailbox<A> {
     {
         let waiting = Arc::<AtomicUsize>::default();
         let own = waiting.clone();
-        let count = waiting;
         let addr = executor.start(move |addr| actor(Self { addr, waiting: own }));
-        Self {
-            addr,
-            waiting: count,
-        }
+
+        Self { addr, waiting }
     }
 
     /// Sends a message, unless `bound` messages are waiting or the actor has ended.
@@ -158,6 +155,7 @@ impl<A: Actor> Mailbox<A> {
         else {
             return Err(body);
         };
+
         #[allow(clippy::disallowed_methods)] // bounded above
         self.addr.do_send(Envelope { body, _permit });
         Ok(())
@@ -189,6 +187,7 @@ impl<B: Send> Recipient<B> {
         let Some(_permit) = Permit::take(&self.waiting, bound).filter(|_| self.connected()) else {
             return Err(body);
         };
+
         #[allow(clippy::disallowed_methods)] // bounded above
         self.to.do_send(Envelope { body, _permit });
         Ok(())

@@ -88,6 +88,7 @@ impl Membership {
         if self.is_alone() {
             return None;
         }
+
         let backup = self
             .table
             .load()
@@ -121,10 +122,12 @@ impl Membership {
         let table = self.table.load();
         let (role, slot) = slot_of_name(name);
         let owner = table.owner(role, slot)?;
+
         let is_eligible =
             |it: &&Member| it.state == State::Up && it.roles.contains(role.flag()) && it.can_own();
         let nodes = table.view().members.iter().filter(is_eligible);
         let first = nodes.clone().position(|it| it.node == owner.node)?;
+
         nodes
             .cycle()
             .nth(first + usize::from(partition))

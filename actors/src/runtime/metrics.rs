@@ -65,7 +65,7 @@ pub(crate) const WAIT_REASONS: [&str; 7] = [
     "node_overload",
 ];
 
-/// A client sent a stanza.
+/// Counts a stanza that a client has sent.
 pub fn stanza(kind: Kind) {
     // The counters are looked up once, because a look-up costs more than the count.
     static STANZAS: LazyLock<[Counter; 3]> =
@@ -78,12 +78,12 @@ pub fn stanza(kind: Kind) {
     STANZAS[index].increment(1);
 }
 
-/// A connection was refused.
+/// Counts a connection that was refused because its address has too many.
 pub fn connection_refused() {
     muster_connections_refused_total("limit").increment(1);
 }
 
-/// A connection without a session has given way to one of another address.
+/// Counts a connection without a session that has given way to one of another address.
 pub(crate) fn connection_evicted() {
     muster_connections_refused_total("eviction").increment(1);
 }

@@ -157,6 +157,7 @@ impl RunningEntity {
     }
 }
 
+/// The bit of a node in [`RunningEntity::socket_nodes`].
 fn node_bit(node: Incarnation) -> u64 {
     1 << (hash64(&node.0.to_le_bytes()) % 64)
 }
@@ -206,6 +207,7 @@ impl Shard {
             (summary.ignores(stanza) && !options.may_be_elsewhere(address))
                 .then_some(Unloaded::Skip(None))
         };
+
         match entity.map(|it| &it.activity) {
             Some(Activity::Actor(_)) => None,
             Some(Activity::Passive(passive)) => skip(passive.summary.as_deref()?),
@@ -230,6 +232,7 @@ impl EntityRegistry {
             sleeping: Mutex::default(),
             timers: Mutex::default(),
         };
+
         Self {
             kind,
             start,
@@ -243,13 +246,16 @@ impl EntityRegistry {
         }
     }
 
-    /// Calls the entity at this address and starts it if needed. `still_ours` is evaluated under
-    /// the lock of the shard, so no call can follow the one that tells the entity to leave. A call
-    /// without `checks` has waited in another bounded queue. It is not refused, and always starts
-    /// the entity. Other stanzas start an account only if they need it: see `Unloaded`.
+    /// Calls the entity at this address, and starts it if needed.
+    ///
+    /// `still_ours` is evaluated under the lock of the shard. So no call can follow the one that
+    /// tells the entity to leave.
+    ///
+    /// A call without `checks` has waited in another bounded queue. It is not refused, and always
+    /// starts the entity. Other stanzas start an account only if they need it: see `Unloaded`.
     ///
     /// # Errors
-    /// No entity has received the call.
+    /// [`Undelivered`] tells why no entity has received the call.
     pub fn call(
         &self,
         slot: Slot,
@@ -269,6 +275,7 @@ impl EntityRegistry {
         {
             return Err(Undelivered::Frozen(call));
         }
+
         let bound = match (&call, checks) {
             // The window of a connection bounds its stanzas.
             (Call::Input(input @ (Input::Stanza(_) | Input::Bundle(_)), _), Some((_, outage))) => {
@@ -286,6 +293,7 @@ impl EntityRegistry {
             (Call::Input(Input::Outbox(_), _), Some(_)) => MAILBOX_MAX + OUTAGE_MAILBOX_MAX,
             _ => usize::MAX,
         };
+
         let entity = actors.get_mut(address).filter(|it| it.is_alive());
         // A call that has waited can come under the lock of the unconfirmed messages, and must
         // not be settled there.
@@ -302,9 +310,11 @@ impl EntityRegistry {
         {
             return Err(Undelivered::Skipped(answer, delivery));
         }
+
         if let Some(entity) = entity {
             return self.send(address, entity, call, bound);
         }
+
         let mut entity = self.start(slot, address, None);
         let sent = self.send(address, &mut entity, call, bound);
         if actors.insert(address.clone(), entity).is_none() {
@@ -313,6 +323,7 @@ impl EntityRegistry {
         sent
     }
 
+    /// Puts a call into the mailbox of an entity, unless `bound` calls wait there.
     fn send(
         &self,
         address: &BareJid,
@@ -324,6 +335,7 @@ impl EntityRegistry {
         {
             entity.socket_nodes |= node_bit(socket.node);
         }
+
         self.activate(address, entity)
             .send(call, bound)
             .map_err(Undelivered::Full)
@@ -348,6 +360,7 @@ impl EntityRegistry {
                 state,
             ));
         }
+
         entity.mailbox().expect("the entity has an actor now")
     }
 
@@ -357,12 +370,14 @@ impl EntityRegistry {
         for shard in &self.shards {
             let next = || {
                 let mut timers = shard.timers.lock();
-                if timers.first()?.0 <= now {
+                let (due, _) = timers.first()?;
+                if *due <= now {
                     timers.pop_first()
                 } else {
                     None
                 }
             };
+
             while let Some((_, address)) = next() {
                 if let Some(entity) = shard.actors().get_mut(&address) {
                     self.activate(&address, entity);
@@ -407,6 +422,7 @@ impl EntityRegistry {
             .is_some_and(|it| it.mailbox().is_some())
     }
 
+    /// Starts an actor from a snapshot, or else from the store. The caller adds it to its shard.
     fn start(
         &self,
         slot: Slot,
@@ -418,10 +434,12 @@ impl EntityRegistry {
             has_snapshot = snapshot.is_some(),
             "an entity starts"
         );
+
         let nodes = snapshot.iter().flat_map(|it| it.machine.socket_nodes());
         let socket_nodes = nodes.fold(0, |filter, node| filter | node_bit(node));
         let initial = snapshot.map_or(InitialState::Stored, InitialState::Snapshot);
         let mailbox = (self.start)(&self.shard(slot).executor, address.clone(), slot, initial);
+
         RunningEntity {
             activity: Activity::Actor(mailbox),
             slot,
@@ -444,14 +462,13 @@ impl EntityRegistry {
     /// Starts an entity from the replica of a dead owner, unless it is running already.
     pub fn inherit(&self, slot: Slot, address: &BareJid, mut snapshot: EntitySnapshot) {
         snapshot.tracker.count_death();
+
         let shard = self.shard(slot);
         let mut actors = shard.actors();
         if !actors.get(address).is_some_and(RunningEntity::is_alive) {
             self.forget_sleeping(slot, address);
-            if actors
-                .insert(address.clone(), self.start(slot, address, Some(snapshot)))
-                .is_none()
-            {
+            let entity = self.start(slot, address, Some(snapshot));
+            if actors.insert(address.clone(), entity).is_none() {
                 self.count.fetch_add(1, Ordering::Relaxed);
             }
         }
@@ -461,6 +478,7 @@ impl EntityRegistry {
     pub fn adopt(&self, slot: Slot, address: &BareJid, snapshot: EntitySnapshot) {
         let shard = self.shard(slot);
         let mut actors = shard.actors();
+
         self.forget_sleeping(slot, address);
         match actors.insert(address.clone(), self.start(slot, address, Some(snapshot))) {
             // The received machine is newer than one that was loaded from the store.
@@ -545,12 +563,13 @@ impl EntityRegistry {
         account: impl FnOnce() -> Option<SleepingAccount>,
     ) -> bool {
         let mut actors = self.shard(slot).actors();
-        if !actors
+        let is_quiet = actors
             .get(address)
-            .is_none_or(|it| it.mailbox().is_some_and(Recipient::is_empty))
-        {
+            .is_none_or(|it| it.mailbox().is_some_and(Recipient::is_empty));
+        if !is_quiet {
             return false;
         }
+
         if actors.remove(address).is_some() {
             self.count.fetch_sub(1, Ordering::Relaxed);
             let mut sleeping = self.shard(slot).sleeping.lock();
@@ -563,6 +582,7 @@ impl EntityRegistry {
                     .insert(address.clone(), account);
             }
         }
+
         true
     }
 
@@ -726,7 +746,9 @@ impl EntityRegistry {
                 ));
             }
         }
+
         self.forget_sleeping_in(|_| true);
+        // Nothing is sent on this channel. It closes when the last entity has dropped its sender.
         async move { ended.recv().await.unwrap_or_default() }
     }
 

@@ -48,6 +48,7 @@ struct Shard {
     to_compress: Mutex<HashMap<BareJid, Instant>>,
 }
 
+/// The copy of an entity that another node owns.
 pub(crate) struct Replica {
     /// The incarnation of the owner.
     pub(crate) owner: Incarnation,
@@ -64,6 +65,7 @@ pub(crate) struct Replica {
 }
 
 impl Shard {
+    /// Restarts the time after which a quiet replica is compressed.
     fn compress_later(&self, address: &BareJid) {
         let mut to_compress = self.to_compress.lock();
         match to_compress.get_mut(address) {
@@ -90,6 +92,7 @@ impl Shard {
         }
     }
 
+    /// Applies all queued changes of this shard, in their order.
     fn apply_queued(&self) {
         let _applying = self.applying.lock();
         let queued = std::mem::take(&mut *self.queued.lock());
@@ -123,6 +126,7 @@ impl Replicas {
             queued.push(Box::new(apply));
             queued.len()
         };
+
         if count == 1 {
             let shard = shard.clone();
             executors[slot.index() % executors.len()].run(move || shard.apply_queued());
@@ -135,21 +139,24 @@ impl Replicas {
     pub fn insert(
         &self,
         owner: Incarnation,
-        (epoch, lsn): (Epoch, u64),
+        epoch: Epoch,
+        lsn: u64,
         address: BareJid,
         snapshot: EntitySnapshot,
     ) -> bool {
         let mut machines = self.machines(&address);
-        if machines
+        let has_newer = machines
             .get(&address)
-            .is_some_and(|replica| replica.owner != owner && replica.epoch > epoch)
-        {
+            .is_some_and(|replica| replica.owner != owner && replica.epoch > epoch);
+        if has_newer {
             return false;
         }
+
         let slot = slot_of(&address);
         if snapshot.machine.is_candidate() {
             self.shard(slot).compress_later(&address);
         }
+
         machines.insert(
             address,
             Replica {
@@ -204,6 +211,7 @@ impl Replicas {
                 machine.apply(change);
             }
         });
+
         match applied {
             Ok(()) => {
                 if replica.snapshot.machine.is_candidate() {
@@ -217,16 +225,19 @@ impl Replicas {
             }
             Err(_) => drop(machines.remove(address)),
         }
+
         applied.is_ok().then_some(entries)
     }
 
-    /// The replica is no longer needed. Returns the nodes that can drop older ones.
+    /// Drops a replica that its owner `of` no longer needs. Returns the nodes that
+    /// can drop older ones.
     pub fn forget(&self, of: Incarnation, address: &BareJid) -> Vec<Incarnation> {
         let mut machines = self.machines(address);
         let is_its = machines
             .get(address)
             .is_some_and(|replica| replica.owner == of);
         let removed = is_its.then(|| machines.remove(address)).flatten();
+
         removed
             .map(|replica| replica.snapshot.old_holders)
             .unwrap_or_default()
@@ -408,7 +419,8 @@ mod tests {
         let machine = Box::new(Session::new(address.clone()));
         replicas.insert(
             Incarnation(1),
-            (Epoch(1), 5),
+            Epoch(1),
+            5,
             address.clone(),
             EntitySnapshot {
                 machine,
@@ -463,7 +475,7 @@ mod tests {
             tracker,
             old_holders: vec![],
         };
-        replicas.insert(Incarnation(1), (Epoch(1), 5), address.clone(), snapshot);
+        replicas.insert(Incarnation(1), Epoch(1), 5, address.clone(), snapshot);
 
         let apply = |lsn, done| {
             let delta = (
@@ -520,7 +532,8 @@ mod tests {
         let tracker = DeliveryTracker::default();
         replicas.insert(
             Incarnation(1),
-            (Epoch(1), 1),
+            Epoch(1),
+            1,
             address.clone(),
             EntitySnapshot {
                 machine,
@@ -569,7 +582,7 @@ mod tests {
                 tracker: DeliveryTracker::default(),
                 old_holders: vec![],
             };
-            replicas.insert(Incarnation(1), (Epoch(1), 1), address, snapshot);
+            replicas.insert(Incarnation(1), Epoch(1), 1, address, snapshot);
         }
         let romeo = slot_of(&BareJid::new("romeo@montague.lit").unwrap());
         let counts = |times: [Duration; 2]| {

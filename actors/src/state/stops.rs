@@ -171,8 +171,9 @@ pub fn is_batch_of_stop(batch: &Batch) -> bool {
 /// because its clients can have seen newer state before the backup is restored.
 pub fn without_entity_state(record: Record<'_>) -> Record<'_> {
     if record.collection == SNAPSHOTS.name {
+        let (header, _) = split(record.value);
         Record {
-            value: split(record.value).0,
+            value: header,
             ..record
         }
     } else {
@@ -199,7 +200,8 @@ pub(crate) async fn raise_fence(
     }
 }
 
-/// A command removes or creates this account. The sessions of a removed account must not continue.
+/// Removes the snapshots of an account that a command removes or creates. The sessions of a removed
+/// account must not continue.
 pub(crate) async fn discard_snapshot(
     store: &dyn Storage,
     account: &BareJid,
@@ -211,18 +213,20 @@ pub(crate) async fn discard_snapshot(
             is_replica,
         };
         let owner = partition_name(name.partition());
-        if SNAPSHOTS
+        let has_snapshot = SNAPSHOTS
             .contains(&owner, &name.field())
             .read(store)
-            .await?
-        {
+            .await?;
+        if has_snapshot {
             change_stops(store, |stop| stop.is_complete = false).await?;
             Store::write(store, vec![SNAPSHOTS.remove(&owner, &name.field())]).await?;
         }
     }
+
     Ok(())
 }
 
+/// Applies a change to the record of each stop.
 async fn change_stops(store: &dyn Storage, change: impl Fn(&mut Stop)) -> Result<(), StoreError> {
     for (node, mut stop) in STOPS.all(CLUSTER).read(store).await? {
         change(&mut stop);
@@ -316,7 +320,8 @@ fn split(value: &[u8]) -> (&[u8], &[u8]) {
 
 /// Whether the result of [`encode`] has more than its header.
 pub(crate) fn has_entity(value: &[u8]) -> bool {
-    !split(value).1.is_empty()
+    let (_, entity) = split(value);
+    !entity.is_empty()
 }
 
 /// Reads the result of [`encode`]. `kind` is `None` if the entity must not continue. `is_valid`
@@ -335,6 +340,7 @@ pub(crate) fn decode(
         version,
         undelivered,
     } = serde_json::from_slice(header).unwrap_or_default();
+
     let is_readable = wire::version()
         .checked_sub(version)
         .is_some_and(|age| age <= 1);
@@ -344,6 +350,7 @@ pub(crate) fn decode(
             let _version = VersionGuard::new(version);
             (kind.decode_stored)(&decompress_frame(body).ok()?)
         });
+
     snapshot.ok_or_else(|| {
         undelivered
             .iter()

@@ -89,6 +89,7 @@ pub(crate) enum Unsent {
     Barrier(Box<NodeMessage>),
 }
 
+/// A message that its receiver has not confirmed.
 pub(crate) struct InFlight {
     pub(crate) routed: RoutedMessage,
     pub(crate) delivery: DeliveryContext,
@@ -114,11 +115,14 @@ impl UnconfirmedMessages {
         self.first + self.messages.len() as u64 - 1
     }
 
+    /// The place of the message with this number. The place is empty if the message
+    /// was removed already.
     pub(crate) fn entry(&mut self, number: u64) -> Option<&mut Option<InFlight>> {
         self.messages
             .get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 
+    /// Removes the message with this number, and returns it.
     pub(crate) fn take(&mut self, number: u64) -> Option<InFlight> {
         let in_flight = self.entry(number)?.take()?;
         self.count -= 1;
@@ -132,6 +136,7 @@ impl UnconfirmedMessages {
             self.messages.pop_front();
             self.first += 1;
         }
+
         Some(in_flight)
     }
 
@@ -150,10 +155,12 @@ impl UnconfirmedMessages {
         let numbered = (self.first..)
             .zip(&mut self.messages)
             .filter_map(|(number, it)| Some((number, it.as_mut()?)));
+
         for (number, in_flight) in numbered.take_while(|(_, it)| it.since.elapsed() > wait(it)) {
             in_flight.repeat(now);
             self.unsent.push_back(Unsent::Delivery(number));
         }
+
         self.unsent.len()
     }
 
@@ -266,6 +273,7 @@ impl InFlight {
         let RoutedMessage::Fanout(stanza, to) = self.routed else {
             return vec![self];
         };
+
         let one = |receiver: Jid| {
             let address = receiver.to_bare();
             let delivery = self.delivery.copy_for(&receiver);
@@ -277,6 +285,7 @@ impl InFlight {
                 repetitions: 0,
             }
         };
+
         let all = to.into_iter().map(one).collect();
         self.delivery.completion.settle();
         all

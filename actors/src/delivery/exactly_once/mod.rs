@@ -103,6 +103,7 @@ pub fn event_key(
     else {
         return None;
     };
+
     Some(match number {
         Some(number) => {
             IdempotencyKey::new(KeySource::ManagedStream { entity, sid }, number, oldest)
@@ -122,13 +123,13 @@ pub fn treat_event(
     if is_request != Some(false) && tracker.contains(key.derive(KeySource::Settled)) {
         return (Treatment::Skip, None);
     }
+
     let runs_again = || is_request == Some(true) && !tracker.is_confirmed(key);
     // The machine knows the stanzas that it has counted. For those, the tracker has only
     // the replicated steps.
-    (
-        treatment(tracker.contains(key), runs_again),
-        matches!(input, Input::Client { .. }).then_some(key),
-    )
+    let treatment = treatment(tracker.contains(key), runs_again);
+    let record = matches!(input, Input::Client { .. }).then_some(key);
+    (treatment, record)
 }
 
 /// As [`treat_event`], for an input from another entity, node or site. The machine can ask
@@ -139,7 +140,8 @@ pub fn treat_event(
 pub fn treat_routed(
     key: IdempotencyKey,
     owner: Option<Incarnation>,
-    (tracker, now): (&DeliveryTracker, TrackerTime),
+    tracker: &DeliveryTracker,
+    now: TrackerTime,
     is_new_attempt: impl FnOnce() -> bool,
 ) -> (Treatment, Option<IdempotencyKey>) {
     let record = match owner {
@@ -147,13 +149,9 @@ pub fn treat_routed(
         Some(owner) => Some(key.derive(KeySource::Received { owner })),
         None => Some(key),
     };
-    (
-        treatment(
-            record.is_none_or(|key| tracker.contains_at(key, now)),
-            is_new_attempt,
-        ),
-        record,
-    )
+    let is_known = record.is_none_or(|key| tracker.contains_at(key, now));
+
+    (treatment(is_known, is_new_attempt), record)
 }
 
 /// Classifies a routed stanza whose step can have effects without a change.
@@ -189,6 +187,7 @@ pub fn delivered_before(
     else {
         return Vec::new();
     };
+
     sids.filter(|&sid| tracker.contains_at(key.derive(KeySource::Delivered { sid }), now))
         .collect()
 }
@@ -245,7 +244,8 @@ fn is_first_routed_step(delivery: &DeliveryContext) -> bool {
 pub fn keyed_responses<M: Machine>(
     entity: u64,
     delivery: &DeliveryContext,
-    (has_open_request, random): (bool, u64),
+    has_open_request: bool,
+    random: u64,
     effects: &[Effect<M>],
 ) -> Vec<(usize, Effect<M>)> {
     if delivery.is_query && !has_open_request {
@@ -258,7 +258,7 @@ pub fn keyed_responses<M: Machine>(
     let mut names = EffectNumbering::default();
     let keyed = |(index, effect): (usize, &Effect<M>)| match effect {
         Effect::Socket(socket, ToSocket::Stanza(stanza)) if is_response(stanza) => {
-            let key = names.stanza_key(entity, delivery, (*socket, stanza), StanzaKey::REPEATED);
+            let key = names.stanza_key(entity, delivery, *socket, stanza, StanzaKey::REPEATED);
             let key = key.filter(|_| has_key_of_input).unwrap_or_else(|| {
                 IdempotencyKey::single(random ^ index as u64).for_socket(StanzaKey::REPEATED)
             });
@@ -269,6 +269,7 @@ pub fn keyed_responses<M: Machine>(
         }
         _ => None,
     };
+
     effects.iter().enumerate().filter_map(keyed).collect()
 }
 
@@ -291,6 +292,7 @@ pub fn step_key<M: Machine>(
     let is_only_step = || delivery.replies == 0 && !effects.iter().any(has_continuation);
     let is_settled =
         delivery.is_request && (is_open || response_is_kept(effects).unwrap_or_else(is_only_step));
+
     Some(if is_settled {
         key.derive(KeySource::Settled)
     } else {
@@ -374,7 +376,8 @@ pub struct Sender {
 pub fn awaits_effects<M: Machine>(
     sender: Sender,
     delivery: &DeliveryContext,
-    (key, effects): (Option<IdempotencyKey>, &[Effect<M>]),
+    key: Option<IdempotencyKey>,
+    effects: &[Effect<M>],
     is_local: impl Fn(&BareJid) -> bool,
 ) -> bool {
     let awaits_receiver = |effect: &Effect<M>| {
@@ -432,10 +435,14 @@ pub fn must_replicate<M: Machine>(
         _ => false,
     };
 
-    delivery.key.is_some()
-        && (delivery.is_request
+    let answers_with_effects = || {
+        delivery.is_request
             && response_is_kept(effects).is_some()
             && effects.iter().any(must_survive)
+    };
+
+    delivery.key.is_some()
+        && (answers_with_effects()
             || passes_set_request_on(delivery, effects)
             || effects.iter().any(is_refusal) && exists())
 }
@@ -510,7 +517,8 @@ impl EffectNumbering {
         &mut self,
         entity: u64,
         delivery: &DeliveryContext,
-        (socket, stanza): (SocketId, &Stanza),
+        socket: SocketId,
+        stanza: &Stanza,
         failovers: u32,
     ) -> Option<StanzaKey> {
         let key = delivery.key?;
@@ -519,6 +527,7 @@ impl EffectNumbering {
                 .map(u64::to_be_bytes)
                 .as_flattened(),
         );
+
         // A repeated step can write other stanzas as well. Those of another kind or
         // sender shift no key.
         if !(delivery.is_request && is_response(stanza)) {
@@ -528,10 +537,12 @@ impl EffectNumbering {
                 .as_ref()
                 .map_or(0, |from| hash64(from.as_bare_str().as_bytes()));
         }
+
         let key = key.derive(KeySource::Effect {
             actor: entity,
             name: self.count(name),
         });
+
         // A socket also repeats requests if the target of a handover dies. That is no
         // failover of the entity.
         let has_unique_key =
@@ -542,6 +553,7 @@ impl EffectNumbering {
             && (is_response(stanza) || stanza.facts.contains(Facts::RESULT));
         let is_repeated =
             is_passed_on || delivery.is_request && delivery.is_repeated && has_unique_key;
+
         Some(key.for_socket(if is_repeated {
             StanzaKey::REPEATED
         } else {
@@ -559,6 +571,7 @@ impl EffectNumbering {
             times += *uses;
             *uses += 1;
         }
+
         name.wrapping_add(times)
     }
 }

@@ -322,7 +322,8 @@ fn a_routed_input_has_one_effect() {
             treat_routed(
                 KEY,
                 owner.map(Incarnation),
-                (&tracker(&keys), now.into()),
+                &tracker(&keys),
+                now.into(),
                 || is_new_attempt
             ),
             expected,
@@ -443,7 +444,7 @@ fn a_response_has_the_key_of_its_input_unless_it_can_end_an_open_request() {
     ] {
         let effects = effects("message response counted-response response");
         let keys = |random| {
-            let keyed = keyed_responses(1, &delivery, (has_open_request, random), &effects);
+            let keyed = keyed_responses(1, &delivery, has_open_request, random, &effects);
             BTreeMap::from_iter(keyed.into_iter().map(|(index, effect)| match effect {
                 Effect::Socket(SOCKET, ToSocket::KeyedStanza(key, _)) => (key.source, index),
                 _ => panic!("a response lacks its key"),
@@ -476,7 +477,7 @@ fn a_request_is_settled_when_the_replica_has_it_or_its_response() {
         (query(0), "response", false, Some(KEY)),
     ] {
         let mut effects = effects(names);
-        for (at, it) in keyed_responses(1, &delivery, (is_open, 0), &effects) {
+        for (at, it) in keyed_responses(1, &delivery, is_open, 0, &effects) {
             effects[at] = it;
         }
         assert_eq!(
@@ -604,7 +605,7 @@ fn a_repeated_step_gives_a_stanza_the_same_key() {
         let mut names = EffectNumbering::default();
         let keys = stanzas
             .iter()
-            .map(|xml| names.stanza_key(1, delivery, (SOCKET, &stanza(xml)), 2));
+            .map(|xml| names.stanza_key(1, delivery, SOCKET, &stanza(xml), 2));
         Vec::from_iter(keys).pop().flatten().unwrap()
     };
     let same = |one: StanzaKey, other: StanzaKey| one.source == other.source;

@@ -78,6 +78,9 @@ struct LargeTracker {
 }
 
 impl LargeTracker {
+    /// Adds a source. At the size `prune_at`, it first removes the silent sources, and the oldest
+    /// ones beyond the limit.
+    ///
     /// Returns the time of the newest source that it has removed, or 0.
     fn add_source(&mut self, new: Source, time: TrackerTime) -> u32 {
         let mut removed_at = 0;
@@ -324,6 +327,7 @@ impl Item {
         }
     }
 
+    /// Whether the item is a reason to record its step. A mere chat state is none.
     fn is_worth_keeping(&self) -> bool {
         match self {
             Self::Route(stanza) | Self::Fanout(stanza, _) | Self::LongFanout(stanza, _) => {
@@ -335,7 +339,8 @@ impl Item {
 }
 
 impl PendingEffects {
-    /// The items stay, because their positions name the other effects.
+    /// Removes the data of all writes. The items stay, because their positions name
+    /// the other effects.
     fn clear_writes(&mut self) {
         for item in &mut self.items {
             if let Item::Store(writes) = item {
@@ -376,6 +381,7 @@ impl DeliveryTracker {
             entity,
             generation: self.generation,
         };
+
         IdempotencyKey::new(source, number, oldest.map_or(number, |it| it.number))
     }
 
@@ -389,6 +395,7 @@ impl DeliveryTracker {
         let oldest = inherited
             .filter_map(|it| it.key)
             .find(|it| it.source == key.source);
+
         match oldest {
             Some(oldest) if is_ahead(key.watermark(), oldest.number) => {
                 key.with_watermark(oldest.number)
@@ -431,6 +438,7 @@ impl DeliveryTracker {
         self.add_items(effects.iter().filter_map(item).collect(), effects, key, now)
     }
 
+    /// Records these items as one step, unless none of them is worth keeping.
     fn add_items<M: Machine>(
         &mut self,
         items: Vec<Item>,
@@ -470,7 +478,7 @@ impl DeliveryTracker {
         self.push_with_lists(items, lists.iter(), Some(key), now)
     }
 
-    /// `lists` has the receivers of each [`Item::LongFanout`].
+    /// Records one step. `lists` has the receivers of each [`Item::LongFanout`].
     fn push_with_lists<'a>(
         &mut self,
         items: Vec<Item>,
@@ -507,7 +515,8 @@ impl DeliveryTracker {
         pending
     }
 
-    /// The effects of that number are safe.
+    /// Removes the pending effects of that number, because they are safe. A number from
+    /// [`fanouts_of`] or [`writes_of`] removes only that part of its step.
     pub fn done(&mut self, number: u32) {
         for log in self.large.iter_mut().flat_map(|large| &mut large.receivers) {
             log.done(number);
@@ -523,6 +532,7 @@ impl DeliveryTracker {
             Some(at) => self.all_pending[at].clear_writes(),
             None => {}
         }
+
         if self.all_pending.is_empty() && self.all_pending.capacity() > IDLE_CAPACITY_MAX {
             self.all_pending = VecDeque::new();
         }
@@ -549,7 +559,7 @@ impl DeliveryTracker {
         delta.done.iter().filter(|done| is_removal(**done)).count()
     }
 
-    /// The owner has died.
+    /// Records that the owner has died.
     pub fn count_death(&mut self) {
         self.failovers = self.failovers.saturating_add(1);
     }
@@ -571,11 +581,13 @@ impl DeliveryTracker {
         if has_many(self) {
             self.remove_silent(time);
         }
+
         self.sources.shrink_to_fit();
         self.all_pending.shrink_to_fit();
         has_many(self).then_some(Duration::from_secs(time.retention_seconds.into()))
     }
 
+    /// Removes the sources that have been silent for longer than the retention.
     fn remove_silent(&mut self, time: TrackerTime) {
         for source in self
             .sources
@@ -612,22 +624,23 @@ impl DeliveryTracker {
     pub fn to_repeat(&self) -> Vec<PendingEffects> {
         let mut all: Vec<_> = self.all_pending.iter().cloned().collect();
         let Some(large) = &self.large else { return all };
+
         let mut lists = large
             .receivers
             .each_ref()
             .map(|log| log.pending().peekable());
+
         for PendingEffects { number, items, .. } in &mut all {
             for item in items {
                 let Item::LongFanout(stanza, _) = item else {
                     continue;
                 };
-                let list = lists[receivers::log_of(stanza)].next_if(|list| list.0 == *number);
-                *item = Item::Fanout(
-                    stanza.clone(),
-                    list.map(|list| list.1.to_vec()).unwrap_or_default(),
-                );
+                let list = lists[receivers::log_of(stanza)].next_if(|(step, _)| *step == *number);
+                let to = list.map(|(_, to)| to.to_vec()).unwrap_or_default();
+                *item = Item::Fanout(stanza.clone(), to);
             }
         }
+
         all
     }
 
@@ -703,6 +716,8 @@ impl DeliveryTracker {
         let is_new = match source {
             Some(source) if source.members == members => source.record(key, time),
             Some(shared) => {
+                // The entry also stands for adjacent sources, which have not sent this number. So
+                // this source leaves the entry.
                 shared.members &= !members;
                 let mut source = Source {
                     name,
@@ -718,6 +733,7 @@ impl DeliveryTracker {
                 true
             }
         };
+
         !is_new && !sabotage::is_on(sabotage::DEDUP_OFF)
     }
 
@@ -748,8 +764,9 @@ impl DeliveryTracker {
             }
             it.members != 0
         };
+
         self.sources.retain_mut(stays);
-        for large in self.large.iter_mut() {
+        if let Some(large) = &mut self.large {
             large.sources.retain(|_, it| stays(it));
         }
     }
@@ -777,11 +794,14 @@ impl DeliveryTracker {
         Some(first + adjacent.position(is_wanted)?)
     }
 
+    /// Makes room for one more source. Silent sources go first, and at the limit
+    /// the oldest one goes.
     fn make_room(&mut self, time: TrackerTime) {
         if self.sources.len() >= PRUNE_THRESHOLD && self.sources.len() == self.sources.capacity() {
             self.remove_silent(time);
             self.sources.shrink_to(self.sources.len() + 2 * GROWTH_MAX);
         }
+
         if self.sources.len() >= SOURCES_MAX {
             let oldest = self
                 .sources
@@ -792,6 +812,7 @@ impl DeliveryTracker {
                 self.complete_since = self.complete_since.max(self.sources.remove(oldest).at);
             }
         }
+
         let count = self.sources.len();
         if count >= GROWTH_MAX / 2 && count == self.sources.capacity() {
             self.sources.reserve_exact(GROWTH_MAX - count % GROWTH_MAX);
@@ -808,12 +829,14 @@ impl DeliveryTracker {
         {
             self.steps += 1;
         }
+
         if let Some(copies) = delta.copies {
             self.copies = copies;
         }
         for number in delta.done {
             self.done(number);
         }
+
         for mut pending in delta.pending_earlier.into_iter().chain(delta.pending) {
             debug_assert!(
                 is_ahead(pending.number, self.last),
@@ -859,7 +882,7 @@ impl Source {
         time.horizon().saturating_sub(self.at) <= VALID_SECONDS
     }
 
-    /// Returns whether the input is new.
+    /// Records the number of an input. Returns whether the input is new.
     fn record(&mut self, key: IdempotencyKey, time: TrackerTime) -> bool {
         if !self.is_valid(time) {
             *self = Self::new(key, time);

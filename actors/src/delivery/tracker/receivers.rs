@@ -49,11 +49,13 @@ impl Difference {
         if previous == list {
             return Self(vec![Part::Kept(0, list.len())]);
         }
+
         let index: HashMap<&str, usize> = previous
             .iter()
             .enumerate()
             .map(|(at, jid)| (jid.as_str(), at))
             .collect();
+
         let mut parts = Vec::new();
         let mut rest = list;
         while let Some(jid) = rest.first() {
@@ -70,13 +72,16 @@ impl Difference {
             });
             rest = &rest[len.max(1)..];
         }
+
         Self(parts)
     }
 
+    /// Rebuilds the list from the previous one.
     fn apply(&self, previous: Arc<[Jid]>) -> Arc<[Jid]> {
         if self.0 == [Part::Kept(0, previous.len())] {
             return previous;
         }
+
         let mut list = Vec::with_capacity(previous.len());
         for part in &self.0 {
             match part {
@@ -86,6 +91,7 @@ impl Difference {
                 Part::Added(jid) => list.push(jid.clone()),
             }
         }
+
         list.into()
     }
 }
@@ -108,29 +114,33 @@ impl ReceiverLog {
         let compute = |log: &Self| {
             log.entries
                 .iter()
-                .fold(log.base.clone(), |list, it| it.1.apply(list))
+                .fold(log.base.clone(), |list, (_, difference)| {
+                    difference.apply(list)
+                })
         };
+
         let previous = self.newest.take().unwrap_or_else(|| compute(self));
         let difference = Difference::between(&previous, list);
+
         self.push(number, difference.clone());
         self.newest = Some(difference.apply(previous));
         difference
     }
 
+    /// Adds the list of a step as its difference from the previous list.
     pub(super) fn push(&mut self, number: u32, difference: Difference) {
         self.entries.push_back((Some(number), difference));
         self.newest = None;
     }
 
-    /// The fan-outs of this step are safe.
+    /// Marks the fan-outs of this step as safe. Safe lists at the front are merged into `base`.
     pub(super) fn done(&mut self, number: u32) {
-        for entry in self
-            .entries
-            .iter_mut()
-            .filter(|entry| entry.0 == Some(number))
-        {
-            entry.0 = None;
+        for (step, _) in &mut self.entries {
+            if *step == Some(number) {
+                *step = None;
+            }
         }
+
         while let Some((None, difference)) = self.entries.front() {
             let newest = self.newest.clone().filter(|_| self.entries.len() == 1);
             self.base = newest.unwrap_or_else(|| difference.apply(self.base.clone()));
@@ -152,7 +162,7 @@ impl ReceiverLog {
         let lists = self
             .entries
             .iter()
-            .filter(|entry| entry.0.is_some())
+            .filter(|(step, _)| step.is_some())
             .count();
         lists * self.newest.as_ref().unwrap_or(&self.base).len()
     }

@@ -23,7 +23,7 @@ pub(crate) struct Barriers {
 }
 
 impl Barriers {
-    /// That node has applied the view of this epoch.
+    /// Records that a node has applied the view of this epoch.
     pub(crate) fn acknowledge(&mut self, node: Incarnation, epoch: Epoch) {
         let last = self.acknowledged.entry(node).or_default();
         *last = epoch.max(*last);
@@ -42,7 +42,7 @@ impl Barriers {
         self.acknowledged_by([node]) < epoch || self.unanswered.contains(&node)
     }
 
-    /// These slots need a flush that begins after this call.
+    /// Queues slots that need a flush which begins after this call.
     pub(crate) fn queue_flush(&mut self, slots: &[SlotKey]) {
         self.queued.extend_from_slice(slots);
     }
@@ -52,12 +52,13 @@ impl Barriers {
         if self.queued.is_empty() || !self.flushing.is_empty() {
             return false;
         }
+
         self.flushing = std::mem::take(&mut self.queued);
         self.unanswered = members.to_vec();
         true
     }
 
-    /// That node has answered the running flush.
+    /// Records that a node has answered the running flush.
     pub(crate) fn answer_flush(&mut self, node: Incarnation) {
         self.unanswered.retain(|it| *it != node);
     }
@@ -71,7 +72,7 @@ impl Barriers {
         }
     }
 
-    /// A view has removed that node, so no barrier waits for it.
+    /// Stops waiting for a node that a view has removed.
     pub(crate) fn remove_member(&mut self, node: Incarnation) {
         self.acknowledged.remove(&node);
         self.answer_flush(node);

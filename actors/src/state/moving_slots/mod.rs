@@ -80,7 +80,7 @@ pub(crate) struct Moves {
 }
 
 impl Moves {
-    /// This node has performed an action for these slots.
+    /// Records that this node has performed an action for these slots.
     pub(crate) fn finish(&mut self, action: Action, slots: &[SlotKey]) {
         for slot_key in slots {
             if let Some(moving) = self
@@ -129,6 +129,7 @@ impl MovingSlot {
             has_leaving_entities: !self.leaving.is_empty(),
             oldest_parked: self.parked.oldest_epoch(),
         });
+
         debug_assert!(
             self.handover.is_arriving() || self.parked.count() == 0,
             "a started slot has no parked calls"
@@ -145,6 +146,7 @@ pub(crate) struct GivenSlots {
     pub(crate) slots: SlotSet,
 }
 
+/// The messages that wait until this node has the view of their senders.
 #[derive(Default)]
 pub(crate) struct EarlyMessages {
     pub(crate) waiting: VecDeque<(Incarnation, NodeMessage)>,
@@ -213,6 +215,7 @@ impl Handovers {
         else {
             return ParkResult::ToOwner(call);
         };
+
         let first_epoch = *delivery.first_epoch.get_or_insert(epoch);
         match moving.handover.route(first_epoch) {
             Route::Forward(to) if !membership.is_dead(to) => return ParkResult::Forward(to, call),
@@ -246,6 +249,7 @@ impl Handovers {
         {
             moving.parked.push(first_epoch, parked);
         }
+
         ParkResult::Waits
     }
 
@@ -366,11 +370,13 @@ impl Handovers {
         from: Incarnation,
         message: NodeMessage,
     ) -> Option<NodeMessage> {
+        // The usual case needs no lock.
         if !self.has_early.load(Ordering::Acquire)
             && epoch <= self.handled_epoch_max(membership, &message)
         {
             return Some(message);
         }
+
         let mut ahead = self.early.lock();
         if !ahead.is_catching_up
             && ahead.waiting.is_empty()
@@ -378,6 +384,7 @@ impl Handovers {
         {
             return Some(message);
         }
+
         self.has_early.store(true, Ordering::Release);
         ahead.waiting.push_back((from, message));
         None

@@ -77,7 +77,9 @@ impl ParkedCalls {
 /// sent later ones here.
 fn order_events(calls: impl Iterator<Item = ParkedCall>) -> Vec<ParkedCall> {
     let mut events: BTreeMap<SocketId, BTreeMap<u64, ParkedCall>> = BTreeMap::new();
+    // A position has a call, or the socket whose next event belongs there.
     let mut positions = Vec::new();
+
     for parked in calls {
         let origin = match &parked.call {
             Call::Input(Input::Login { socket, .. }, _) => Some((*socket, 0)),

@@ -34,6 +34,7 @@ pub(crate) struct TableDiff {
 }
 
 impl TableDiff {
+    /// Compares two tables for the node `me`.
     pub(crate) fn between(old: &RoutingTable, new: &RoutingTable, me: Incarnation) -> Self {
         let members = |table: &RoutingTable| -> BTreeSet<Incarnation> {
             let is_there = |member: &&Member| member.state != State::Down;
@@ -45,26 +46,37 @@ impl TableDiff {
                 .map(|member| member.incarnation)
                 .collect()
         };
+
         let alive = members(new);
         // If this node itself was removed, [`muster_cluster::Liveness`] reports it.
         let dead = members(old)
             .into_iter()
             .filter(|node| *node != me && !alive.contains(node))
             .collect();
+
         let mut diff = Self {
             alive,
             dead,
             ..Self::default()
         };
+
         for role in Role::ALL {
             for slot in Slot::all() {
-                diff.compare_slot((role, slot), [old, new], me);
+                diff.compare_slot((role, slot), old, new, me);
             }
         }
+
         diff
     }
 
-    fn compare_slot(&mut self, slot_key: SlotKey, [old, new]: [&RoutingTable; 2], me: Incarnation) {
+    /// Adds a slot whose owner has changed to the lists that it concerns.
+    fn compare_slot(
+        &mut self,
+        slot_key: SlotKey,
+        old: &RoutingTable,
+        new: &RoutingTable,
+        me: Incarnation,
+    ) {
         let (role, slot) = slot_key;
         let node = |member: Option<&Member>| member.map(|member| member.incarnation);
         let previous_owner = node(old.owner(role, slot));
@@ -91,7 +103,10 @@ impl TableDiff {
                 .owner(role, slot)
                 .is_some_and(|member| member.state == State::Up);
             self.owner_died.push(slot_key);
-            if previous_backup.map_or(was_up && owner.is_none(), |node| !self.is_alive(node)) {
+
+            let is_lost =
+                previous_backup.map_or(was_up && owner.is_none(), |node| !self.is_alive(node));
+            if is_lost {
                 self.state_lost.insert(slot_key);
             }
         } else if let Some(owner) = owner {
