@@ -79,17 +79,20 @@ impl AckCoalescer {
     /// Continues to wait. Returns the new number, or 0 if the delay is over.
     fn wait(&mut self, number: u64, waker: &Waker) -> u64 {
         if number != QueuePosition::WANTED.0 {
-            let waiting = self
-                .entry(number)
-                .map(|waiting| waiting.waker = Some(waker.clone()));
-            return waiting.map_or(0, |()| number);
+            let Some(waiting) = self.entry(number) else {
+                return 0;
+            };
+            waiting.waker = Some(waker.clone());
+            return number;
         }
+
         if !std::mem::replace(&mut self.is_task_running, true) {
             actix_rt::spawn(muster_cluster::critical::task(
                 "acks",
                 flush_due_acks(FlushTaskGuard),
             ));
         }
+
         self.waiting.push_back(DelayedAck {
             since: Instant::now(),
             waker: Some(waker.clone()),
@@ -109,11 +112,13 @@ impl AckCoalescer {
         let waits = |waiting: &DelayedAck| {
             is_busy && now.saturating_duration_since(waiting.since) < WAIT_MAX
         };
+
         let count = self
             .waiting
             .iter()
             .take_while(|waiting| !waits(waiting))
             .count();
+
         self.first += count as u64;
         self.waiting
             .drain(..count)
@@ -129,7 +134,8 @@ impl Drop for FlushTaskGuard {
     /// The task has ended, so no connection can wait for it.
     fn drop(&mut self) {
         let all = COALESCER.with_borrow_mut(|coalescer| {
-            (coalescer.is_task_running, coalescer.is_busy) = (false, false);
+            coalescer.is_task_running = false;
+            coalescer.is_busy = false;
             coalescer.take_due(Instant::now())
         });
         all.into_iter().for_each(Waker::wake);
@@ -139,6 +145,7 @@ impl Drop for FlushTaskGuard {
 /// Wakes the due connections after each pass of the scheduler, until no connection waits.
 async fn flush_due_acks(_watch: FlushTaskGuard) {
     COALESCER.with_borrow_mut(|coalescer| coalescer.is_busy = false);
+
     loop {
         // All other ready tasks run first.
         tokio::task::yield_now().await;
@@ -146,6 +153,7 @@ async fn flush_due_acks(_watch: FlushTaskGuard) {
             let due = coalescer.take_due(Instant::now());
             (due, coalescer.waiting.is_empty())
         });
+
         due.into_iter().for_each(Waker::wake);
         if is_over {
             return;

@@ -80,6 +80,7 @@ impl Socket {
         self.start_ack_timer(ctx);
     }
 
+    /// Starts the timer that writes the request which is due, unless it runs already.
     fn start_ack_timer(&mut self, ctx: &mut Context<Self>) {
         if self.ack_requests.contains(AckRequests::TIMER) {
             return;
@@ -100,6 +101,7 @@ impl Socket {
         });
     }
 
+    /// Starts the long timer for transient stanzas, unless it runs already.
     fn start_transient_timer(&mut self, ctx: &mut Context<Self>) {
         if self.ack_requests.contains(AckRequests::TRANSIENT_TIMER) {
             return;

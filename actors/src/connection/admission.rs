@@ -28,6 +28,9 @@ pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
     // A site that relays a client has applied the rate of its address.
     let is_relayed = matches!(connection.transport, AcceptedStream::Relay(..));
     let is_rate_limited = connection.listener.rate_limited && !is_relayed;
+
+    // A connection can bring a turn with it. It keeps that turn only if the rate of its address
+    // allows a login now.
     connection
         .admission
         .login
@@ -53,6 +56,7 @@ pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
                     .await?;
                 guard = Some(context.lifecycle.connection_guard());
             }
+
             queue
                 .acquire(
                     class,
@@ -79,14 +83,17 @@ pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
         }
         drop(guard);
     };
+
     executor.run(|| drop(actix_rt::spawn(admitted)));
 }
 
+/// Starts the actor of a connection that has got its turn.
 fn open(context: &Arc<NodeContext>, mut connection: Connection, turn: Box<LoginTurn>) {
     connection.admission.begin_login(turn);
     SocketRegistry::open(context, connection);
 }
 
+/// The class in which the connection waits in the admission queue.
 fn class_of(connection: &Connection) -> PeerClass {
     match (&connection.transport, connection.listener.profile) {
         (AcceptedStream::Relay(link, _), _) => PeerClass::Relayed(link.peer),
@@ -169,9 +176,11 @@ fn refuse(
     else {
         return;
     };
+
     let mut stream = new_stream(&listener, None, muster_proto::stream::Channel::Clear);
     let mut effects = Vec::new();
     stream.handle(end, &context.env(&context.options.load()), &mut effects);
+
     for effect in effects {
         if let muster_proto::stream::Effect::Write(bytes) = effect {
             // The buffer of a new connection has room, and the connection ends in any case.
@@ -207,7 +216,9 @@ impl Socket {
 
     /// Calls a function with the turn, while the connection logs in.
     pub(super) fn with_turn(&mut self, call: impl FnOnce(&mut LoginTurn)) {
-        self.admission.login.as_deref_mut().map(call);
+        if let Some(turn) = self.admission.login.as_deref_mut() {
+            call(turn);
+        }
     }
 
     /// Whether the login may take a step now. If its turn does not cover the step, it
@@ -226,10 +237,12 @@ impl Socket {
         else {
             return true;
         };
+
         if turn.poll_next_turn(cx).is_pending() {
             return false;
         }
 
+        // The client may have left while it waited. Its turn then goes to the next login.
         if self.io.is_closed_by_peer() {
             turn.give_back();
             self.close_now(ctx);

@@ -56,6 +56,7 @@ impl Backlog {
         self.bytes -= bytes;
         NODE_BYTES.fetch_sub(bytes, Ordering::Relaxed);
         self.written += 1;
+
         Some(message)
     }
 }
@@ -93,11 +94,14 @@ impl Socket {
         message: ToSocket,
         ctx: &mut Context<Self>,
     ) -> Option<ToSocket> {
-        let reports = matches!(message, ToSocket::ReportWritten(_));
+        // A report claims that all earlier output is written, so it waits for any unsent byte.
+        let is_report = matches!(message, ToSocket::ReportWritten(_));
         let is_busy = self.backlog.is_some() || self.unsent.len() >= AHEAD_BYTES;
-        if !(is_busy || reports && self.unsent.len() > 0) || !is_in_order(&message) {
+        let must_wait = is_busy || is_report && self.unsent.len() > 0;
+        if !must_wait || !is_in_order(&message) {
             return Some(message);
         }
+
         self.backlog.get_or_insert_default().push(message);
         self.check_backlog(ctx);
         None
@@ -117,11 +121,13 @@ impl Socket {
             if self.unsent.len() >= AHEAD_BYTES || reports && self.unsent.len() > 0 {
                 break;
             }
+
             match backlog.pop() {
                 Some(message) => self.handle_session_message(message, ctx),
                 None => self.backlog = None,
             }
         }
+
         had_backlog
     }
 
@@ -132,6 +138,7 @@ impl Socket {
         {
             self.handle_session_message(message, ctx);
         }
+
         self.backlog = None;
     }
 
@@ -148,12 +155,15 @@ impl Socket {
         }
     }
 
+    /// Enforces `limits.unsent_bytes_max`. A client above it stays connected while it reads
+    /// something every [`PROGRESS_TIME`], up to [`OVERSHOOT_FACTOR_MAX`] times the limit.
     fn check_backlog(&mut self, ctx: &mut Context<Self>) {
         let bytes_max = self.context.options.load().limits.unsent_bytes_max;
         let waiting = self.unsent_bytes();
         if waiting <= bytes_max {
             return;
         }
+
         let times = if NODE_BYTES.load(Ordering::Relaxed) > NODE_BYTES_MAX {
             1
         } else {
@@ -162,6 +172,7 @@ impl Socket {
         if waiting > bytes_max.saturating_mul(times) {
             return self.close_slow_client(ctx);
         }
+
         let Some(backlog) = &mut self.backlog else {
             return;
         };
@@ -172,6 +183,7 @@ impl Socket {
                 let Some(backlog) = &mut socket.backlog else {
                     return;
                 };
+
                 backlog.is_timer_set = false;
                 if (backlog.written, progress) == before {
                     socket.close_slow_client(ctx)
@@ -182,10 +194,13 @@ impl Socket {
         }
     }
 
+    /// Closes the connection without a stream error, which the client would not read. The
+    /// session stays resumable.
     fn close_slow_client(&mut self, ctx: &mut Context<Self>) {
         if self.state == State::Closed {
             return;
         }
+
         crate::runtime::metrics::muster_slow_clients_total().increment(1);
         let jid = self
             .stream
@@ -194,6 +209,7 @@ impl Socket {
         let bytes = self.unsent_bytes();
         let stream = self.stream.id();
         tracing::info!(peer = %self.peer(), jid, bytes, %stream, "a client does not read; its connection was closed");
+
         self.detach(true);
         self.close_now(ctx);
     }

@@ -11,8 +11,8 @@ use crate::overload::failed_logins::{Attempt, Secret};
 use crate::services::login_limits::{self, TooManyFailures};
 
 impl Socket {
-    /// This node checks a JWT by itself, so no limit applies to it. Each opaque token costs a
-    /// request to its provider.
+    /// Checks a bearer token. An opaque token must pass the limits for failed logins first, because it
+    /// costs a request to its provider. This node checks a JWT by itself, so no limit applies to a JWT.
     pub(super) fn verify_bearer(&mut self, check: BearerCheck, ctx: &mut Context<Self>) {
         // The stream header can have named an account, whose password is not tested.
         self.cancel_attempt();
@@ -71,8 +71,10 @@ impl Socket {
             if let Some(mut attempt) = attempt {
                 attempt.is_failure = matches!(verdict.outcome, Err(BearerError::Invalid(_)));
             }
+
             verdict
         });
+
         ctx.spawn(verdict.into_actor(self).map(move |verdict, socket, ctx| {
             let Ok(verdict) = verdict else { return };
             if let Ok((account, found)) = &verdict.outcome {

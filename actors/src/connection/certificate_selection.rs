@@ -26,6 +26,7 @@ pub fn select_certificates(
 ) -> Result<(), ErrorStack> {
     let selector: Selector = Arc::new(selector);
     builder.set_ex_data(INDEX.clone()?, selector.clone());
+
     // OpenSSL calls this before it reads a session ticket, and a second time after a
     // HelloRetryRequest.
     builder.set_client_hello_callback(move |ssl, _| {
@@ -35,6 +36,7 @@ pub fn select_certificates(
         }
         Ok(ClientHelloResponse::SUCCESS)
     });
+
     // Without this callback, OpenSSL would not acknowledge the name.
     builder.set_servername_callback(|_, _| Ok(()));
     Ok(())

@@ -30,8 +30,10 @@ impl Socket {
         {
             return false;
         }
+
         self.send_event(SessionEvent::SmEvent(SmEvent::Closing));
         self.state = State::AwaitingSafe;
+
         ctx.run_later(SAFE_WAIT_MAX, |socket, ctx| {
             if socket.state == State::AwaitingSafe {
                 let peer = socket.peer();
@@ -42,6 +44,7 @@ impl Socket {
                 socket.wake();
             }
         });
+
         true
     }
 

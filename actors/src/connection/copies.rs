@@ -35,15 +35,23 @@ pub(super) struct KeptCopy {
     dead_owner: Option<Incarnation>,
     /// The reports of the connection's end that are not safe yet.
     pub(super) open_reports: u32,
-    /// The number and the bytes of the stanzas whose acknowledgement the session lacks.
-    delayed: (usize, usize),
+    /// The stanzas that the client has acknowledged, while the session lacks that acknowledgement.
+    delayed: DelayedStanzas,
     is_timer_set: bool,
     /// The session has asked for the next acknowledgement.
     is_ack_awaited: bool,
 }
 
+/// The amount that a delayed acknowledgement covers.
+#[derive(Default)]
+struct DelayedStanzas {
+    count: usize,
+    bytes: usize,
+}
+
 impl KeptCopy {
-    /// Adds an output of that owner. Returns `false` if its successor may have given the
+    /// Adds an output of that owner to the copy. Returns `false`, and adds nothing, if the owner
+    /// is dead and its successor has read the copy. The successor may have given the same
     /// numbers to other stanzas.
     pub(super) fn add(
         &mut self,
@@ -54,6 +62,7 @@ impl KeptCopy {
         if self.is_sealed(owner) {
             return false;
         }
+
         let SocketCopy {
             keys,
             stanzas,
@@ -64,6 +73,7 @@ impl KeptCopy {
             .handled
             .filter(|new| is_newer(*new, *handled))
             .or(*handled);
+
         // After a handover, the outputs of the new owner can overtake those of the old one.
         if let Some(&(last, _)) = output
             .stanzas
@@ -71,6 +81,7 @@ impl KeptCopy {
             .filter(|(last, _)| is_newer(*last, self.newest))
         {
             if std::mem::replace(&mut self.replicated, output.replicated) != output.replicated {
+                // The owner has replicated again, so its backup node has the earlier stanzas.
                 (*keys, *stanzas) = Default::default();
             }
             self.newest = Some(last);
@@ -82,14 +93,17 @@ impl KeptCopy {
                     .map(|(number, stanza)| (*number, now, stanza.clone())),
             );
         }
+
         true
     }
 
+    /// Whether the successor of that owner has read the copy.
     pub(super) fn is_sealed(&self, owner: Incarnation) -> bool {
         self.dead_owner == Some(owner)
     }
 
-    /// Returns the copy for the successor of that owner.
+    /// Returns the copy for the successor of that owner. From now on, the copy refuses late outputs
+    /// of the dead owner.
     pub(super) fn seal(&mut self, dead_owner: Incarnation) -> SocketCopy {
         self.dead_owner = Some(dead_owner);
         self.copy.clone()
@@ -100,6 +114,9 @@ impl KeptCopy {
         if !is_newer(h, self.copy.acked) {
             return false;
         }
+
+        // `covered` reaches `h` only if the copy had each stanza since the
+        // previous acknowledgement.
         let mut covered = self.copy.acked.replace(h);
         while let Some((number, _, stanza)) =
             self.copy.stanzas.pop_front_if(|it| !is_ahead(it.0, h))
@@ -107,18 +124,22 @@ impl KeptCopy {
             covered = covered
                 .map(|last| last.wrapping_add(1))
                 .filter(|next| *next == number);
-            self.delayed = (self.delayed.0 + 1, self.delayed.1 + stanza.bytes());
+            self.delayed.count += 1;
+            self.delayed.bytes += stanza.bytes();
         }
         if self.copy.stanzas.is_empty() {
             self.copy.stanzas.shrink_to_fit();
         }
+
         let may_wait = !std::mem::take(&mut self.is_ack_awaited)
             && covered == Some(h)
-            && self.delayed.0 <= limits.resume_queue_max / QUEUE_DIVISOR
-            && self.delayed.1 <= ACK_BYTES_MAX.min(limits.resume_queue_bytes_max / QUEUE_DIVISOR);
+            && self.delayed.count <= limits.resume_queue_max / QUEUE_DIVISOR
+            && self.delayed.bytes
+                <= ACK_BYTES_MAX.min(limits.resume_queue_bytes_max / QUEUE_DIVISOR);
         if !may_wait {
-            self.delayed = (0, 0);
+            self.delayed = DelayedStanzas::default();
         }
+
         may_wait
     }
 }
@@ -128,6 +149,8 @@ fn is_newer(number: u32, known: Option<u32>) -> bool {
 }
 
 impl Socket {
+    /// Edits the copy of this connection. Only a managed client has one, and only in a
+    /// cluster of several nodes.
     fn with_copy<R>(&self, edit: impl FnOnce(&mut KeptCopy) -> R) -> Option<R> {
         let has_copy = self.stream.is_client()
             && self.stream.is_managed()
@@ -141,6 +164,7 @@ impl Socket {
         if is_newer(h, self.stream.last_written()) {
             return false;
         }
+
         let limits = &self.context.options.load().limits;
         let delay = |kept: &mut KeptCopy| {
             kept.acknowledge(h, limits)
@@ -149,12 +173,14 @@ impl Socket {
         let Some(is_timer_set) = self.with_copy(delay).flatten() else {
             return false;
         };
+
         self.read_rate.element(clock::now());
         if !is_timer_set {
             later(ctx, ACK_DELAY_MAX, |socket: &mut Self, _| {
                 socket.send_delayed_ack(true, |kept| kept.is_timer_set = false)
             });
         }
+
         true
     }
 
@@ -163,12 +189,14 @@ impl Socket {
         self.send_delayed_ack(false, |kept| kept.is_ack_awaited = true);
     }
 
+    /// Applies `edit` to the copy, and sends the delayed acknowledgement to the
+    /// session if there is one.
     pub(super) fn send_delayed_ack(&self, may_wait: bool, edit: fn(&mut KeptCopy)) {
         let h = self.with_copy(|kept| {
             edit(kept);
             kept.copy
                 .acked
-                .filter(|_| std::mem::take(&mut kept.delayed).0 > 0)
+                .filter(|_| std::mem::take(&mut kept.delayed).count > 0)
         });
         self.send_ack(h.flatten(), may_wait);
     }

@@ -51,8 +51,13 @@ const WAITING_MAX: usize = 4_096;
 /// The time limit of that wait. Stanzas must still wait when the attempt begins.
 const WAIT_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// The permits of an attempt: for its destination, and for the share of its sender.
-type Permits = (Permit<String>, Option<FairPermit>);
+/// The permits that an attempt holds until it ends.
+struct Permits {
+    /// Counts the attempt for the parent domain of its destination.
+    _destination: Permit<String>,
+    /// Counts it for the share of its sender. The check of a dialback key has no sender.
+    _share: Option<FairPermit>,
+}
 
 /// How other servers are reached.
 pub struct Federation {
@@ -160,6 +165,7 @@ pub(super) fn connect_to_server(context: &Arc<NodeContext>, connect: Connect) {
     } else {
         Duration::ZERO
     };
+
     let sender = Share::of(&connect.sender, &context.options.load()).into();
     let receiver = ResultReceiver::Domain(partition::number(&connect.to), sender);
     dial_after(
@@ -193,6 +199,7 @@ pub(super) fn verify(
             Ok(false) => return Err(Condition::PolicyViolation),
             Err(LookupFailed) => return Err(Condition::RemoteServerTimeout),
         }
+
         let (sender, verdict) = oneshot::channel();
         let outgoing = Outgoing {
             from: claim.to.clone(),
@@ -213,6 +220,7 @@ async fn is_pinned(
 ) -> Result<bool, LookupFailed> {
     let rules = context.options.load().federation.rules();
     let has_route = rules.peer(domain).is_some_and(|peer| peer.route.is_some());
+
     let Some(dialer) = SocketRegistry::of(context)
         .dialer
         .get()
@@ -220,6 +228,7 @@ async fn is_pinned(
     else {
         return Ok(false);
     };
+
     let _permit = dialer.permit(domain, true).ok_or(LookupFailed)?;
     let resolver = Resolver::new(&rules, dialer.dns_cache.clone());
     let name = jid::dns_name(domain);
@@ -251,6 +260,8 @@ fn new_attempt(
     }
 }
 
+/// Dials in a task of its own after the pause. While a drain suspends the attempt, the
+/// task waits longer.
 fn dial_after(
     context: &Arc<NodeContext>,
     pause: Duration,
@@ -269,10 +280,15 @@ fn dial_after(
     });
 }
 
+/// Takes the permits, finds the targets of the domain unless `targets` has them, and starts a
+/// socket for the first target that accepts the connection.
+///
+/// Each early return drops the attempt, which reports the failure.
 async fn dial_now(context: Arc<NodeContext>, mut attempt: Attempt, targets: Option<Targets>) {
     let Some(dialer) = SocketRegistry::of(&context).dialer.get() else {
         return;
     };
+
     if attempt.permit.is_none() {
         let mut share = None;
         if let ResultReceiver::Domain(_, sender) = attempt.receiver {
@@ -283,19 +299,26 @@ async fn dial_now(context: Arc<NodeContext>, mut attempt: Attempt, targets: Opti
                 return;
             }
         }
+
         let Some(permit) = dialer.permit(attempt.outgoing.to.as_str(), share.is_none()) else {
             return attempt.failed("too many connections are being opened");
         };
-        attempt.permit = Some((permit, share));
+        attempt.permit = Some(Permits {
+            _destination: permit,
+            _share: share,
+        });
     }
+
     let federation = &dialer.federation;
     let to = attempt.outgoing.to.as_str();
     let rules = context.options.load().federation.rules();
+
     if let Some(environment) = &dialer.simulated {
         let route = rules.peer(to).and_then(|peer| peer.route.as_ref());
         let Some(address) = route.and_then(|route| route.address.parse().ok()) else {
             return;
         };
+
         match tokio::time::timeout(dial::TIME_MAX, environment.dial(address)).await {
             Ok(Ok(pipe)) => open_dialled(
                 &context,
@@ -308,6 +331,7 @@ async fn dial_now(context: Arc<NodeContext>, mut attempt: Attempt, targets: Opti
         }
         return;
     }
+
     let resolver = Resolver::new(&rules, dialer.dns_cache.clone());
     let connected = async {
         let mut targets = match targets {
@@ -316,17 +340,18 @@ async fn dial_now(context: Arc<NodeContext>, mut attempt: Attempt, targets: Opti
         };
         Ok((targets.connect(&resolver, &rules).await?, targets))
     };
+
     match connected.await {
-        Ok((
-            dial::DialedConnection {
+        Ok((dialed, targets)) => {
+            let dial::DialedConnection {
                 tcp,
                 peer,
                 direct,
                 pins,
-            },
-            targets,
-        )) => {
-            (attempt.pins, attempt.fallback) = (pins, Some(targets));
+            } = dialed;
+            attempt.pins = pins;
+            attempt.fallback = Some(targets);
+
             let listener = if direct {
                 &federation.direct
             } else {
@@ -346,6 +371,8 @@ async fn dial_now(context: Arc<NodeContext>, mut attempt: Attempt, targets: Opti
     }
 }
 
+/// Starts the socket of an outgoing connection. The limits for incoming connections
+/// do not apply to it.
 fn open_dialled(
     context: &Arc<NodeContext>,
     transport: AcceptedStream,
@@ -377,8 +404,9 @@ impl Attempt {
         }
     }
 
-    /// Whether a drain closes the connections. Dialback fails then, which must not return the
-    /// stanzas of the domain. Its next owner makes a connection of its own.
+    /// Whether this attempt must wait because the node is closing its connections for a drain. Dialback
+    /// would fail now, and that failure must not bounce the stanzas that wait for the domain. The next
+    /// owner of the domain makes its own connection.
     fn is_suspended(&self) -> bool {
         self.partition().is_some() && self.context.lifecycle.closing.load(Ordering::Acquire)
     }
@@ -438,6 +466,7 @@ impl Attempt {
             let from = &self.outgoing.from;
             let to = self.outgoing.to.as_str();
             peer_metrics::failed(to);
+
             // Anybody can send a dialback key for any domain, and could displace the errors that
             // concern our users.
             if let ResultReceiver::Domain(..) = self.receiver {
@@ -452,6 +481,8 @@ impl Attempt {
 }
 
 impl Drop for Attempt {
+    /// Continues with the next target if there is one. Otherwise tells the waiting entity that the
+    /// domain is unreachable.
     fn drop(&mut self) {
         if self.has_fallback() {
             let next = Self {
@@ -465,6 +496,7 @@ impl Drop for Attempt {
             };
             dial_after(&self.context, Duration::ZERO, next, self.fallback.take());
         }
+
         if let Some(number) = self.partition().filter(|_| !self.is_suspended()) {
             let why = Unreachable {
                 from: self.outgoing.from.clone(),

@@ -33,19 +33,24 @@ impl Socket {
     pub(super) fn feed(&mut self, input: Input<'_>, ctx: &mut Context<Self>) {
         let mut effects = Vec::new();
         let context = self.context.clone();
+        // The stream may keep the keys of an account only while the limits for failed
+        // logins allow a guess.
         if self.login.is_some() && !self.resume_attempt() {
             self.stream.withdraw_credentials();
         }
+
         self.stream
             .handle(input, &context.env(&context.options.load()), &mut effects);
         for effect in effects {
             self.perform(effect, ctx);
         }
+
         if self.login.is_some() {
             self.suspend_attempt();
         }
     }
 
+    /// Performs one effect. Slow work runs in a future, which feeds its result to the stream.
     fn perform(&mut self, effect: Effect, ctx: &mut Context<Self>) {
         match effect {
             Effect::Write(bytes) => self.unsent.buffer().extend_from_slice(&bytes),
@@ -88,7 +93,7 @@ impl Socket {
                 }));
             }
             Effect::Verified(is_valid) => {
-                for attempt in self.attempt.iter_mut() {
+                if let Some(attempt) = &mut self.attempt {
                     attempt.verified(is_valid);
                 }
             }
@@ -128,7 +133,8 @@ impl Socket {
         let jid = self.redacted_jid();
         let stream = self.stream.id();
         let why = close_reason_text(ending);
-        for attempt in self.attempt.iter_mut() {
+
+        if let Some(attempt) = &mut self.attempt {
             attempt.failed(&why);
         }
         self.record_peer_error(ending);
@@ -137,11 +143,11 @@ impl Socket {
             text,
             ..
         }) = ending
+            && let Some(attempt) = &mut self.attempt
         {
-            for attempt in self.attempt.iter_mut() {
-                attempt.explain(text.as_deref().unwrap_or_default());
-            }
+            attempt.explain(text.as_deref().unwrap_or_default());
         }
+
         match ending {
             // The user may ask the operator for the reason.
             CloseReason::Failed(StreamError {
@@ -154,9 +160,11 @@ impl Socket {
                 tracing::debug!(socket = self.id.number, %stream, peer = %self.peer(), jid, why, "stream ended")
             }
         }
+
         if let CloseReason::Failed(error) = ending {
             self.record_no_session(error.text.as_deref().unwrap_or(error.condition.name()));
         }
+
         if *ending == CloseReason::Closed && !self.stream.has_sent_end() {
             // A peer that has closed first still reads the remaining output (RFC 6120 §4.4), if
             // that can be written.
@@ -166,7 +174,9 @@ impl Socket {
                 self.on_flushed();
             }
         }
-        // A peer without acknowledgements does not send its last stanzas again.
+
+        // A peer without acknowledgements does not send its last stanzas again. If its connection is lost,
+        // the socket therefore stays until they are safe.
         if *ending != CloseReason::Lost || self.stream.peer_gets_acks() || !self.await_safe(ctx) {
             self.begin_close(ending.is_resumable(), ctx);
         }
@@ -187,13 +197,14 @@ impl Socket {
             }
             (_, CloseReason::Failed(error)) => error.to_string(),
         };
-        self.stream.account().inspect(|domain| {
+
+        if let Some(domain) = self.stream.account() {
             self.context.diagnostics.peer_errors.record(
                 &self.context.options.load(),
                 domain.as_str(),
                 &why,
-            )
-        });
+            );
+        }
     }
 
     /// The account for a log line, if one has logged in.
@@ -209,6 +220,7 @@ impl Socket {
         self.record_login(account, method);
     }
 
+    /// Logs a failed login, adds it to the login history, and counts it against the limits.
     fn on_login_failed(
         &mut self,
         account: Option<&BareJid>,
@@ -223,6 +235,7 @@ impl Socket {
         let mechanism = &*method.mechanism;
         let reason = limit.unwrap_or(&*refusal.reason);
         tracing::info!(peer = %self.peer(), jid, mechanism, reason, %stream, "login failed");
+
         if let (Profile::Component, Some(domain)) = (self.listener.profile, account) {
             self.context.diagnostics.peer_errors.record(
                 &self.context.options.load(),
@@ -230,6 +243,7 @@ impl Socket {
                 &format!("{reason} (from {})", self.peer()),
             );
         }
+
         self.record_login_failure(account, &method, reason);
         self.note_token(None);
         self.count_failure(account, mechanism, refusal);
@@ -240,6 +254,7 @@ impl Socket {
     fn derive(&mut self, derivation: Derivation, ctx: &mut Context<Self>) {
         self.note_password_test();
         self.with_turn(LoginTurn::begin_wait_for_hash);
+
         let options = self.context.options.load_full();
         let domain = self.stream.domain().unwrap_or_default().to_owned();
         let share = self.login_share();
@@ -251,6 +266,7 @@ impl Socket {
             )
             .await??)
         };
+
         self.await_for_client(
             derived,
             Self::cancel_attempt,
@@ -274,6 +290,7 @@ impl Socket {
         let providers = self.context.providers.clone();
         let revision = providers.cache.revision();
         let answer = async move { (providers.scram_keys(&account).await, account) };
+
         ctx.spawn(
             answer
                 .into_actor(self)
@@ -282,6 +299,7 @@ impl Socket {
                     if let Ok(Some(credentials)) = &found {
                         socket.note_credentials(revision, account, credentials);
                     }
+
                     let input = match found {
                         // The stream header has named the account, and a limit blocks its password.
                         // The stream only learns the mechanisms.
@@ -303,6 +321,7 @@ impl Socket {
             // limit reveals nothing.
             return self.end(StreamCondition::NotAuthorized.into(), ctx);
         }
+
         self.request_session_in_turn(request, ctx);
     }
 
@@ -321,26 +340,32 @@ impl Socket {
                 ctx,
             );
         }
+
         is_refused
     }
 
+    /// Creates the account that the client registers, and gives the outcome to the stream.
     fn register(&mut self, registrant: Registrant, ctx: &mut Context<Self>) {
         if self.throttle_registration(ctx) {
             return;
         }
+
         let context = self.context.clone();
         let from = self.listener.rate_limited.then(|| self.peer());
         let made = async move { context.register(registrant, from).await };
+
         ctx.spawn(made.into_actor(self).map(move |made, socket, ctx| {
             socket.feed(Input::Registered(made), ctx);
             socket.wake();
         }));
     }
 
+    /// Tells the stream whether the token belongs to an invitation that allows a new account.
     fn check_invitation(&mut self, token: Token, ctx: &mut Context<Self>) {
         if self.throttle_registration(ctx) {
             return;
         }
+
         let context = self.context.clone();
         let found = async move {
             match context.invitation(&token).await {
@@ -349,6 +374,7 @@ impl Socket {
                 Err(error) => Err(error),
             }
         };
+
         ctx.spawn(found.into_actor(self).map(|found, socket, ctx| {
             socket.feed(Input::InvitationChecked(found), ctx);
             socket.wake();
@@ -363,6 +389,7 @@ impl Socket {
                 .wrapping_mul(SPREAD)
                 .wrapping_add(self.events_sent + 1),
         );
+
         let account = self.stream.account();
         tracing::trace!(
             trace = stanza.trace.0,
@@ -373,12 +400,14 @@ impl Socket {
             kind = stanza.kind.name(),
             "read"
         );
+
         if let Some(account) = account {
             self.context
                 .diagnostics
                 .top
                 .count_stanza(account, self.peer());
         }
+
         match &self.peer_metrics {
             Some(measured) => measured.received(),
             None => crate::runtime::metrics::stanza(stanza.kind),

@@ -41,6 +41,7 @@ impl Failover {
 }
 
 impl Socket {
+    /// The slot of the connection's entity, once the peer has authenticated.
     fn slot(&self) -> Option<Slot> {
         Some(Slot::of(
             self.entity_address(self.stream.account()?)
@@ -52,19 +53,25 @@ impl Socket {
     /// Registers for the failovers of the session's slot. Ignores those that have finished before
     /// the request for the session.
     pub(super) fn follow_failovers(&mut self) {
-        let (registry, Some(slot)) = (SocketRegistry::of(&self.context), self.slot()) else {
+        let registry = SocketRegistry::of(&self.context);
+        let Some(slot) = self.slot() else {
             return;
         };
         registry.set_slot(self.id.number, slot);
+
         let last = registry.last_failover(self.id.number);
         let is_running =
             last.lost.get(slot.index()) == Some(&true) && !last.is_finished.load(Ordering::Acquire);
+
+        // A failover that is still running does not count as handled, so this
+        // socket follows it too.
         self.failovers = last.count(slot).wrapping_sub(is_running.into());
     }
 
     /// Repeats the events now if a failover holds them back. A socket that closes cannot wait.
     pub(super) fn release_events(&mut self) {
         let Some(slot) = self.slot() else { return };
+
         let count = SocketRegistry::of(&self.context)
             .last_failover(self.id.number)
             .count(slot);

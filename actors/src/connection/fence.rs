@@ -43,9 +43,11 @@ impl SocketRegistry {
             }
             return;
         }
+
         if since.get_or_insert_with(Instant::now).elapsed() < FENCED_TIME_MAX + context.grace() {
             return;
         }
+
         let clients = self.count();
         let is_first = !self.fence.closed.swap(true, Ordering::Relaxed);
         if is_first && clients > 0 {
@@ -54,6 +56,7 @@ impl SocketRegistry {
                 "this node is still cut off, and closes its client connections"
             );
         }
+
         let why = StreamError::with_text(
             StreamCondition::SystemShutdown,
             "this node is cut off from others",

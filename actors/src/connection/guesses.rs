@@ -30,6 +30,7 @@ impl Socket {
         self.take_limit();
         // The stream header can have named another account.
         self.cancel_attempt();
+
         let is_token = self
             .stream
             .login_mechanism()
@@ -43,6 +44,7 @@ impl Socket {
         if !self.tests_password() || self.resume_attempt() {
             return self.fetch_keys(account, ctx);
         }
+
         self.await_attempt(account.clone(), ctx, |socket, is_allowed, ctx| {
             if is_allowed {
                 return socket.fetch_keys(account, ctx);
@@ -62,6 +64,7 @@ impl Socket {
         let Some(account) = self.open_attempt().map(|attempt| attempt.account.clone()) else {
             return true;
         };
+
         self.gate.pause(WaitReason::Login);
         self.await_attempt(account, ctx, |socket, _, _| socket.gate.resume());
         false
@@ -171,6 +174,7 @@ impl Socket {
             crate::runtime::metrics::muster_login_failures_total().increment(1);
             self.with_turn(|turn| turn.note_failure());
         }
+
         // `verify_bearer` counts bearer tokens.
         if !is_guess || !self.listener.rate_limited || mechanism == Mechanism::OAuthBearer.name() {
             return self.cancel_attempt();
@@ -183,6 +187,7 @@ impl Socket {
         {
             self.count_failed_attempt(&account.cloned().map_or(Secret::Unnamed, Secret::Password));
         }
+
         self.note_password_test();
         self.take_attempt();
     }

@@ -80,6 +80,7 @@ impl Io {
         let Self::New(transport) = std::mem::replace(self, Self::Taken) else {
             return Err(io::ErrorKind::NotConnected.into());
         };
+
         *self = match transport {
             AcceptedStream::Tcp(tcp) => {
                 tcp.set_nonblocking(true)?;
@@ -96,6 +97,7 @@ impl Io {
             AcceptedStream::Simulated(pipe) | AcceptedStream::Bosh(pipe) => Self::Pipe(pipe),
             AcceptedStream::Relay(link, _) => Self::Relay(link),
         };
+
         Ok(())
     }
 
@@ -109,6 +111,7 @@ impl Io {
         if let Some(local) = local {
             super::certificate_selection::select(&mut ssl, local)?;
         }
+
         ssl.set_accept_state();
         self.wrap(ssl)
     }
@@ -126,13 +129,16 @@ impl Io {
     ) -> io::Result<()> {
         let mut ssl = Ssl::new(context)?;
         super::certificate_selection::select(&mut ssl, local)?;
+
         ssl.set_connect_state();
         ssl.set_hostname(domain)?;
         // XEP-0368 §4.
         ssl.set_alpn_protos(b"\x0bxmpp-server")?;
+
         self.wrap(ssl)
     }
 
+    /// Puts TLS around the plain TCP connection. The handshake has not begun yet.
     fn wrap(&mut self, ssl: Ssl) -> io::Result<()> {
         let Self::Tcp(tcp) = std::mem::replace(self, Self::Taken) else {
             return Err(io::ErrorKind::InvalidInput.into());
@@ -203,6 +209,7 @@ impl Io {
                 Self::Pipe(pipe) => Pin::new(pipe).poll_read(cx, buffer),
                 Self::New(_) | Self::Relay(_) | Self::Taken => Poll::Ready(Ok(())),
             })?;
+
             if !buffer.filled().is_empty() {
                 take(buffer.filled());
             }
@@ -245,6 +252,7 @@ impl Io {
             reason = "a time to linger would block the thread; this removes it"
         )]
         let _ = self.tcp().map(|tcp| tcp.set_linger(None));
+
         match self {
             Self::Tcp(tcp) => Pin::new(tcp).poll_shutdown(cx),
             Self::Tls(stream, _) => Pin::new(stream.as_mut()).poll_shutdown(cx),
@@ -255,6 +263,7 @@ impl Io {
     }
 }
 
+/// Whether the runtime has already seen the peer close its side. It does not wait.
 fn is_read_closed(tcp: &TcpStream) -> bool {
     let known = pin!(tcp.ready(Interest::READABLE)).poll(&mut Context::from_waker(Waker::noop()));
     matches!(known, Poll::Ready(Ok(ready)) if ready.is_read_closed())
@@ -284,6 +293,7 @@ impl WriteBuffer {
         self.allocate()
     }
 
+    /// The buffer. If this connection has none, it takes the spare buffer of the thread.
     fn allocate(&mut self) -> &mut Vec<u8> {
         if self.bytes.capacity() == 0 {
             self.bytes = SPARE.take();
@@ -315,6 +325,7 @@ impl WriteBuffer {
         if self.len() > 0 && !self.ack_position.has_waited(cx.waker()) {
             return Poll::Pending;
         }
+
         while self.sent < self.bytes.len() {
             let written = ready!(io.poll_write(cx, &self.bytes[self.sent..]))?;
             if written == 0 {
@@ -322,11 +333,14 @@ impl WriteBuffer {
             }
             self.sent += written;
         }
+
+        // All is written, so the buffer returns to the thread.
         let Self { mut bytes, .. } = std::mem::take(self);
         bytes.clear();
         if (1..=SPARE_BYTES_MAX).contains(&bytes.capacity()) {
             SPARE.set(bytes);
         }
+
         match io {
             Io::Relay(link) => link.poll_flush(cx),
             _ => Poll::Ready(Ok(())),

@@ -22,6 +22,7 @@ impl Socket {
                 outcome => Ok(outcome.is_ok()),
             }
         };
+
         ctx.spawn(saved.into_actor(self).map(|saved, socket, ctx| {
             if let Err(error) = &saved {
                 tracing::warn!(%error, "new keys of an account could not be stored; its next login tries again");

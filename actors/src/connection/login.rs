@@ -117,6 +117,7 @@ impl Socket {
                 socket.on_io_error(ctx);
             }
         });
+
         ctx.spawn(work.into_actor(self).map(move |result, socket, ctx| {
             ctx.cancel_future(checks);
             then(result, socket, ctx);
@@ -131,6 +132,7 @@ impl Socket {
         let account = check.account.clone();
         let iterations = self.context.options.load().sasl_iterations;
         let share = self.login_share();
+
         let verdict = async move {
             host.log_in(&check.account, &check.password, iterations, share)
                 .await
@@ -144,6 +146,7 @@ impl Socket {
         let address = account.clone();
         let user = self.login.as_mut().and_then(|login| login.new_user.take());
         let share = self.login_share();
+
         let verdict = async move {
             host.claim(&address, &*user.ok_or(Failure::NotAuthorized)?, share)
                 .await
@@ -151,6 +154,8 @@ impl Socket {
         self.await_verdict(account, verdict, ctx);
     }
 
+    /// Gives the verdict on the client's password to the stream, and notes the credentials
+    /// that it was based on.
     fn await_verdict(
         &self,
         account: BareJid,
@@ -180,6 +185,7 @@ impl Socket {
         let address = account.clone();
         let share = self.login_share();
         let found = async move { host.with_source_keys(&address, share).await };
+
         self.await_for_client(
             found,
             |_| (),
@@ -188,6 +194,7 @@ impl Socket {
                 if let Ok((Some(found), None)) = &found {
                     socket.note_credentials(revision, account, found);
                 }
+
                 let (input, new_user) = match found {
                     Ok((found, new_user)) => (Input::Credentials(Ok(found)), new_user),
                     Err(refusal) => (Input::PasswordVerified(Err(refusal)), None),
@@ -217,16 +224,17 @@ impl Socket {
                 ctx,
             );
         }
+
+        // If no credentials have changed since the lookup, the login is still valid.
         let outdated = self
             .login
             .as_ref()
             .filter(|login| login.revision != Some(self.context.providers.cache.revision()));
-        let (Some(keys), Some(account)) = (
-            outdated.and_then(|login| login.keys.clone()),
-            self.stream.account(),
-        ) else {
+        let keys = outdated.and_then(|login| login.keys.clone());
+        let (Some(keys), Some(account)) = (keys, self.stream.account()) else {
             return self.request_session(request);
         };
+
         let providers = self.context.providers.clone();
         let address = account.clone();
         let token = outdated.and_then(|login| login.token.clone());
@@ -236,21 +244,21 @@ impl Socket {
                 .query(tokens::TOKENS.contains(account, &client).query)
         });
         let device = self.stream.device_password().map(str::to_owned);
+
         let is_valid = async move {
             let stored = providers.scram_keys(&address).await?;
             let is_revoked = match token {
                 Some(token) => token.await?.document().is_none(),
                 None => false,
             };
+
             let has_device =
                 |it: &Credentials| device.is_none_or(|id| it.devices.iter().any(|it| it.id == id));
-            Ok::<_, StoreError>(
-                !is_revoked
-                    && stored.is_some_and(|it| {
-                        !it.disabled && it.fingerprint() == keys && has_device(&it)
-                    }),
-            )
+            let is_unchanged =
+                |it: Credentials| !it.disabled && it.fingerprint() == keys && has_device(&it);
+            Ok::<_, StoreError>(!is_revoked && stored.is_some_and(is_unchanged))
         };
+
         ctx.spawn(is_valid.into_actor(self).map(move |is_valid, socket, ctx| {
             let (condition, why) = match is_valid {
                 _ if socket.state != State::Open => return,
@@ -261,6 +269,7 @@ impl Socket {
                     "your account cannot be checked now; please try again",
                 ),
             };
+
             socket.end(StreamError::with_text(condition, why), ctx);
             socket.wake();
         }));

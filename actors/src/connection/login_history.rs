@@ -22,7 +22,7 @@ impl Socket {
     /// Notes that a limit of this node refuses the lookup. The stream would name the
     /// store as the reason.
     pub(super) fn note_limit(&mut self, reason: &'static str) {
-        for login in self.login.iter_mut() {
+        if let Some(login) = &mut self.login {
             login.notes.limit = Some(reason);
         }
     }
@@ -37,8 +37,8 @@ impl Socket {
     pub(super) fn record_login(&mut self, account: &BareJid, method: LoginMethod) {
         if self.has_found(account) {
             self.record(account, &method, LoginResult::Succeeded);
-            for login in self.login.iter_mut() {
-                login.notes.method = Some(method.clone());
+            if let Some(login) = &mut self.login {
+                login.notes.method = Some(method);
             }
         }
     }
@@ -89,6 +89,8 @@ impl Socket {
         });
     }
 
+    /// Records what has become of an authenticated login. It records nothing after the connection
+    /// has got its session.
     fn record_after_login(&self, result: LoginResult<'_>) {
         let method = self
             .login
@@ -99,12 +101,14 @@ impl Socket {
         }
     }
 
+    /// Whether the last lookup of this login has found that account.
     pub(super) fn has_found(&self, account: &BareJid) -> bool {
         self.login
             .as_ref()
             .is_some_and(|login| login.notes.found.as_ref() == Some(account))
     }
 
+    /// Adds an entry to the login history of the account.
     fn record(&self, account: &BareJid, method: &LoginMethod, result: LoginResult<'_>) {
         let transport = match (self.stream.framing(), self.listener.tls) {
             (Framing::Elements, _) => "BOSH",
@@ -113,6 +117,7 @@ impl Socket {
             (_, ListenerTls::StartTls) => "STARTTLS",
             _ => "direct TLS",
         };
+
         let mechanism = &*method.mechanism;
         let client = method.software.as_deref();
         let attempt = LoginAttempt {
@@ -122,6 +127,7 @@ impl Socket {
             mechanism,
             client,
         };
+
         self.context
             .diagnostics
             .record_login(&self.context.options, &attempt, result);

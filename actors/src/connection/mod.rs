@@ -167,6 +167,7 @@ impl Socket {
             (_, ListenerTls::WebSocket) => Framing::WebSocket,
             _ => Framing::Document,
         };
+
         let (io, stream) = match connection.transport {
             AcceptedStream::Relay(link, stream) => (Io::Relay(link), *stream),
             transport => {
@@ -175,6 +176,7 @@ impl Socket {
                 (Io::New(transport), stream.framed(framing))
             }
         };
+
         Self {
             context,
             id,
@@ -212,11 +214,14 @@ impl Socket {
         self.admission.address
     }
 
+    /// Registers the connection with the runtime of this thread, and starts TLS if the listener
+    /// uses it from the first byte.
     fn open(&mut self, ctx: &mut Context<Self>) -> std::io::Result<()> {
         if let Io::Relay(_) = self.io {
             Self::watch_visited_site(ctx);
             return Ok(());
         }
+
         self.io.open()?;
         if self.listener.tls == ListenerTls::Direct {
             self.start_tls()?;
@@ -224,6 +229,7 @@ impl Socket {
         } else {
             self.on_tls_established(ctx);
         }
+
         Ok(())
     }
 
@@ -233,6 +239,7 @@ impl Socket {
             .listener
             .context()
             .ok_or(std::io::ErrorKind::NotFound)?;
+
         match self.attempt.as_ref().map(|attempt| &attempt.outgoing) {
             Some(ends) => {
                 self.io
@@ -253,15 +260,16 @@ impl Socket {
         let Some(mut facts) = self.io.ssl().map(tls_info::of) else {
             return;
         };
-        if let Some(attempt) = self
-            .attempt
-            .as_ref()
-            .filter(|_| self.is_pinned() == Some(true))
+
+        // A matching TLSA record proves the domain as well as a name in the certificate does.
+        if let Some(attempt) = &self.attempt
+            && self.is_pinned() == Some(true)
         {
             facts
                 .server_names
                 .push(jid::dns_name(attempt.outgoing.to.as_str()).into_owned());
         }
+
         if self.listener.tls == ListenerTls::StartTls {
             self.feed(Input::Encrypted(facts), ctx);
         } else {
@@ -282,14 +290,18 @@ impl Socket {
         {
             self.waker = Some(cx.waker().clone());
         }
+
+        // The time that a login spends on this thread counts for its turn in the admission queue.
         let time_before = self.admission.login.is_some().then(clock::now);
         self.drive(cx, ctx);
         if self.is_close_planned && self.state == State::Open && self.stream.is_closing() {
             self.continue_close(ctx);
         }
+
         if let Some(before) = time_before {
             self.with_turn(|turn| turn.count_step(clock::now().saturating_sub(before)));
         }
+
         if self.state == State::Closed {
             Poll::Ready(())
         } else {
@@ -297,7 +309,8 @@ impl Socket {
         }
     }
 
-    /// Moves bytes both ways until nothing more can be done now.
+    /// Moves bytes both ways until nothing more can be done now. Each round writes the waiting output,
+    /// and then takes input.
     fn drive(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) {
         for _ in 0..READS_MAX {
             if self.state == State::Handshake && !self.continue_handshake(cx, ctx) {
@@ -323,11 +336,15 @@ impl Socket {
                 Poll::Ready(Err(_)) if self.reads_after_write_error() => {}
                 Poll::Ready(Err(_)) => return self.on_io_error(ctx),
             }
+
             let has_frames = self.exchange_with_home(cx, ctx);
             if !self.take_input(cx, ctx) && !has_frames {
                 return;
             }
         }
+
+        // More input may wait. The actor yields to the other tasks of its thread,
+        // and runs again soon.
         cx.waker().wake_by_ref();
     }
 
@@ -340,6 +357,7 @@ impl Socket {
         if !self.has_turn(LoginTurn::covers_handshake, cx, ctx) {
             return false;
         }
+
         let error = match self.io.poll_handshake(cx) {
             Poll::Pending => return false,
             Poll::Ready(Err(error)) => Some(error.to_string()),
@@ -348,6 +366,7 @@ impl Socket {
             }
             Poll::Ready(Ok(())) => None,
         };
+
         if let Some(error) = error {
             crate::runtime::metrics::muster_tls_failures_total().increment(1);
             tracing::debug!(peer = %self.peer(), %error, "TLS handshake failed");
@@ -357,12 +376,15 @@ impl Socket {
             self.close_now(ctx);
             return false;
         }
+
         self.state = State::Open;
         self.with_turn(LoginTurn::note_handshake);
         self.on_tls_established(ctx);
+
         if self.attempt.is_none() && self.listener.profile == Profile::Client {
             self.pause(WaitReason::Login, GREETING_DELAY, ctx);
         }
+
         true
     }
 
@@ -381,9 +403,12 @@ impl Socket {
             self.feed(Input::PeerClosed, ctx);
             self.wake();
         }
+
         is_there
     }
 
+    /// Treats the peer as gone, and discards the output. The actor stays if its last events still
+    /// await their confirmation.
     fn on_io_error(&mut self, ctx: &mut Context<Self>) {
         self.unsent = WriteBuffer::default();
         self.feed(Input::PeerClosed, ctx);
@@ -397,6 +422,8 @@ impl Socket {
         ctx.stop();
     }
 
+    /// Writes the waiting stanzas, and then ends the stream with this error. The
+    /// session stays resumable.
     fn end(&mut self, error: StreamError, ctx: &mut Context<Self>) {
         self.write_all_waiting(ctx);
         self.feed(Input::End(error), ctx);
@@ -405,33 +432,42 @@ impl Socket {
         }
     }
 
+    /// Detaches from the session. The connection ends when its output is written, or after
+    /// [`CLOSE_TIME_MAX`].
     fn begin_close(&mut self, resumable: bool, ctx: &mut Context<Self>) {
         if matches!(self.state, State::Closing | State::Closed) {
             return;
         }
+
         // XEP-0198 §7: a client that has closed its stream does not resume.
         let has_closed = std::mem::replace(&mut self.state, State::Closing) == State::AwaitingSafe;
         self.detach(resumable && !has_closed);
         ctx.run_later(CLOSE_TIME_MAX, |socket, ctx| socket.close_now(ctx));
     }
 
-    /// Tells the session that this connection is gone, once.
+    /// Tells the session that this connection is gone. Further calls send nothing.
     fn detach(&mut self, resumable: bool) {
+        // The session must get the last events and acknowledgements before it learns of the end.
         self.release_events();
         self.hasten_acks();
+
         self.sid = None;
         self.admission.login = None;
         self.suspend_attempt();
-        if let (true, Some(account)) = (std::mem::take(&mut self.attached), self.stream.account()) {
+
+        let was_attached = std::mem::take(&mut self.attached);
+        if was_attached && let Some(account) = self.stream.account() {
             let resumable = if self.stream.is_client() {
                 resumable
             } else {
                 !self.stream.is_settled()
             };
+
             let gone = SessionInput::Closed {
                 socket: self.id,
                 resumable,
             };
+
             let completion = self.context.sockets.retain_copy(&self.context, self.id);
             self.call_entity(account, gone, DeliveryContext::new(completion, None));
         }
@@ -440,14 +476,17 @@ impl Socket {
     /// Detaches without telling the session, because the session has ended or
     /// refused this connection.
     fn clear_session(&mut self) {
-        (self.sid, self.attached) = (None, false);
+        self.sid = None;
+        self.attached = false;
         self.with_turn(LoginTurn::end_wait);
     }
 
     /// Schedules another poll of the I/O. Other futures of the actor run after that poll, and may
     /// add output or allow reads.
     fn wake(&self) {
-        self.waker.as_ref().inspect(|waker| waker.wake_by_ref());
+        if let Some(waker) = &self.waker {
+            waker.wake_by_ref();
+        }
     }
 }
 
@@ -458,9 +497,11 @@ impl Actor for Socket {
         if self.open(ctx).is_err() {
             return self.close_now(ctx);
         }
+
         self.start_login_timeout(ctx);
         self.watch_eviction(ctx);
         self.start_target_timeouts(ctx);
+
         self.open_outgoing_stream(ctx);
         ctx.spawn(PollFn(Self::poll_io));
     }
@@ -507,6 +548,8 @@ impl Handler<DeferredCall<Self>> for Socket {
     }
 }
 
+/// Creates an outgoing stream for an attempt to reach another server, and
+/// otherwise an incoming one.
 fn new_stream(listener: &ClientListener, attempt: Option<&Attempt>, channel: Channel) -> Stream {
     let seed = key_derivation::seed();
     match attempt {

@@ -23,18 +23,17 @@ impl Socket {
     pub(super) fn close(&mut self, why: StreamError, ctx: &mut Context<Self>) {
         if !std::mem::replace(&mut self.is_close_planned, true) {
             let is_server = self.listener.profile == Profile::Server;
-            self.close_after_login(
-                why,
-                if is_server {
-                    SERVER_LOGIN_SECONDS_MAX
-                } else {
-                    LOGIN_SECONDS_MAX
-                },
-                ctx,
-            );
+            let seconds = if is_server {
+                SERVER_LOGIN_SECONDS_MAX
+            } else {
+                LOGIN_SECONDS_MAX
+            };
+            self.close_after_login(why, seconds, ctx);
         }
     }
 
+    /// Begins the close when the login has completed, or after so many seconds. It
+    /// checks once a second.
     fn close_after_login(&mut self, why: StreamError, seconds: u8, ctx: &mut Context<Self>) {
         if self.sid.is_none() && !self.stream.is_relayed() && seconds > 0 {
             ctx.run_later(Duration::from_secs(1), move |socket, ctx| {
@@ -43,6 +42,7 @@ impl Socket {
             });
             return;
         }
+
         if !matches!(
             self.state,
             State::Open | State::Handshake | State::Upgrading
@@ -50,10 +50,12 @@ impl Socket {
             // The connection ends by itself.
             return;
         }
+
         if self.stream.is_client() {
             self.parse_last_messages(ctx);
             self.write_all_waiting(ctx);
         }
+
         self.feed(Input::Close(why), ctx);
         self.watch_close(ctx);
     }
@@ -66,6 +68,7 @@ impl Socket {
         }
     }
 
+    /// Wakes the socket at each [`CHECK_INTERVAL`], and ends the connection after so many checks.
     fn check_close_later(checks: u8, ctx: &mut Context<Self>) {
         ctx.run_later(CHECK_INTERVAL, move |socket, ctx| {
             socket.wake();

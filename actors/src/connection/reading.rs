@@ -40,19 +40,24 @@ impl Socket {
         ctx: &mut Context<Self>,
     ) -> bool {
         if !self.stream.has_unparsed() {
-            return self.may_take_input(cx, ctx)
-                && if self.login.is_some() {
-                    self.read_before_session(cx, ctx)
-                } else {
-                    self.read(READ_BYTES, cx, ctx)
-                };
+            if !self.may_take_input(cx, ctx) {
+                return false;
+            }
+            return if self.login.is_some() {
+                self.read_before_session(cx, ctx)
+            } else {
+                self.read(READ_BYTES, cx, ctx)
+            };
         }
+
         let mut has_parsed = self.io.is_closed_by_peer() && self.parse_last_messages(ctx);
         while self.stream.has_unparsed() && self.may_take_input(cx, ctx) {
-            (self.has_received, has_parsed) = (true, true);
+            self.has_received = true;
+            has_parsed = true;
             self.parse(&[], ctx);
             self.gate.note_burst();
         }
+
         has_parsed
     }
 
@@ -60,6 +65,7 @@ impl Socket {
     fn parse(&mut self, bytes: &[u8], ctx: &mut Context<Self>) {
         let acked = self.stream.last_acked();
         self.feed(Input::Bytes(bytes), ctx);
+
         if self
             .stream
             .last_acked()
@@ -75,12 +81,14 @@ impl Socket {
         if self.state != State::Open {
             return false;
         }
+
         if self.is_close_planned && self.stream.is_closing() {
             // A client repeats its unread stanzas. Those of other peers could be lost, so no rate
             // limit delays them.
             self.gate.resume();
             return !self.stream.is_client() && !self.is_window_full();
         }
+
         let has_unparsed = self.stream.has_unparsed();
         let status = SocketStatus {
             has_unparsed,
@@ -91,6 +99,8 @@ impl Socket {
             is_output_full: !self.stream.is_managed() && self.is_output_full(),
             needs_read_credit: !has_unparsed && self.sid.is_some() && self.io.is_readable(cx),
         };
+
+        // The client owes an acknowledgement. Input that is so small is probably only that.
         if status.needs_read_credit && self.stream.last_acked() != self.stream.last_written() {
             self.gate.admit_acks(|| {
                 self.io
@@ -98,16 +108,17 @@ impl Socket {
                     .is_some_and(|bytes| bytes <= ACKS_BYTES_MAX)
             });
         }
+
         let wait = self
             .gate
             .check(status, &self.context.overload.pacer, |admitted| {
-                let deadline = clock::now()
-                    + SLOW_NODE_WAIT_MAX
-                        * if is_slow_without_slots(&self.context) {
-                            1
-                        } else {
-                            2
-                        };
+                let factor = if is_slow_without_slots(&self.context) {
+                    1
+                } else {
+                    2
+                };
+                let deadline = clock::now() + SLOW_NODE_WAIT_MAX * factor;
+
                 ctx.spawn(
                     fut::wrap_future::<_, Self>(admitted).map(move |(), socket, ctx| {
                         socket.gate.admit();
@@ -159,6 +170,7 @@ impl Socket {
             .login
             .as_ref()
             .map_or(READ_BYTES, |turn| turn.bytes_left());
+
         let has_more = self.read(bytes_max, cx, ctx);
         self.suspend_attempt();
         has_more
@@ -174,9 +186,12 @@ impl Socket {
         if let Io::Relay(_) = self.io {
             return self.read_relayed(cx, ctx);
         }
+
+        // `on_bytes` borrows the whole socket, so `io` is moved out during the read.
         let mut io = std::mem::replace(&mut self.io, Io::Taken);
         let read = io.poll_read(cx, bytes_max, |bytes| self.on_bytes(bytes, ctx));
         self.io = io;
+
         match read {
             Poll::Pending => {
                 self.gate.end_turn();
@@ -201,14 +216,17 @@ impl Socket {
         self.has_received = true;
         ack_coalescing::note_read();
         self.with_turn(|turn| turn.count_input(bytes.len()));
+
         let wait = if self.listener.profile == Profile::Client && !self.stream.is_relayed() {
             self.read_rate
                 .read(bytes.len(), self.sid.is_some(), clock::now())
         } else {
             Duration::ZERO
         };
+
         self.parse(bytes, ctx);
         self.count_unfinished(ctx);
+
         let is_full = bytes.len() == READ_BYTES && self.sid.is_some() && self.stream.is_client();
         if is_full {
             self.gate.end_turn();
@@ -216,6 +234,7 @@ impl Socket {
         if is_full || self.stream.has_unparsed() {
             self.gate.note_burst();
         }
+
         if !wait.is_zero() {
             self.pause(WaitReason::ConnectionRateLimit, wait, ctx);
         }
@@ -230,12 +249,14 @@ impl Socket {
         if bytes <= CLIENT_BYTES || !self.stream.is_client() || self.stream.is_closed() {
             return;
         }
+
         let Some(account) = self.stream.account() else {
             return;
         };
         let Some(mut share) = share.or_else(|| MemoryShare::new(&self.context, account)) else {
             return;
         };
+
         if share.update(bytes - CLIENT_BYTES, &self.context, account) {
             self.memory = Some(share);
         } else {

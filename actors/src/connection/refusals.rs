@@ -25,6 +25,7 @@ impl Socket {
         if bytes <= self.context.options.load().limits.stanza_bytes_max {
             return self.log_refusal(stanza, None, reason);
         }
+
         let jid = self.redacted_jid();
         let kind = stanza.kind.name();
         let stream = self.stream.id();
@@ -38,6 +39,7 @@ impl Socket {
         let to = self.logged_address(stanza.to.as_ref());
         let jid = self.redacted_jid();
         let invalid = invalid.filter(|_| self.context.log_jids).map(printable);
+
         let lines = &self.context.overload.refusal_lines[usize::from(self.stream.is_client())];
         let is_within_rate = lines
             .lock()

@@ -76,6 +76,8 @@ const LATE_MAX: Duration = Duration::from_secs(2);
 /// The number of ticks in which all connections are checked once.
 const BUCKETS: u64 = 64;
 
+/// The time between two ticks, so that each connection is checked once in
+/// `limits.idle_seconds_max`.
 fn check_interval(limits: &Limits) -> Duration {
     let idle_time_max = Duration::from_secs(limits.idle_seconds_max);
     (idle_time_max / u32::try_from(BUCKETS).unwrap_or(u32::MAX)).max(Duration::from_millis(1))
@@ -98,17 +100,21 @@ struct SocketShard {
     last_failover: Mutex<Arc<Failover>>,
 }
 
-/// Keeps the copy of the connection with this number.
-struct CopyGuard(Weak<NodeContext>, u64);
+/// Keeps the copy of a connection until the report of the connection's end is safe.
+struct CopyGuard {
+    context: Weak<NodeContext>,
+    number: u64,
+}
 
 impl Drop for CopyGuard {
     fn drop(&mut self) {
-        let Some(context) = self.0.upgrade() else {
+        let Some(context) = self.context.upgrade() else {
             return;
         };
+
         let registry = SocketRegistry::of(&context);
-        registry.with_copy(self.1, |kept| kept.open_reports -= 1);
-        registry.drop_unused_copy(self.1);
+        registry.with_copy(self.number, |kept| kept.open_reports -= 1);
+        registry.drop_unused_copy(self.number);
     }
 }
 
@@ -161,10 +167,12 @@ impl SocketRegistry {
         let mut schedule = self.idle_checks.lock();
         let now = Instant::now();
         let every = schedule.interval;
+
         // The node itself was paused, so its clients only seem idle.
         if now.saturating_duration_since(schedule.next) > every * 16 + LATE_MAX {
             schedule.next = now;
         }
+
         while schedule.next <= now {
             schedule.next += every;
             schedule.bucket = (schedule.bucket + 1) % BUCKETS;
@@ -185,7 +193,10 @@ impl SocketRegistry {
         let registry = Self::of(context);
         let number = registry.last.fetch_add(1, Ordering::Relaxed) + 1;
         let shard = registry.shard(number);
+        // The lock is taken before the actor starts, so the actor cannot end
+        // before its entry exists.
         let mut sockets = shard.sockets();
+
         let id = SocketId {
             node: context.membership.me(),
             number,
@@ -194,6 +205,7 @@ impl SocketRegistry {
         let mailbox = Mailbox::start(&shard.executor, move |_| {
             Socket::new(context, id, connection)
         });
+
         sockets.insert(
             number,
             OpenSocket {
@@ -225,6 +237,7 @@ impl SocketRegistry {
         exists.then(|| edit(copies.entry(number).or_default()))
     }
 
+    /// Frees the copy of a connection that has ended, once all reports of that end are safe.
     fn drop_unused_copy(&self, number: u64) {
         let shard = self.shard(number);
         let mut copies = shard.copies.lock();
@@ -325,6 +338,7 @@ impl Sockets for SocketRegistry {
                 }),
             None => Err(SocketCall::Owner(message)),
         };
+
         if let Err(SocketCall::Owner(message)) = sent {
             context.undo_attach(socket, &message);
         }
@@ -341,9 +355,11 @@ impl Sockets for SocketRegistry {
         if self.with_copy(socket.number, |kept| kept.add(owner, &output, now)) == Some(false) {
             return;
         }
+
         for (number, stanza) in output.stanzas {
             self.send(context, socket, ToSocket::SmStanza(number, stanza));
         }
+
         if let Some((number, is_urgent)) = output.receipt {
             context.link(owner).confirm(number, is_urgent);
         }
@@ -366,13 +382,18 @@ impl Sockets for SocketRegistry {
         if context.membership.is_alone() || socket.node != context.membership.me() {
             return Completion::default();
         }
+
         self.shard(socket.number)
             .copies
             .lock()
             .entry(socket.number)
             .or_default()
             .open_reports += 1;
-        let guard = CopyGuard(Arc::downgrade(context), socket.number);
+
+        let guard = CopyGuard {
+            context: Arc::downgrade(context),
+            number: socket.number,
+        };
         Completion::new(move || drop(guard))
     }
 
@@ -386,6 +407,7 @@ impl Sockets for SocketRegistry {
     fn finish_failover(&self) {
         let failover = self.last_failover(0).clone();
         failover.is_finished.store(true, Ordering::Release);
+
         let call = || SocketCall::Failover(failover.clone(), self.open_failovers.subscribe());
         self.broadcast(usize::MAX, |slot| failover.lost[slot?.index()].then(call));
     }

@@ -21,6 +21,8 @@ impl Socket {
         self.sid.map(|sid| SessionId(sid.get()))
     }
 
+    /// Ends the login of a connection that has got its session: frees its permit and its turn, and
+    /// stops its timer. `how` is the text for the log.
     fn open_session(
         &mut self,
         sid: SessionId,
@@ -30,22 +32,25 @@ impl Socket {
     ) {
         self.sid = NonZeroU64::new(sid.0);
         self.keep_verifier(sid);
+
         self.admission.release_permit();
         if let Some(turn) = self.admission.login.take() {
             turn.complete();
         }
+
         self.record_resource(jid);
         if let Some(login) = self.login.take() {
             ctx.cancel_future(login.timer);
         }
+
         let stream = self.stream.id();
         let peer = self.peer();
         tracing::debug!(jid = %self.context.redacted(jid), sid = sid.0, socket = self.id.number, %stream, %peer, "{how}");
     }
 
-    /// A client notices a reset at once if this node is killed. After a connection that ends
-    /// without a TLS alert, Dino waits two minutes. Data that a reset discards is sent again,
-    /// because the stream is managed.
+    /// Makes the system reset the connection of a managed client if this node is killed, so that the
+    /// client notices at once. After a connection that ends without a TLS alert, Dino waits two
+    /// minutes. Data that a reset discards is sent again, because the stream is managed.
     fn reset_if_killed(&mut self) {
         if self.stream.is_client() && self.stream.last_written().is_some() {
             self.io.reset_unless_shut_down();
@@ -60,7 +65,7 @@ impl Socket {
         {
             WriteOutcome::Written => {
                 self.is_resend_requested = false;
-                for measured in self.peer_metrics.iter() {
+                if let Some(measured) = &self.peer_metrics {
                     measured.sent();
                 }
             }
@@ -79,9 +84,12 @@ impl Socket {
             }
             WriteOutcome::OutOfOrder => return self.reattach(),
         }
+
         self.request_ack_for(stanza, ctx);
     }
 
+    /// Receives a message of the session. Drops a stanza that was already written, and keeps the
+    /// message for later if the client reads slowly.
     pub(super) fn on_session_message(&mut self, message: ToSocket, ctx: &mut Context<Self>) {
         let message = match message {
             ToSocket::KeyedStanza(key, _) if self.record_written(key) => {
@@ -90,6 +98,7 @@ impl Socket {
             ToSocket::KeyedStanza(_, stanza) => ToSocket::Stanza(stanza),
             message => message,
         };
+
         if let ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza) = &message
             && is_response(stanza)
             && self.stream.is_client()
@@ -97,11 +106,13 @@ impl Socket {
         {
             self.unacked.answered(account, stanza);
         }
+
         if let Some(message) = self.hold_back(message, ctx) {
             self.handle_session_message(message, ctx);
         }
     }
 
+    /// Acts on a message of the session, either at once or when it leaves the backlog.
     pub(super) fn handle_session_message(&mut self, message: ToSocket, ctx: &mut Context<Self>) {
         match message {
             // RFC 6120 §4.4: nothing follows the end of a stream.
@@ -194,6 +205,7 @@ impl Socket {
         if let Some(mut attempt) = self.attempt.take() {
             attempt.dismiss();
         }
+
         if self.stream.is_client() {
             crate::runtime::metrics::muster_resumptions_total().increment(1);
             self.open_session(how.sid, &how.jid, "resumed", ctx);
@@ -205,19 +217,20 @@ impl Socket {
             // Many users share this connection.
             self.open_session(how.sid, &how.jid, "serves a remote domain", ctx);
         }
+
         self.feed(Input::Resumed(how), ctx);
         self.reset_if_killed();
     }
 
     /// The entity has refused the connection.
     fn refused(&mut self, error: StanzaError, ctx: &mut Context<Self>) {
-        if error.condition == Condition::Conflict {
-            // The remote domain has another connection, for example one that its
-            // former owner has made.
-            for attempt in self.attempt.iter_mut() {
-                attempt.dismiss();
-            }
+        // The remote domain has another connection, for example one that its former owner has made.
+        if error.condition == Condition::Conflict
+            && let Some(attempt) = &mut self.attempt
+        {
+            attempt.dismiss();
         }
+
         self.record_no_session(error.text.as_deref().unwrap_or(error.condition.name()));
         self.clear_session();
         self.feed(Input::Refused(error), ctx);

@@ -55,6 +55,8 @@ impl Socket {
         }
     }
 
+    /// Gives this connection up if its domain has a further target. Dropping the attempt
+    /// dials that target.
     fn try_next_target(&mut self, ctx: &mut Context<Self>) {
         if let Some(mut attempt) = self.attempt.take_if(|attempt| attempt.has_fallback()) {
             attempt.failed("the server does not answer in time; the next target is tried");
@@ -70,7 +72,8 @@ impl Socket {
     /// nor is data that OpenSSL may hold while the session is behind.
     pub(super) fn is_silent(&mut self) -> bool {
         let is_read = !self.is_window_full() && !self.gate.is_closed();
-        !std::mem::take(&mut self.has_received) && !self.has_unread() && is_read
+        let has_received = std::mem::take(&mut self.has_received);
+        !has_received && !self.has_unread() && is_read
     }
 
     fn has_unread(&self) -> bool {

@@ -26,12 +26,13 @@ muster_metrics::declare! {
 
 /// Reads the facts after the handshake.
 pub fn of(ssl: &SslRef) -> TlsInfo {
-    muster_tls_handshakes_total(if ssl.session_reused() {
+    let kind = if ssl.session_reused() {
         "resumed"
     } else {
         "full"
-    })
-    .increment(1);
+    };
+    muster_tls_handshakes_total(kind).increment(1);
+
     let facts = TlsInfo {
         exporter: exporter(ssl),
         unique: unique(ssl),
@@ -39,18 +40,21 @@ pub fn of(ssl: &SslRef) -> TlsInfo {
         client_identities: client_identities(ssl),
         server_names: server_names(ssl),
     };
+
     // A rejected certificate leaves errors in the queue of the thread. The next read of any
     // connection would mistake them for its own (SSL_get_error(3)).
     drop(ErrorStack::get());
     facts
 }
 
+/// The channel binding `tls-exporter` (RFC 9266).
 fn exporter(ssl: &SslRef) -> Option<Vec<u8>> {
     // With TLS 1.2 the binding is unique only with the extended master secret. Clients use
     // `tls-unique` there.
     if ssl.version2() != Some(SslVersion::TLS1_3) {
         return None;
     }
+
     let mut bytes = vec![0; EXPORTER_BYTES];
     ssl.export_keying_material(&mut bytes, EXPORTER_LABEL, Some(&[]))
         .ok()?;
@@ -69,6 +73,7 @@ fn unique(ssl: &SslRef) -> Option<Vec<u8>> {
         // An attacker can give two resumed sessions the same messages (RFC 7627 §5.4).
         true => 0,
     };
+
     bytes
         .get(..length)
         .filter(|bytes| !bytes.is_empty())
@@ -97,19 +102,23 @@ fn end_point(certificate: &X509Ref) -> Option<Vec<u8>> {
     certificate.digest(digest).ok().map(|hash| hash.to_vec())
 }
 
+/// The accounts that the peer's certificate names, if that certificate is valid.
 fn client_identities(ssl: &SslRef) -> Vec<BareJid> {
     if ssl.verify_result() != X509VerifyResult::OK {
         return Vec::new();
     }
+
     ssl.peer_certificate()
         .and_then(|certificate| certificate.to_der().ok())
         .map_or_else(Vec::new, |der| xmpp_addrs(&der))
 }
 
+/// The DNS names in the peer's certificate, if that certificate is valid.
 fn server_names(ssl: &SslRef) -> Vec<String> {
     if ssl.verify_result() != X509VerifyResult::OK {
         return Vec::new();
     }
+
     let names = ssl
         .peer_certificate()
         .and_then(|certificate| certificate.subject_alt_names());
@@ -120,13 +129,16 @@ fn server_names(ssl: &SslRef) -> Vec<String> {
         .collect()
 }
 
+/// The `xmppAddr` entries among the alternative names of a certificate.
 fn xmpp_addrs(der: &[u8]) -> Vec<BareJid> {
     let Ok((_, certificate)) = X509Certificate::from_der(der) else {
         return Vec::new();
     };
+
     let Ok(Some(names)) = certificate.subject_alternative_name() else {
         return Vec::new();
     };
+
     let addresses = names
         .value
         .general_names
@@ -147,6 +159,7 @@ fn xmpp_addr(value: &[u8]) -> Option<BareJid> {
     if any.tag() != Tag::Utf8String {
         (_, any) = Any::from_der(any.data).ok()?;
     }
+
     std::str::from_utf8(any.data)
         .ok()
         .and_then(|text| BareJid::strict(text).ok())

@@ -25,6 +25,7 @@ impl Socket {
         self.note_token(Some(client.clone()));
         let Select { query, decode } = TOKENS.get(account, &client);
         let found = self.context.storage.query(query);
+
         ctx.spawn(found.into_actor(self).map(|found, socket, ctx| {
             socket.feed(Input::Tokens(found.and_then(decode)), ctx);
             socket.wake();
@@ -50,6 +51,7 @@ impl Socket {
             used.is_some(),
             now,
         );
+
         ctx.spawn(saved.into_actor(self).map(|saved, socket, ctx| {
             socket.note_token(if saved.is_ok() { kept } else { used });
             socket.feed(Input::TokensSaved(saved), ctx);
@@ -58,6 +60,7 @@ impl Socket {
     }
 }
 
+/// Writes the client's new tokens, or removes its tokens if `tokens` is `None`.
 async fn save(
     providers: Arc<AccountProviders>,
     account: BareJid,
@@ -71,14 +74,17 @@ async fn save(
     if tokens.is_some() && storage.queue_state() != QueueState::Normal {
         return Err(StoreError::Unavailable("it accepts no writes".to_owned()));
     }
+
     let stored = TOKENS.all(&account).read(&*providers).await?;
     if tokens.is_none() && sabotage::is_on(sabotage::TOKENS_STAY) {
         return Ok(());
     }
+
     // A token that was revoked during the login must not be exchanged for a new token.
     if has_used_token && stored.iter().all(|(name, _)| *name != client) {
         return Ok(());
     }
+
     match tokens::writes(account.as_str(), client, tokens, &stored, now) {
         writes if writes.is_empty() => Ok(()),
         writes => providers.write(writes).await,

@@ -89,7 +89,8 @@ impl UnackedEvents {
         }
     }
 
-    /// The sizes of all stanzas in the window, except for the first.
+    /// The size of the stanzas in the window. The first one does not count, so a single large stanza
+    /// never fills the window.
     pub(super) fn bytes(&self) -> u32 {
         let total = |unacked: Option<&UnackedEvent>| unacked.map_or(0, |unacked| unacked.bytes);
         let first = self
@@ -176,6 +177,7 @@ impl Socket {
                 partition::of_socket(domain, self.id, &self.context.options.load())
             });
         }
+
         self.follow_failovers();
         self.attached = true;
         self.login.get_or_insert_default().session_request = Some(Box::new(request));
@@ -192,6 +194,7 @@ impl Socket {
                 socket.send_session_request(Some(holder));
             }
         };
+
         if self
             .login
             .as_mut()
@@ -203,17 +206,21 @@ impl Socket {
         }
     }
 
+    /// Sends the stored request for a session, if there is one. `instead_of` names the connection
+    /// that this one replaces.
     fn send_session_request(&self, instead_of: Option<SocketId>) {
         let request = self
             .login
             .as_ref()
             .and_then(|login| login.session_request.as_ref());
+
         if let (Some(request), Some(account)) = (request, self.stream.account()) {
             let input = Input::Login {
                 socket: self.id,
                 request: SessionRequest::clone(request),
                 instead_of,
             };
+
             self.unless_failing_over(|| {
                 self.call_entity(account, input, DeliveryContext::default())
             });
@@ -261,9 +268,11 @@ impl Socket {
                 self.ack_requests.contains(AckRequests::QUIET),
             );
         }
+
         let (Some(sid), Some(account)) = (self.sid(), self.stream.account()) else {
             return;
         };
+
         // The event can cause a replicated step, which would carry the stanzas that the
         // client has acknowledged.
         if matches!(
@@ -272,6 +281,7 @@ impl Socket {
         ) {
             self.send_delayed_ack(false, |_| ());
         }
+
         self.events_sent += 1;
         match event.stanza() {
             Some(stanza) => {
@@ -280,12 +290,17 @@ impl Socket {
             }
             None => self.read_rate.element(clock::now()),
         }
+
+        // A single node has no next owner, so it keeps no events.
         if !self.context.membership.is_alone() {
             self.unacked.push(self.events_sent, event.clone());
         }
+
         self.deliver_event(account, sid, self.events_sent, event);
     }
 
+    /// Sends an event to the session with its number. During a failover it sends nothing, because
+    /// the socket repeats its events afterwards.
     fn deliver_event(&self, account: &BareJid, sid: SessionId, number: u64, said: SessionEvent) {
         let input = match said {
             SessionEvent::Client(stanza) => Input::Client { sid, stanza },
@@ -308,6 +323,7 @@ impl Socket {
             .events
             .iter()
             .find_map(|unacked| unacked.event.number());
+
         if first.is_some_and(|first| !is_ahead(first, next)) {
             self.resend(ctx)
         } else {
@@ -315,6 +331,7 @@ impl Socket {
         }
     }
 
+    /// Ends the stream, so that the client resumes and repeats its unacknowledged stanzas.
     fn end_after_loss(&mut self, ctx: &mut Context<Self>) {
         let why = "a stanza was lost; please resume";
         self.end(
@@ -333,20 +350,24 @@ impl Socket {
         }
     }
 
+    /// Sends all kept events again, in order and with their original numbers.
     pub(super) fn resend_kept(&self) {
         let (Some(sid), Some(account)) = (self.sid(), self.stream.account()) else {
             return;
         };
+
         for UnackedEvent { number, event, .. } in self.unacked.events.clone() {
             self.deliver_event(account, sid, number, event);
         }
     }
 
-    /// The session has another owner, or a message of the session was lost.
+    /// Tells the session which stanza was written last, so that it sends the later ones again. That is
+    /// needed when the session has another owner, or when one of its messages was lost.
     pub(super) fn reattach(&mut self) {
         let (Some(sid), Some(account)) = (self.sid(), self.stream.account().cloned()) else {
             return;
         };
+
         let input = Input::Reattach {
             sid,
             socket: self.id,
@@ -366,6 +387,7 @@ impl Socket {
                 false,
             );
         }
+
         if self.attached {
             self.send_session_request(None);
         }

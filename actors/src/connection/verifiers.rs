@@ -55,6 +55,8 @@ impl Socket {
     }
 }
 
+/// Asks the session entity for a verifier. While the session still has a connection, it asks again
+/// for up to [`DETACH_WAIT_MAX`].
 async fn find(
     context: Arc<NodeContext>,
     account: BareJid,

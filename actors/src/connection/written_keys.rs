@@ -30,9 +30,12 @@ impl WrittenKeys {
         let failovers = key.failovers;
         let key = IdempotencyKey::from_parts(key.source, key.number).with_watermark(key.watermark);
         let is_repeated = failovers == StanzaKey::REPEATED;
+
         if failovers > self.failovers && !is_repeated {
-            (self.before_failover, self.failovers) = (self.all.clone(), failovers);
+            self.before_failover = self.all.clone();
+            self.failovers = failovers;
         }
+
         // The last stanzas of a dead owner can arrive after the first ones of its successor.
         let is_late = is_repeated || failovers < self.failovers;
         let others = if is_late {
@@ -41,6 +44,7 @@ impl WrittenKeys {
             &self.before_failover
         };
         let is_duplicate = others.contains(key);
+
         if is_late {
             self.before_failover.record(key, time);
         }

@@ -58,11 +58,13 @@ pub fn accept_relay(context: &Arc<NodeContext>, connection: SiteConnection) {
     let context = context.clone();
     let visited = connection.peer;
     let mut link = RelayLink::new(connection);
+
     actix_rt::spawn(async move {
         let first = tokio::time::timeout(OPEN_TIME_MAX, poll_fn(|cx| link.poll_frame(cx))).await;
         let Ok(Some(RelayFrame::Open(client))) = first else {
             return;
         };
+
         let Some(admission) = context
             .overload
             .rate_limits
@@ -70,6 +72,7 @@ pub fn accept_relay(context: &Arc<NodeContext>, connection: SiteConnection) {
         else {
             return crate::runtime::metrics::connection_refused();
         };
+
         let tls = if client.is_direct_tls {
             ListenerTls::Direct
         } else {
@@ -77,6 +80,7 @@ pub fn accept_relay(context: &Arc<NodeContext>, connection: SiteConnection) {
         };
         let is_limited = client.is_rate_limited_at_home(&context.options.load());
         let listener = Arc::new(ClientListener::new(tls, is_limited, None));
+
         if let Some(stream) = Stream::relayed(
             client.stream,
             visited,
@@ -100,14 +104,12 @@ pub fn accept_relay(context: &Arc<NodeContext>, connection: SiteConnection) {
 impl Socket {
     /// The origin for which the failed logins of this connection count.
     pub(in crate::connection) fn login_source(&self) -> LoginSource {
-        LoginSource::new(
-            self.peer(),
-            if let Io::Relay(link) = &self.io {
-                Some(link.peer)
-            } else {
-                None
-            },
-        )
+        let visited = if let Io::Relay(link) = &self.io {
+            Some(link.peer)
+        } else {
+            None
+        };
+        LoginSource::new(self.peer(), visited)
     }
 
     /// Ends the connection when the visited site falls silent. A managed client can

@@ -66,6 +66,7 @@ impl RelayLink {
     /// Takes bytes of the stream, after all earlier output is written.
     pub fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_flush(cx))?;
+
         let taken = bytes.len().min(DATA_BYTES_MAX);
         RelayFrame::write_data(&bytes[..taken], &mut self.output);
         Poll::Ready(Ok(taken))
@@ -76,8 +77,10 @@ impl RelayLink {
         if !self.is_busy() {
             return Poll::Ready(Ok(()));
         }
+
         let written = ready!(self.poll_write_output(cx));
-        (self.output, self.sent) = (Vec::new(), 0);
+        self.output = Vec::new();
+        self.sent = 0;
         self.has_write_failed |= written.is_err();
         Poll::Ready(written)
     }
@@ -121,6 +124,7 @@ impl RelayLink {
         }
     }
 
+    /// Appends one read to the input. Any result counts as a sign of life.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         crate::connection::io::with_read_buffer(|buffer: &mut ReadBuf<'_>| {
             let read = ready!(Pin::new(&mut self.stream).poll_read(cx, buffer));
@@ -137,16 +141,19 @@ impl RelayLink {
         if !self.is_busy() {
             self.send(&RelayFrame::Heartbeat);
         }
+
         // Heartbeats also count while the caller takes no frames.
         let cx = &mut Context::from_waker(Waker::noop());
         while !self.is_closed && self.input.len() < FRAME_BYTES_MAX && self.poll_read(cx).is_ready()
         {
         }
+
         if self.input.len() >= FRAME_BYTES_MAX && !self.has_write_failed {
             // Backpressure hides the heartbeats.
             self.silent_intervals = 0;
             return !sites.is_down(self.peer);
         }
+
         self.silent_intervals = self.silent_intervals.saturating_add(1);
         self.silent_intervals <= SILENT_INTERVALS_MAX
     }

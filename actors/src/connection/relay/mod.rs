@@ -40,6 +40,7 @@ pub(super) struct HomeConnection {
 }
 
 impl Socket {
+    /// Performs an effect of a stream that is relayed, or is about to be.
     pub(super) fn perform_relay(&mut self, effect: RelayEffect, ctx: &mut Context<Self>) {
         match effect {
             RelayEffect::FindHashes(home, account) => self.find_hashes(home, account, ctx),
@@ -50,11 +51,13 @@ impl Socket {
             RelayEffect::TakenOver => {
                 crate::runtime::metrics::muster_site_relayed_streams_total().increment(1);
                 self.admission.release_permit();
+
                 // The home has accepted the login, and paces the further input.
                 if let Some(mut turn) = self.admission.login.take() {
                     turn.note_login(self.stream.account());
                     turn.complete();
                 }
+
                 if let Some(login) = &self.login {
                     ctx.cancel_future(login.timer);
                 }
@@ -63,6 +66,7 @@ impl Socket {
         }
     }
 
+    /// Asks the home which SCRAM hashes the account has, and gives the answer to the stream.
     fn find_hashes(&self, home: SiteId, account: BareJid, ctx: &mut Context<Self>) {
         let context = self.context.clone();
         let hashes = async move { context.sites.ask(home, ScramHashes { account }).await.ok() };
@@ -72,6 +76,7 @@ impl Socket {
         }));
     }
 
+    /// Opens a link to the home. Its first frames describe the client and carry the client's login.
     fn connect_to_home(
         &self,
         home: SiteId,
@@ -85,6 +90,7 @@ impl Socket {
             is_direct_tls: self.listener.tls == ListenerTls::Direct,
             stream,
         };
+
         let context = self.context.clone();
         let dialled = async move { context.sites.required()?.open_relay(home).await };
         self.await_for_client(
@@ -110,6 +116,7 @@ impl Socket {
         Some(&mut self.login.as_mut()?.home.as_mut()?.link)
     }
 
+    /// Sends a heartbeat to the home, and gives the link up if the home has fallen silent.
     fn watch_home(&mut self, ctx: &mut Context<Self>) {
         let context = self.context.clone();
         if self
@@ -121,20 +128,27 @@ impl Socket {
         self.wake();
     }
 
+    /// Sends a frame to the other end of the relay. After a frame that ends the stream, the visited
+    /// site waits only briefly for the home.
     fn send_frame(&mut self, frame: &RelayFrame, ctx: &mut Context<Self>) {
         if let Io::Relay(link) = &mut self.io {
+            // This socket is at the home. The output that waits for the client must
+            // leave before the frame.
             link.send(&RelayFrame::Data(self.unsent.take()));
             return link.send(frame);
         }
+
         let Some(link) = self.home_link() else {
             return self.feed(Input::RelayLost(LOST.into()), ctx);
         };
         link.send(frame);
+
         let time_max = match frame {
             RelayFrame::End(_) => END_TIME_MAX,
             RelayFrame::Disconnected => CLOSE_TIME_MAX,
             _ => return,
         };
+
         ctx.run_later(time_max, |socket, ctx| {
             socket.on_home_lost(ctx);
             socket.wake();
@@ -170,12 +184,14 @@ impl Socket {
         let Some(link) = self.home_link() else {
             return false;
         };
+
         // After an error the last frames of the home can still be read. The end of the
         // connection follows them.
         let _ = link.poll_flush(cx);
         if self.unsent.len() > 0 || self.state != State::Open {
             return false;
         }
+
         let mut frames = 0;
         while frames < FRAMES_MAX
             && self.unsent.len() < DATA_BYTES_MAX
@@ -193,6 +209,7 @@ impl Socket {
                 None => self.on_home_lost(ctx),
             }
         }
+
         frames > 0
     }
 }
