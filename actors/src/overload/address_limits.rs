@@ -122,6 +122,7 @@ impl AddressLimits {
             limit,
             account,
         };
+
         let mut reached = self.reached.lock();
         let entries = reached.entry(limit).or_default();
         if let Some(at) = entries.get_mut(&entry) {

@@ -66,6 +66,7 @@ fn quota(groups: &str, mount: &Path) -> f64 {
         if !is_v2 && controllers.split(',').all(|name| name != "cpu") {
             return None;
         }
+
         // In a container, only the root of the path may exist.
         let quotas = Path::new(path).ancestors().filter_map(|group| {
             let read = |name| read_to_string(mount.join(controllers).join(group).join(name)).ok();
@@ -76,6 +77,7 @@ fn quota(groups: &str, mount: &Path) -> f64 {
                     .filter(|it| *it > 0)
                     .map(f64::from)
             };
+
             if is_v2 {
                 read("cpu.max")?
                     .split_once(' ')
@@ -86,6 +88,7 @@ fn quota(groups: &str, mount: &Path) -> f64 {
         });
         quotas.reduce(f64::min)
     };
+
     groups
         .lines()
         .filter_map(of_group)

@@ -27,16 +27,19 @@ impl Ranking {
             .unwrap_or_default()
     }
 
+    /// The largest holder with this parent.
     pub(super) fn largest(&self, parent: u64) -> Option<u64> {
         self.by_size
             .range((parent, 0, 0)..=(parent, usize::MAX, u64::MAX))
             .next_back()
-            .map(|it| it.2)
+            .map(|&(_, _, holder)| holder)
     }
 
+    /// Replaces the size of a holder by the result of `change`. A holder of size zero is removed.
     pub(super) fn resize(&mut self, parent: u64, holder: u64, change: impl FnOnce(usize) -> usize) {
         let old = self.sizes.remove(&(parent, holder)).unwrap_or_default();
         self.by_size.remove(&(parent, old, holder));
+
         if let new @ 1.. = change(old) {
             self.sizes.insert((parent, holder), new);
             self.by_size.insert((parent, new, holder));

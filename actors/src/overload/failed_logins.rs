@@ -196,6 +196,7 @@ impl FailedLogins {
         self.try_attempt_at(source, secret, clock::now())
     }
 
+    /// Reserves a token of each counter of the attempt, or of none if any counter blocks it.
     fn try_attempt_at(
         self: &Arc<Self>,
         source: LoginSource,
@@ -242,6 +243,7 @@ impl FailedLogins {
         for (key, _) in &counters {
             state.counters.entry(key.clone()).or_default().reserved += 1;
         }
+
         Ok(Attempt {
             logins: self.clone(),
             counters,
@@ -249,6 +251,7 @@ impl FailedLogins {
         })
     }
 
+    /// The rate at which a counter allows failures.
     fn rate(&self, key: &Key, source: LoginSource) -> Rate {
         let tokens = match key {
             Key::Branch(_) => self.limits.failures_per_address_max() * ADDRESSES_PER_BRANCH,
@@ -267,6 +270,7 @@ impl FailedLogins {
             Blocked::Delayed(_) => AddressLimit::FailuresPerAddressMax,
             Blocked::Refused(limit) => limit,
         };
+
         let account = match secret {
             Secret::Password(account) if limit != AddressLimit::FailuresPerAddressMax => {
                 Some(account.to_string())
@@ -413,6 +417,8 @@ impl State {
             .copied()
     }
 
+    /// Remembers a familiar address. A full map becomes the earlier one, so the oldest half of the
+    /// addresses is forgotten.
     fn set_familiar(&mut self, pair: (LoginSource, BareJid), renewal: Duration) {
         if self.familiar.len() >= ENTRIES_MAX / 2 {
             self.earlier_familiar = std::mem::take(&mut self.familiar);

@@ -51,6 +51,7 @@ impl<T> FairQueue<T> {
                 self.round
             }
         };
+
         self.number += 1;
         self.items.insert((round, self.number), (sender, item));
     }
@@ -59,13 +60,16 @@ impl<T> FairQueue<T> {
     pub(crate) fn pop(&mut self) -> Option<T> {
         let ((round, _), (sender, item)) = self.items.pop_first()?;
         self.round = self.round.max(round + 1);
+
         if let Some(sender) = sender.filter(|sender| self.last.get(sender) == Some(&round)) {
             self.last.remove(&sender);
         }
+
         // An emptied map keeps a node for eleven items, which is more than a compressed room needs.
         if self.is_empty() {
             *self = Self::default();
         }
+
         Some(item)
     }
 }

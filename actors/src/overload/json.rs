@@ -20,6 +20,7 @@ pub fn check(text: &[u8], tree_bytes_max: usize) -> io::Result<usize> {
     let mut rest = text;
     let mut depth = 0_usize;
     let mut bytes = text.len();
+
     while let [byte, after @ ..] = rest {
         rest = after;
         match byte {
@@ -29,13 +30,20 @@ pub fn check(text: &[u8], tree_bytes_max: usize) -> io::Result<usize> {
                     "the JSON has more than {DEPTH_MAX} levels"
                 )));
             }
-            b'{' => (depth, bytes) = (depth + 1, bytes + OBJECT_BYTES),
-            b'[' => (depth, bytes) = (depth + 1, bytes + ARRAY_BYTES),
+            b'{' => {
+                depth += 1;
+                bytes += OBJECT_BYTES;
+            }
+            b'[' => {
+                depth += 1;
+                bytes += ARRAY_BYTES;
+            }
             b'}' | b']' => depth = depth.saturating_sub(1),
             b',' | b':' => bytes += VALUE_BYTES,
             _ => {}
         }
     }
+
     if bytes > tree_bytes_max {
         return Err(io::Error::other(format!(
             "the JSON needs more than {tree_bytes_max} bytes of memory"

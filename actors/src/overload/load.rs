@@ -88,6 +88,7 @@ impl ThreadLoad {
                 + time.div_duration_f64(passed.max(SAMPLE_EVERY)).min(1.0) * weight
         };
         let delay = lateness + read_wait;
+
         Self {
             sampled_at: now,
             // The limit lets the average forget a long pause as soon as a short one.
@@ -140,25 +141,29 @@ impl LoadMeter {
         self.clone().sample_quota(tasks);
     }
 
+    /// Starts the task that samples the calling thread.
     fn sample_thread(self: Arc<Self>, tasks: &Tasks) {
         let index = {
             let threads = &mut self.0.lock().threads;
             threads.push(ThreadLoad::idle());
             threads.len() - 1
         };
+
         let mut before = WorkTime::total();
         tasks.every("load", SAMPLE_EVERY, async move || {
             let total = WorkTime::total();
             let now = Instant::now();
             let work = total.since(std::mem::replace(&mut before, total));
+
             let thread = &mut self.0.lock().threads[index];
             *thread = thread.with_sample(read_wait(now), work, now);
             Ok(Next::Interval)
         });
     }
 
-    /// Under a quota, a thread seems idle until the quota is nearly used up. So the processor time
-    /// is compared with the quota.
+    /// Starts the task that compares the processor time of the process with its CPU quota. Under
+    /// a quota, a thread seems idle until the quota is nearly used up, so the samples of the
+    /// threads are not enough.
     fn sample_quota(self: Arc<Self>, tasks: &Tasks) {
         let mut before = (cpu_quota::process_time(), Instant::now());
         tasks.every("load", WINDOW, async move || {
@@ -169,8 +174,10 @@ impl LoadMeter {
                 .saturating_sub(used_before)
                 .div_duration_f64(WINDOW.max(now - since));
             let quota = cpu_quota::cores();
+
             let mut readings = self.0.lock();
-            (readings.quota, readings.quota_used) = (quota, (cores / quota).min(1.0));
+            readings.quota = quota;
+            readings.quota_used = (cores / quota).min(1.0);
             Ok(Next::Interval)
         });
     }

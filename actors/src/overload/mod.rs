@@ -96,6 +96,7 @@ impl Overload {
     ) -> Self {
         let address_limits = AddressLimits::new(limits.clone());
         let load = Arc::<LoadMeter>::default();
+
         Self {
             pacer: Arc::new(Pacer::new(
                 executors.to_vec(),

@@ -28,8 +28,14 @@ use super::eviction::{ROOT, Ranking};
 /// The number of permits that one search visits. This bounds the work of a new connection.
 const SEARCHED_MAX: usize = 512;
 
-/// A network, an address and the number of a permit.
-type Key = (u64, u64, u64);
+/// The name of a permit. Keys are ordered by their fields, so the permits of an address are
+/// adjacent, oldest first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    network: u64,
+    address: u64,
+    number: u64,
+}
 
 /// Counts permits by network and address. Clones share the counts.
 #[derive(Clone)]
@@ -149,19 +155,24 @@ impl NetworkLimit {
             } else {
                 Duration::ZERO
             };
-            state
-                .remove(key)?
-                .evict(grace_period)
-                .then(self.count_eviction);
+            let is_first_eviction = state.remove(key)?.evict(grace_period);
+            if is_first_eviction {
+                (self.count_eviction)();
+            }
             state.evicted += 1;
         }
 
         state.last_number += 1;
-        let key = (network, address, state.last_number);
+        let key = Key {
+            network,
+            address,
+            number: state.last_number,
+        };
         state.active.insert(key, holder.clone());
         state.resize(key, |count| count + 1);
 
-        let has_replaced_own = victim.is_some_and(|it| (it.0, it.1) == (network, address));
+        let has_replaced_own =
+            victim.is_some_and(|it| it.network == network && it.address == address);
         Some(NetworkPermit {
             limit: self.clone(),
             key,
@@ -182,8 +193,12 @@ impl State {
 
     /// The permits of an address, oldest first.
     fn permits_of(&self, network: u64, address: u64) -> Range<'_, Key, PermitHolder> {
-        self.active
-            .range((network, address, 0)..=(network, address, u64::MAX))
+        let key = |number| Key {
+            network,
+            address,
+            number,
+        };
+        self.active.range(key(0)..=key(u64::MAX))
     }
 
     /// The permit of a larger network or address that gives way to a new one.
@@ -201,7 +216,8 @@ impl State {
         };
 
         let newest = self.permits_of(network, address).rev().take(SEARCHED_MAX);
-        Some(*newest.min_by_key(|(_, holder)| holder.priority())?.0)
+        let (key, _) = newest.min_by_key(|(_, holder)| holder.priority())?;
+        Some(*key)
     }
 
     /// The permit that a new one of this address replaces.
@@ -209,7 +225,11 @@ impl State {
         if self.ranking.size(ROOT, network) == 0 {
             // The search begins at another place for each network, so it takes a
             // sample of all permits.
-            let start = (network, 0, 0);
+            let start = Key {
+                network,
+                address: 0,
+                number: 0,
+            };
             return choose_replaced(self.active.range(start..).chain(self.active.range(..start)));
         }
 
@@ -224,7 +244,13 @@ impl State {
             .inspect(|_| self.resize(key, |count| count - 1))
     }
 
-    fn resize(&mut self, (network, address, _): Key, change: fn(usize) -> usize) {
+    fn resize(
+        &mut self,
+        Key {
+            network, address, ..
+        }: Key,
+        change: fn(usize) -> usize,
+    ) {
         self.ranking.resize(ROOT, network, change);
         self.ranking.resize(network, address, change);
     }
@@ -242,9 +268,10 @@ fn choose_replaced<'a>(permits: impl Iterator<Item = (&'a Key, &'a PermitHolder)
     let mut candidates =
         Vec::from_iter(searched.filter(|(_, priority)| *priority < Priority::Protected));
 
-    candidates.sort_unstable_by_key(|((.., number), _)| *number);
+    candidates.sort_unstable_by_key(|(key, _)| key.number);
     candidates.truncate(candidates.len().div_ceil(2));
-    Some(candidates.iter().min_by_key(|(_, priority)| *priority)?.0)
+    let (key, _) = candidates.iter().min_by_key(|(_, priority)| *priority)?;
+    Some(*key)
 }
 
 impl NetworkPermit {
@@ -310,7 +337,10 @@ impl PermitHolder {
         });
     }
 
-    /// Runs work until the eviction. The error is the grace period.
+    /// Runs work until the eviction.
+    ///
+    /// # Errors
+    /// The holder was evicted before the work completed. The error is the grace period.
     pub async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, Duration> {
         tokio::select! {
             biased;

@@ -80,10 +80,17 @@ struct Round {
     class: WorkClass,
     credit: usize,
     spent: usize,
-    /// Waiting producers with their costs and their times of arrival.
-    waiting: VecDeque<(usize, Instant, oneshot::Sender<()>)>,
+    /// The waiting producers, oldest first.
+    waiting: VecDeque<WaitingProducer>,
     /// A task sends barriers and begins the next rounds.
     is_running: bool,
+}
+
+/// A producer that waits for the credit of a later round.
+struct WaitingProducer {
+    cost: usize,
+    since: Instant,
+    admit: oneshot::Sender<()>,
 }
 
 impl Round {
@@ -103,8 +110,13 @@ impl Round {
             self.spent += cost;
             return None;
         }
+
         let (admit, admitted) = oneshot::channel();
-        self.waiting.push_back((cost, Instant::now(), admit));
+        self.waiting.push_back(WaitingProducer {
+            cost,
+            since: Instant::now(),
+            admit,
+        });
         Some(admitted)
     }
 
@@ -121,9 +133,12 @@ impl Round {
         } else {
             (self.credit as f64 * delay_target.div_duration_f64(delay)) as usize
         };
-        (self.credit, self.spent) = (credit.clamp(credit_min, credit_max), 0);
+
+        self.credit = credit.clamp(credit_min, credit_max);
+        self.spent = 0;
+
         while self.spent < self.credit
-            && let Some((cost, _, admit)) = self.waiting.pop_front()
+            && let Some(WaitingProducer { cost, admit, .. }) = self.waiting.pop_front()
         {
             if admit.send(()).is_ok() {
                 self.spent += cost;
@@ -144,7 +159,7 @@ impl Round {
     fn longest_wait(&self, now: Instant) -> Duration {
         self.waiting
             .front()
-            .map_or(Duration::ZERO, |(_, since, _)| now - *since)
+            .map_or(Duration::ZERO, |first| now - first.since)
     }
 
     fn is_half_spent(&self) -> bool {
@@ -187,15 +202,18 @@ impl BulkRound {
         let lifetimes = now.duration_since(self.began).as_millis() / CREDIT_LIFETIME.as_millis();
         if lifetimes > 0 && self.round.waiting.is_empty() {
             self.round.credit = (self.round.credit >> lifetimes.min(31)).max(CREDIT_INITIAL);
-            (self.round.spent, self.began) = (0, now);
+            self.round.spent = 0;
+            self.began = now;
         }
+
         self.round.acquire(cost)
     }
 
     /// Begins the next round. Returns whether producers still wait.
     fn next(&mut self, delay: Duration, now: Instant) -> bool {
         self.round.next(delay);
-        (self.began, self.round.is_running) = (now, !self.round.waiting.is_empty());
+        self.began = now;
+        self.round.is_running = !self.round.waiting.is_empty();
         self.round.is_running
     }
 }
@@ -236,6 +254,8 @@ impl Pacer {
             .then_some(async { drop(timeout(WAIT_MAX, join_all(admitted)).await) })
     }
 
+    /// Takes bulk credit for work on one node, or on unknown nodes. If the caller must wait, this
+    /// also starts the task that runs the rounds.
     fn acquire(
         self: &Arc<Self>,
         node: Option<Incarnation>,
@@ -247,10 +267,12 @@ impl Pacer {
                 it.round.is_running || node.is_none_or(|it| !self.membership.is_dead(it))
             });
         }
+
         let bulk = rounds
             .entry(node)
             .or_insert_with(|| BulkRound::new(self.executors.len()));
         let admitted = bulk.acquire(cost, Instant::now())?;
+
         if !std::mem::replace(&mut bulk.round.is_running, true) {
             actix_rt::spawn(critical::task("pacer", self.clone().run_bulk_rounds(node)));
         }
@@ -298,6 +320,7 @@ impl Pacer {
         while nodes.len() > NODES_MAX {
             nodes.swap_remove(simulation::random() as usize % nodes.len());
         }
+
         nodes.push(self.membership.me());
         nodes
     }
@@ -313,15 +336,17 @@ impl Pacer {
             )
             .await;
             let delay = delays.into_iter().max().unwrap_or_default();
+
             if delay > BULK.delay_target {
                 crate::runtime::metrics::muster_bursts_slowed_total().increment(1);
             }
-            if !self
+
+            let has_waiting = self
                 .bulk
                 .lock()
                 .get_mut(&node)
-                .is_some_and(|bulk| bulk.next(delay, Instant::now()))
-            {
+                .is_some_and(|bulk| bulk.next(delay, Instant::now()));
+            if !has_waiting {
                 return;
             }
         }

@@ -15,8 +15,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The pause after a step of planned work that took `work`. `delay` is the delay of users'
 /// work in the cluster.
 pub fn pause_after(work: Duration, delay: Duration) -> Duration {
-    work.mul_f64((delay.div_duration_f64(Load::DELAY_TARGET) - 1.0).clamp(0.0, FACTOR_MAX))
-        .min(PAUSE_MAX)
+    let factor = (delay.div_duration_f64(Load::DELAY_TARGET) - 1.0).clamp(0.0, FACTOR_MAX);
+    work.mul_f64(factor).min(PAUSE_MAX)
 }
 
 #[cfg(test)]

@@ -165,6 +165,7 @@ impl RateLimits {
             self.limits
                 .note_reached(AddressLimit::RegistrationsPerAddressMax, address, None, now);
         }
+
         is_allowed
     }
 

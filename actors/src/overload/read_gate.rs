@@ -103,23 +103,32 @@ impl ReadGate {
         spawn: impl FnOnce(Pin<Box<dyn Future<Output = ()>>>),
     ) -> Option<WaitReason> {
         let reads = !socket.has_unparsed;
-        let reason = match () {
-            () if reads && self.pause.is_some() => self.pause,
-            () if reads && socket.awaits_login => Some(WaitReason::Login),
-            () if socket.is_window_full => Some(WaitReason::SessionBacklog),
-            () if reads && socket.is_output_full => Some(WaitReason::SlowReader),
-            () => self.take_credit(reads && socket.needs_read_credit, pacer, spawn),
+        let reason = if reads && self.pause.is_some() {
+            self.pause
+        } else if reads && socket.awaits_login {
+            Some(WaitReason::Login)
+        } else if socket.is_window_full {
+            Some(WaitReason::SessionBacklog)
+        } else if reads && socket.is_output_full {
+            Some(WaitReason::SlowReader)
+        } else {
+            self.take_credit(reads && socket.needs_read_credit, pacer, spawn)
         };
+
+        // A wait counts once, when it begins.
         if let Some(reason) = reason.filter(|_| reason != self.last) {
             static WAITS: LazyLock<[Counter; WAIT_REASONS.len()]> = LazyLock::new(|| {
                 WAIT_REASONS.map(crate::runtime::metrics::muster_read_waits_total)
             });
             WAITS[reason as usize].increment(1);
         }
+
         self.last = reason;
         reason
     }
 
+    /// Takes the pacer's credit for the next input: bulk credit during a burst, and then a new turn
+    /// if the last one is used up. Returns the reason if the socket must wait for either.
     fn take_credit(
         &mut self,
         needs_turn: bool,
@@ -138,6 +147,7 @@ impl ReadGate {
                 }
             }
         }
+
         self.credit = Credit::Free;
         if needs_turn && self.units_left == 0 {
             if let Some(admitted) = pacer.pace_read() {
@@ -147,6 +157,7 @@ impl ReadGate {
             }
             self.units_left = TURN_UNITS;
         }
+
         self.charge();
         None
     }
@@ -170,7 +181,8 @@ impl ReadGate {
     pub fn admit_acks(&mut self, has_only_acks: impl FnOnce() -> bool) {
         let would_wait = self.units_left == 0 && self.credit == Credit::Free && !has_read_credit();
         if would_wait && !self.owes_ack && has_only_acks() {
-            (self.units_left, self.owes_ack) = (ACK_TURN_UNITS, true);
+            self.units_left = ACK_TURN_UNITS;
+            self.owes_ack = true;
         }
     }
 
@@ -236,16 +248,12 @@ pub struct ReadRate(TokenBucket);
 impl ReadRate {
     /// Charges bytes that were read. Returns the time for which the socket must pause.
     pub fn read(&mut self, bytes: usize, has_session: bool, now: Duration) -> Duration {
-        self.0.charge(
-            bytes as u64
-                * if has_session {
-                    1
-                } else {
-                    UNAUTHENTICATED_FACTOR
-                },
-            &READ_RATE,
-            now,
-        );
+        let cost_per_byte = if has_session {
+            1
+        } else {
+            UNAUTHENTICATED_FACTOR
+        };
+        self.0.charge(bytes as u64 * cost_per_byte, &READ_RATE, now);
         self.0.wait_time(0, &READ_RATE, now)
     }
 

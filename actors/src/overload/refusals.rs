@@ -56,11 +56,14 @@ impl RefusalCause {
             "site",
         ][self as usize];
         muster_delivery_faults_total(label).increment(1);
+
         let mut reports = REPORTS.lock();
         let now = Instant::now();
         let subjects = reports.entry(self).or_default();
         subjects.retain(|known, at| known != subject && now - *at < LISTED_TIME);
-        subjects.extend((subjects.len() < SUBJECTS_MAX).then(|| (subject.to_owned(), now)));
+        if subjects.len() < SUBJECTS_MAX {
+            subjects.insert(subject.to_owned(), now);
+        }
     }
 
     /// The recent faults with their subjects.
@@ -70,7 +73,7 @@ impl RefusalCause {
             .iter()
             .flat_map(|(cause, subjects)| subjects.iter().map(|it| (*cause, it)));
         all.filter(|(_, (_, at))| at.elapsed() < LISTED_TIME)
-            .map(|(cause, it)| (cause, it.0.clone()))
+            .map(|(cause, (subject, _))| (cause, subject.clone()))
             .collect()
     }
 }

@@ -49,6 +49,7 @@ impl<K: Clone + Eq + Hash> KeyedSemaphore<K> {
         if counts.available == 0 || held >= counts.per_key_max {
             return None;
         }
+
         counts.available -= 1;
         counts.held.insert(key.clone(), held + 1);
         Some(Permit {
@@ -88,7 +89,10 @@ struct Pool {
 }
 
 /// One permit of a [`FairSemaphore`]. Dropping it releases it.
-pub struct FairPermit(Arc<Mutex<Pool>>, ShareKey);
+pub struct FairPermit {
+    pool: Arc<Mutex<Pool>>,
+    key: ShareKey,
+}
 
 impl FairSemaphore {
     /// A semaphore with the limits of [`Shares`].
@@ -143,9 +147,15 @@ impl FairSemaphore {
     /// A permit, if the account is within its limits.
     pub fn try_acquire(&self, key: ShareKey) -> Option<FairPermit> {
         let mut pool = self.0.lock();
-        pool.admits(key)
-            .then(|| pool.shares.add(key, 1))
-            .map(|()| FairPermit(self.0.clone(), key))
+        if !pool.admits(key) {
+            return None;
+        }
+
+        pool.shares.add(key, 1);
+        Some(FairPermit {
+            pool: self.0.clone(),
+            key,
+        })
     }
 }
 
@@ -155,7 +165,8 @@ impl Pool {
         let limit = self
             .per_domain_max
             .unwrap_or_else(|| self.shares.limits(key, self.max)[0]);
-        Some(self.shares.held(key)[0]).filter(|held| *held < limit && self.shares.total < self.max)
+        let [held, _] = self.shares.held(key);
+        (held < limit && self.shares.total < self.max).then_some(held)
     }
 
     fn admits(&self, key: ShareKey) -> bool {
@@ -177,6 +188,7 @@ impl Pool {
         if self.waiting_count <= waiting_max {
             return;
         }
+
         let longest = self
             .waiting
             .iter_mut()
@@ -197,8 +209,9 @@ impl Pool {
             self.waiting.remove(&key);
             let mut keys = self.turns.remove(&key.0).unwrap_or_default();
             keys.retain(|other| *other != key);
-            self.turns
-                .extend((!keys.is_empty()).then_some((key.0, keys)));
+            if !keys.is_empty() {
+                self.turns.insert(key.0, keys);
+            }
         }
     }
 
@@ -219,6 +232,7 @@ impl Pool {
                 keys.iter().position(|key| self.admits(*key))?,
             ))
         });
+
         let (_, domain, position) = candidates.min()?;
         let mut keys = self.turns.remove(&domain)?;
         let (key, mut requests) = self.waiting.remove_entry(&keys.remove(position)?)?;
@@ -235,8 +249,10 @@ impl Pool {
             keys.push_back(key);
             self.waiting.insert(key, requests);
         }
-        self.turns
-            .extend((!keys.is_empty()).then_some((domain, keys)));
+
+        if !keys.is_empty() {
+            self.turns.insert(domain, keys);
+        }
         Some((key, request))
     }
 }
@@ -252,15 +268,19 @@ fn grant(shared: &Arc<Mutex<Pool>>, changed: u64) {
             pool.shares.add(key, 1);
             // A request can still be cancelled, and its permit then needs the lock.
             drop(pool);
-            _ = request.send(FairPermit(shared.clone(), key));
+            _ = request.send(FairPermit {
+                pool: shared.clone(),
+                key,
+            });
         }
     }
 }
 
 impl Drop for FairPermit {
     fn drop(&mut self) {
-        self.0.lock().shares.add(self.1, -1);
-        grant(&self.0, self.1.0);
+        let ShareKey(domain, _) = self.key;
+        self.pool.lock().shares.add(self.key, -1);
+        grant(&self.pool, domain);
     }
 }
 

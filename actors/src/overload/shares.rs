@@ -63,11 +63,11 @@ impl Shares {
     pub fn limits(&self, key: ShareKey, max: usize) -> [usize; 2] {
         let [domain, account] = self.held(key);
         let left = max.saturating_sub(self.total - domain);
-        let limit = left - left / 4;
-        [
-            limit,
-            ((limit / 2).saturating_sub(domain - account) / 2).max(max.div_ceil(RESERVES)),
-        ]
+        let domain_limit = left - left / 4;
+
+        let left_for_account = (domain_limit / 2).saturating_sub(domain - account);
+        let reserve = max.div_ceil(RESERVES);
+        [domain_limit, (left_for_account / 2).max(reserve)]
     }
 
     /// Whether the account may take a further unit.

@@ -24,9 +24,15 @@ const CONFIRM_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The JSON of a response, or the XML of a stanza.
 type Response = Result<String, RequestError>;
-/// The requests by id. Each names the asked node, unless any node can answer.
-pub(super) type PendingTable =
-    Arc<Mutex<HashMap<u64, (Option<Incarnation>, oneshot::Sender<Response>)>>>;
+/// The requests that await their responses, by id.
+pub(super) type PendingTable = Arc<Mutex<HashMap<u64, AwaitedResponse>>>;
+
+/// An entry of the [`PendingTable`].
+pub(super) struct AwaitedResponse {
+    /// The asked node. `None`: any node can answer.
+    asked: Option<Incarnation>,
+    sender: oneshot::Sender<Response>,
+}
 
 /// A request or a response on a link. The asking node chooses the id at random.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -83,6 +89,9 @@ impl Drop for PendingRequest {
 impl Requests {
     /// Asks a node, which can be this one. The request leaves at once, and the future waits at most
     /// [`Request::TIME_MAX`].
+    ///
+    /// # Errors
+    /// The request has no response. After [`RequestError::Timeout`], it may still have taken effect.
     pub fn ask<R: Request>(
         &self,
         node: Incarnation,
@@ -176,6 +185,9 @@ impl Requests {
     /// Completes when the threads of a node have run their queued work. Links keep the order, so
     /// all earlier messages have arrived by then. The barrier leaves at once. It is no [`Request`],
     /// because the pacer measures its duration.
+    ///
+    /// # Errors
+    /// The barrier could not be sent, or has not passed within `time_max`.
     pub fn barrier(
         &self,
         node: Incarnation,
@@ -209,7 +221,14 @@ impl Requests {
     pub(crate) fn expect_response(&self, from: Option<Incarnation>) -> PendingRequest {
         let id = Trace::awaited(simulation::random()).0;
         let (sender, response) = oneshot::channel();
-        self.pending.lock().insert(id, (from, sender));
+        self.pending.lock().insert(
+            id,
+            AwaitedResponse {
+                asked: from,
+                sender,
+            },
+        );
+
         PendingRequest {
             table: self.pending.clone(),
             id,
@@ -221,7 +240,7 @@ impl Requests {
     pub(crate) fn report_death(&self, node: Incarnation) {
         self.pending
             .lock()
-            .retain(|_, (asked, _)| *asked != Some(node));
+            .retain(|_, awaited| awaited.asked != Some(node));
     }
 
     /// Handles a message of a node.
@@ -261,6 +280,8 @@ impl Requests {
         )
     }
 
+    /// Answers the request of a node on the thread of its handler. `respond` is called once, also
+    /// if the request is refused.
     fn answer(
         &self,
         name: &str,
@@ -278,6 +299,7 @@ impl Requests {
                 .map_err(|_| RequestError::Busy)?;
             Ok((handler.executor, answer, permit))
         });
+
         match admitted {
             Ok((executor, answer, permit)) => executor.run(move || {
                 actix_rt::spawn(async move {
@@ -292,6 +314,8 @@ impl Requests {
     /// Passes a response to the task that waits for it, if that task still waits.
     fn complete(&self, id: u64, response: Response) {
         let waiting = self.pending.lock().remove(&id);
-        drop(waiting.map(|(_, waiting)| waiting.send(response)));
+        if let Some(waiting) = waiting {
+            drop(waiting.sender.send(response));
+        }
     }
 }

@@ -105,7 +105,8 @@ pub trait Received: Send {
 
 impl<R: Request> Received for (R, Arc<R::State>, fn(&R) -> Senders<'_>) {
     fn senders(&self) -> Senders<'_> {
-        (self.2)(&self.0)
+        let (request, _, senders) = self;
+        senders(request)
     }
 
     fn answer(self: Box<Self>, from: SiteId) -> LocalBoxFuture<'static, Result<Value, String>> {
@@ -131,6 +132,7 @@ async fn answer_in_time<R: Request>(
     if R::IS_READ && deadline <= Instant::now() {
         return late();
     }
+
     let answer = request.answer(state, from);
     if R::IS_READ {
         timeout_at(deadline, answer)
@@ -215,6 +217,7 @@ impl Requests {
                 )))
             },
         };
+
         let earlier = self.handlers.write().insert(R::NAME, handler);
         assert!(earlier.is_none(), "two requests have the name {}", R::NAME);
     }
@@ -256,10 +259,13 @@ impl Requests {
             .map_err(RequestError::Failed)
     }
 
+    /// Decodes the request of a node and runs its [`Request::on_arrival`]. The result starts the
+    /// answer later, on the thread of the handler.
     fn arrive<R: Request>(&self, json: &str) -> Result<Answer, RequestError> {
         let request = serde_json::from_str::<R>(json)?;
         let state = self.state::<R>()?;
         request.on_arrival(&state);
+
         let arrival = Instant::now();
         Ok(Box::new(move |site| {
             Box::pin(async move {

@@ -52,6 +52,7 @@ impl Request for KeepAccessChanges {
 struct Lagging(Mutex<BTreeMap<Incarnation, Option<Instant>>>);
 
 impl Lagging {
+    /// Notes that a member lacks the changes since that time. The earliest time is kept.
     fn add(&self, node: Incarnation, since: Option<Instant>) {
         self.0
             .lock()
@@ -66,12 +67,14 @@ pub(super) fn start(node: &Arc<NodeContext>) {
     let Some(log) = node.storage.access_log() else {
         return;
     };
+
     node.requests.register::<KeepAccessChanges>(node);
     let lagging = Arc::new(Lagging::default());
     let context = Arc::downgrade(node);
     let unreached = lagging.clone();
     log.on_write(move |changes| {
-        let (Some(context), request) = (context.upgrade(), KeepAccessChanges(changes)) else {
+        let request = KeepAccessChanges(changes);
+        let Some(context) = context.upgrade() else {
             return;
         };
         for node in context.membership.others() {
@@ -80,12 +83,14 @@ pub(super) fn start(node: &Arc<NodeContext>) {
             }
         }
     });
+
     let context = node.clone();
     let mut known = Vec::new();
     let mut new = Vec::<Incarnation>::new();
     node.tasks.every("access-changes", INTERVAL, async move || {
         let me = context.membership.me();
         let others = context.membership.others();
+
         // The oldest member has the most changes. It sends them after one interval, when all
         // writers know the new member.
         let is_sender =
@@ -99,6 +104,7 @@ pub(super) fn start(node: &Arc<NodeContext>) {
             .filter(|node| !known.contains(node))
             .collect();
         known = others;
+
         let due = std::mem::take(&mut *lagging.0.lock())
             .into_iter()
             .filter(|(node, _)| known.contains(node));
@@ -107,26 +113,31 @@ pub(super) fn start(node: &Arc<NodeContext>) {
                 lagging.add(node, since);
             }
         };
+
         join_all(due.map(catch_up)).await;
         Ok(Next::Interval)
     });
 }
 
+/// Sends a member the changes since that time, or all kept changes, in requests of limited size.
 async fn send_recent(
     context: &NodeContext,
     log: &AccessLog,
     node: Incarnation,
     since: Option<Instant>,
 ) -> Result<(), RequestError> {
-    // A node without a link causes no copy of the changes.
+    // An empty request tests the link first, so that the changes are not copied for
+    // an unreachable node.
     context
         .requests
         .ask(node, &KeepAccessChanges(Vec::new()))
         .await?;
+
     let mut changes = log
         .recent(since.map_or(Duration::MAX, |since| since.elapsed()))
         .into_iter()
         .peekable();
+
     while changes.peek().is_some() {
         let mut request = KeepAccessChanges(Vec::new());
         let mut bytes = 0;
@@ -134,7 +145,9 @@ async fn send_recent(
             bytes += change.bytes();
             request.0.push(change);
         }
+
         context.requests.ask(node, &request).await?;
     }
+
     Ok(())
 }

@@ -37,22 +37,30 @@ type Start = fn(&Executor, Arc<NodeContext>, BareJid, Slot, InitialState) -> Rec
 
 /// An [`EntityKind`] without its type, and the function that starts its actors.
 #[derive(Clone, Copy, Debug)]
-pub struct KindSpec(KindInfo, Start);
+pub struct KindSpec {
+    info: KindInfo,
+    start: Start,
+}
 
 impl KindSpec {
     /// The entry for this kind.
     pub const fn of<M: EntityKind>() -> Self {
-        Self(KindInfo::of::<M>(), EntityActor::<M>::start)
+        Self {
+            info: KindInfo::of::<M>(),
+            start: EntityActor::<M>::start,
+        }
     }
 
+    /// Creates the registry of this kind. The context owns the registry, so the registry refers
+    /// to it only weakly.
     fn registry(self, context: Weak<NodeContext>, executors: &[Executor]) -> EntityRegistry {
         let start = move |executor: &Executor, address, slot, initial| {
             let context = context
                 .upgrade()
                 .expect("a caller reaches a registry through its context");
-            (self.1)(executor, context, address, slot, initial)
+            (self.start)(executor, context, address, slot, initial)
         };
-        EntityRegistry::new(self.0, Box::new(start), executors)
+        EntityRegistry::new(self.info, Box::new(start), executors)
     }
 }
 
@@ -66,9 +74,11 @@ pub fn assemble(
         .into_iter()
         .chain(built_in())
         .chain(of_sites.iter().copied());
+
     let context = NodeContext::new(parts, |context, executors| {
         Kinds::new(kinds.map(|kind| kind.registry(context.clone(), executors)))
     });
+
     context
         .requests
         .register::<crate::handover::old_owners::HandoverEnd>(&context);
@@ -96,5 +106,6 @@ pub fn assemble(
     context
         .requests
         .register::<crate::services::accounts::sweep::SweepPages>(&context);
+
     context
 }

@@ -27,10 +27,31 @@ const RETURN_TIME_MAX: Duration = Duration::from_secs(4);
 const PART_PER_STEP: f64 = 0.25;
 /// The lowest rate closes five connections in a second, or all within half an hour if that is
 /// faster. So each drain ends.
-const SLOWEST: (f64, f64) = (0.5, 18_000.0);
+const SLOWEST: RateBound = RateBound {
+    per_step_min: 0.5,
+    steps_for_all: 18_000.0,
+};
 /// The highest rate closes 2,000 connections in a second, or all within half a minute
 /// if that is faster.
-const FASTEST: (f64, f64) = (200.0, 300.0);
+const FASTEST: RateBound = RateBound {
+    per_step_min: 200.0,
+    steps_for_all: 300.0,
+};
+
+/// A bound for the number of connections that one [`STEP`] closes.
+struct RateBound {
+    /// The bound at a node with few connections.
+    per_step_min: f64,
+    /// At a node with many connections, the bound closes them all in this number of steps.
+    steps_for_all: f64,
+}
+
+impl RateBound {
+    /// The bound for a drain of `total` connections.
+    fn per_step(&self, total: usize) -> f64 {
+        self.per_step_min.max(total as f64 / self.steps_for_all)
+    }
+}
 
 /// The state of the nodes that take the clients.
 #[derive(Clone, Copy)]
@@ -87,10 +108,12 @@ impl CloseQueue {
                 history: VecDeque::new(),
             };
         }
-        let [slowest, fastest] =
-            [SLOWEST, FASTEST].map(|(least, steps)| least.max(self.total as f64 / steps));
+
+        let slowest = SLOWEST.per_step(self.total);
+        let fastest = FASTEST.per_step(self.total);
         let free = peers.map_or(f64::INFINITY, |peers| self.free_window(own, peers) as f64);
         self.due += ((free - self.due) * PART_PER_STEP).clamp(slowest, fastest);
+
         let count = (self.due as usize).min(self.numbers.len());
         self.due = self.due.fract();
         self.numbers.split_off(self.numbers.len() - count)
@@ -99,23 +122,28 @@ impl CloseQueue {
     /// Records a step. Returns the number of further clients that may be absent.
     fn free_window(&mut self, own: usize, peers: Peers) -> usize {
         let closed = self.total.saturating_sub(own);
-        let arrived = (self.before(Duration::ZERO).returned + peers.connections).saturating_sub(
-            std::mem::replace(&mut self.peer_connections, peers.connections),
-        );
+        let connections_before = std::mem::replace(&mut self.peer_connections, peers.connections);
+        let arrived = (self.before(Duration::ZERO).returned + peers.connections)
+            .saturating_sub(connections_before);
         let overdue = self
             .before(RETURN_TIME_MAX)
             .closed
             .saturating_sub(peers.waiting);
         let returned = arrived.max(overdue).min(closed);
+
         let earlier = self
             .before(WINDOW_TIME.saturating_sub(2 * peers.wait))
             .returned;
+
         self.history.truncate(steps(WINDOW_TIME));
         self.history.push_front(Counts { closed, returned });
+
         let absent = (self.total - self.numbers.len()).saturating_sub(returned);
         let base = WINDOW_INITIAL as f64
             * (2.0 - peers.wait.div_duration_f64(WINDOW_TIME)).clamp(0.0, 1.0);
-        (base as usize + returned.saturating_sub(earlier)).saturating_sub(absent.max(peers.waiting))
+
+        let window = base as usize + returned.saturating_sub(earlier);
+        window.saturating_sub(absent.max(peers.waiting))
     }
 
     /// The counts at this time before the last step.

@@ -28,8 +28,8 @@ pub(crate) const INSPECT_TIME_MAX: Duration = Duration::from_secs(1);
 /// An error is forgotten after one day, in milliseconds.
 const ERROR_MILLIS_MAX: u64 = 24 * 60 * 60 * 1_000;
 
-/// A function for entities to call, and what they have reported when all copies of the
-/// function are dropped.
+/// Returns a function for entities to call, and a future of their reports by address. The future
+/// completes when all copies of the function are dropped, or after [`INSPECT_TIME_MAX`].
 fn collect<M: EntityKind, T: Send + 'static>(
     describe: impl Fn(&M) -> Option<(String, T)> + Send + Sync + 'static,
 ) -> (
@@ -39,6 +39,7 @@ fn collect<M: EntityKind, T: Send + 'static>(
     let (sender, mut reports) = mpsc::unbounded_channel();
     // The receiver may have gone after the time limit.
     let report = move |machine: &M| drop(describe(machine).map(|found| sender.send(found)));
+
     let all = async move {
         let deadline = Instant::now() + INSPECT_TIME_MAX;
         let mut all = BTreeMap::new();
@@ -47,9 +48,11 @@ fn collect<M: EntityKind, T: Send + 'static>(
         }
         all
     };
+
     (report, all)
 }
 
+/// The address and the summary of an account. `None`: it has no session.
 fn describe_session(session: &Session) -> Option<(String, OnlineAccount)> {
     let connected = session
         .resources
@@ -70,6 +73,7 @@ fn describe_session(session: &Session) -> Option<(String, OnlineAccount)> {
         ),
         is_guest: session.anonymous,
     };
+
     Some((session.address.to_string(), account))
 }
 
@@ -84,6 +88,7 @@ impl System {
         let mut details = self
             .sessions_of(page.iter().map(|(address, _)| address))
             .await;
+
         let detailed = |(address, sessions): (String, usize)| {
             let account = details.remove(&address);
             (
@@ -103,8 +108,12 @@ impl System {
         accounts: impl Iterator<Item = &String>,
     ) -> BTreeMap<String, OnlineAccount> {
         let (report, details) = collect(describe_session);
-        let inspect: Inspector =
-            Arc::new(move |machine| machine.downcast_ref().into_iter().for_each(&report));
+        let inspect: Inspector = Arc::new(move |machine| {
+            if let Some(session) = machine.downcast_ref::<Session>() {
+                report(session);
+            }
+        });
+
         for address in accounts.filter_map(|address| BareJid::stored(address).ok()) {
             let slot = Slot::of(address.as_str().as_bytes());
             let call = Call::Inspect(inspect.clone());
@@ -113,6 +122,8 @@ impl System {
                 .of::<Session>()
                 .call_if_running(slot, &address, call);
         }
+
+        // The reports end when the last copy of the function is dropped.
         drop(inspect);
         details.await
     }
@@ -129,6 +140,7 @@ impl System {
     ) -> Result<Option<T>, RequestError> {
         let (sender, mut results) = mpsc::unbounded_channel();
         let clocks = self.context().clocks();
+
         let inspect: Inspector = Arc::new(move |machine| {
             if let Some(machine) = machine.downcast_ref::<M>() {
                 // The receiver may have gone after the time limit.
@@ -139,6 +151,7 @@ impl System {
         // The channel closes when the call is dropped.
         self.context()
             .call_if_running(M::ID, address, Call::Inspect(inspect));
+
         timeout_at(Instant::now() + INSPECT_TIME_MAX, results.recv())
             .await
             .map_err(|_| RequestError::Timeout)
@@ -170,6 +183,8 @@ impl System {
         .await
     }
 
+    /// Adds the state of this node's entities and their recent errors to `peers`, and returns the
+    /// page in the range.
     async fn peers<P: Protocol>(
         &self,
         range: &PageRange,
@@ -184,10 +199,12 @@ impl System {
             collect(move |domain: &ExternalDomain<P>| PeerStatus::of(domain, clocks));
         self.context()
             .inspect(|address| range.contains(address.domain().as_str()), report);
+
         for (entity, status) in found.await {
             let domain = entity.rsplit('@').next().unwrap_or_default();
             peers.entry(domain.to_owned()).or_default().merge(&status);
         }
+
         let now = now();
         for (domain, error) in errors
             .lock()
@@ -196,6 +213,7 @@ impl System {
         {
             peers.entry(domain.clone()).or_default().error = Some(error.clone());
         }
+
         peers
             .into_iter()
             .filter(|(domain, _)| range.contains(domain))

@@ -100,6 +100,7 @@ impl System {
         self.context.diagnostics.tracer.page(id, positions)
     }
 
+    /// Gives the traces of this node to the other nodes, and waits for them.
     async fn publish_traces(&self) {
         self.context
             .diagnostics

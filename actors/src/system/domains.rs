@@ -19,11 +19,13 @@ impl System {
         if !domains.has_inactive() {
             return;
         }
+
         let close = |address: &BareJid| {
             let (domain, _) = domains.find(address.domain().as_str())?;
             (domain.state != DomainState::Active)
                 .then(|| Call::Input(Input::Shutdown, DeliveryContext::default()))
         };
+
         self.context.kinds.of::<Session>().call_each(close);
         self.context
             .kinds

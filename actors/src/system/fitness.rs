@@ -31,10 +31,16 @@ const PROBE_OWNERS: usize = 16;
 /// full disk answers it.
 #[derive(Default)]
 struct WriteProbe {
-    running: Option<(Instant, Pending<()>)>,
+    running: Option<RunningWrite>,
     needed_at: Option<Instant>,
     /// The results for the next reports, which need no write.
     repeated: Vec<Fitness>,
+}
+
+/// The write of a probe that the store has not answered yet.
+struct RunningWrite {
+    since: Instant,
+    answer: Pending<()>,
 }
 
 impl WriteProbe {
@@ -49,14 +55,18 @@ impl WriteProbe {
             retry: Retry::UntilWritten { held_bytes: 0 },
             ..Batch::unfenced(writes)
         };
-        self.running = Some((Instant::now(), storage.write(batch)));
+        self.running = Some(RunningWrite {
+            since: Instant::now(),
+            answer: storage.write(batch),
+        });
     }
 
     /// Waits briefly for the running write.
     async fn result(&mut self, members: usize) -> Fitness {
-        let Some((since, answer)) = &mut self.running else {
+        let Some(RunningWrite { since, answer }) = &mut self.running else {
             return self.repeated.pop().unwrap_or_default();
         };
+
         let answer = timeout(PROVEN_WITHIN, answer).await;
         let took = since.elapsed();
         let fitness = match answer {
@@ -64,6 +74,7 @@ impl WriteProbe {
             Ok(Ok(())) if took < PROVEN_WITHIN => Fitness::Proven,
             _ => Fitness::Normal,
         };
+
         if answer.is_ok() {
             self.running = None;
             self.repeated = vec![fitness; REPEATS_MAX.min(members / MEMBERS_PER_REPEAT)];
@@ -94,9 +105,11 @@ impl System {
         });
     }
 
+    /// Waits for all threads, probes the store if that is needed, and returns the worst finding.
     async fn measure_fitness(&self, probe: &mut WriteProbe) -> Fitness {
         let began = Instant::now();
         let storage = &*self.context.storage;
+
         for executor in self
             .context
             .executors
@@ -105,6 +118,7 @@ impl System {
         {
             executor.barrier().await;
         }
+
         if self.cluster.needs_write_probe() || storage.queue_state() != QueueState::Normal {
             probe.needed_at = Some(Instant::now());
         }
@@ -116,6 +130,7 @@ impl System {
         {
             probe.start(storage);
         }
+
         let members = self.cluster.table().view().voters().count();
         let fitness = match probe.result(members).await {
             _ if !storage.is_reachable() => Fitness::NoStore,
@@ -125,13 +140,14 @@ impl System {
             }
             fitness => fitness,
         };
-        fitness.max(
-            self.context
-                .lifecycle
-                .resources
-                .lock()
-                .unwrap_or(Fitness::Proven),
-        )
+
+        let resources = self
+            .context
+            .lifecycle
+            .resources
+            .lock()
+            .unwrap_or(Fitness::Proven);
+        fitness.max(resources)
     }
 
     /// Whether changes would lack their required second copy if an owner withdrew.
@@ -179,7 +195,7 @@ mod tests {
         for (members, repeats) in [(10, 0), (16, 1), (200, REPEATS_MAX)] {
             let mut probe = WriteProbe::default();
             probe.start(&*storage);
-            probe.running.as_mut().unwrap().0 -= LATE_AFTER;
+            probe.running.as_mut().unwrap().since -= LATE_AFTER;
             while probe.running.is_some() {
                 assert_eq!(probe.result(members).await, Fitness::NoStore);
             }

@@ -36,12 +36,14 @@ pub(super) fn set(context: &NodeContext, load: Load) {
     muster_sleeping_devices().set(context.kinds.of::<Session>().sleeping_devices() as f64);
     muster_rooms().set(load.rooms as f64);
     muster_groups_oversized().set(context.group_reloads.oversized() as f64);
+
     let mut replicas = 0;
     for registry in context.kinds.iter() {
         muster_entities(registry.kind.name).set(registry.count() as f64);
         replicas += registry.replicas.count();
     }
     muster_replicas().set(replicas as f64);
+
     muster_deliveries_unconfirmed().set(context.deliveries.count() as f64);
     muster_under_replicated_slots().set(load.lacking as f64);
     muster_slots_arriving().set(context.handovers.arriving_count() as f64);

@@ -35,6 +35,7 @@ impl System {
         if delay.is_zero() || self.context.lifecycle.draining.load(Ordering::Relaxed) {
             return;
         }
+
         tracing::info!(
             seconds = delay.as_secs(),
             "this node is not ready any more; it drains after node.drain_delay_seconds"
@@ -55,11 +56,13 @@ impl System {
         if !self.reduce_share(stall_time_max).await {
             return false;
         }
+
         if !self.context.lifecycle.draining.swap(true, Ordering::AcqRel) {
             tracing::info!(
                 "this node is draining: it hands over its sessions and rooms, and then closes its connections"
             );
         }
+
         let mut progress = Progress::new(stall_time_max);
         match tokio::time::timeout(stall_time_max, self.cluster.drain()).await {
             Ok(Ok(_)) => progress.last = Instant::now(),
@@ -74,12 +77,14 @@ impl System {
         progress
             .wait_while("slots", || self.slots_to_hand_over())
             .await;
+
         let why = shutdown_error();
         let is_cancelled = || !context.lifecycle.draining.load(Ordering::Acquire);
         context
             .lifecycle
             .closing
             .store(!is_cancelled(), Ordering::Release);
+
         let sockets = SocketRegistry::of(context);
         let mut queue = CloseQueue::default();
         let close_some = || {
@@ -91,15 +96,18 @@ impl System {
             for number in batch {
                 sockets.close(number, &why);
             }
-            // A connection passes these in this order, so the sum misses none.
+            // A connection passes from its listener through the admission queue to the registry. The sum reads
+            // them in that order, so it misses none.
             self.lagging_listeners() + context.lifecycle.guarded_connections() + sockets.count()
         };
+
         let mut is_empty = progress.wait_while("connections", close_some).await;
         if is_cancelled() {
             // Another thread can have cancelled the drain just before the flag was set.
             context.lifecycle.closing.store(false, Ordering::Release);
             return false;
         }
+
         // Reports of closed connections may still be on their way to other nodes.
         is_empty &= progress
             .wait_while("slots", || context.handovers.leaving_count())
@@ -110,10 +118,12 @@ impl System {
             .await;
         // The new owners may not have replicas yet.
         is_empty &= self.wait_for_replicas(&mut progress).await;
+
         // Otherwise the other nodes would take the end of this one for a death during a handover.
         if let Some(announcement) = context.handover().announce_handover_end() {
             announcement.await;
         }
+
         if is_empty {
             tracing::info!("this node is drained");
         }
@@ -128,10 +138,12 @@ impl System {
             .leaving
             .store(true, Ordering::Relaxed);
         self.cluster.reduce_share();
+
         let percent = || usize::from(self.cluster.share_to_reduce().unwrap_or_default());
         Progress::new(stall_time_max)
             .wait_while("the remaining percent of its slots", percent)
             .await;
+
         self.wait_for_redundancy(stall_time_max).await;
         self.cluster.share_to_reduce().is_some()
     }
@@ -210,6 +222,7 @@ impl System {
         let loads = Vec::from_iter(loads.filter(|it| it.connections + it.waiting_logins > 0));
         let connections =
             usize::try_from(loads.iter().map(|it| it.connections).sum::<u64>()).ok()?;
+
         let quartile = |number: usize, of: fn(&Load) -> u64| {
             let mut values = Vec::from_iter(loads.iter().map(of));
             values.sort_unstable();
@@ -218,11 +231,13 @@ impl System {
                 .copied()
                 .unwrap_or_default()
         };
+
         let waiting = usize::try_from(quartile(2, |it| it.waiting_logins))
             .ok()?
             .saturating_mul(loads.len());
         let admission_wait = Duration::from_millis(quartile(3, |it| it.admission_wait_millis));
         let wait = admission_wait.max(self.cluster.peer_delay());
+
         (!self.is_last()).then_some(Peers {
             connections,
             waiting,
@@ -255,6 +270,7 @@ impl System {
             );
             progress.last = Instant::now();
         }
+
         true
     }
 
@@ -274,20 +290,21 @@ impl System {
     }
 
     /// The number of replicas on this node that others may need until they have their own.
+    /// A draining node keeps none for this purpose if fewer than two other nodes are up.
     fn needed_replicas(&self) -> usize {
         let context = &self.context;
-        if context
+        let others_up = context
             .membership
             .table()
             .view()
             .members
             .iter()
             .filter(|member| self.is_other_up_member(member))
-            .count()
-            < 2
-        {
+            .count();
+        if others_up < 2 {
             return 0;
         }
+
         let is_alive = |of| !context.membership.is_dead(of);
         context
             .kinds
@@ -332,11 +349,15 @@ impl System {
     /// drain is not applied.
     fn slots_to_hand_over(&self) -> usize {
         let table = self.cluster.table();
-        match self.context.membership.epoch() < table.epoch() {
-            _ if self.is_last() => 0,
+        let is_view_applied = self.context.membership.epoch() >= table.epoch();
+
+        if self.is_last() {
+            0
+        } else if is_view_applied {
+            self.context.handovers.leaving_count()
+        } else {
             // The slots of both roles. No later count is higher, so each moved slot is progress.
-            true => 2 * usize::from(Slot::COUNT),
-            false => self.context.handovers.leaving_count(),
+            2 * usize::from(Slot::COUNT)
         }
     }
 
@@ -355,10 +376,12 @@ impl System {
         {
             std::future::pending::<()>().await;
         }
+
         let until = Instant::now() + CLOSE_TIME_MAX;
         while SocketRegistry::of(&self.context).count() > 0 && Instant::now() < until {
             tokio::time::sleep(STEP).await;
         }
+
         self.cluster
             .conflict()
             .map_or(Ok(self.cluster.started()), Err)
@@ -398,19 +421,23 @@ impl Progress {
     ) -> bool {
         let mut lowest = count().await;
         let mut logged_at = Instant::now();
+
         while lowest > 0 {
             tokio::time::sleep(STEP).await;
             let count = count().await;
             if count < lowest {
-                (lowest, self.last) = (count, Instant::now());
+                lowest = count;
+                self.last = Instant::now();
             } else if self.last.elapsed() >= self.stall_time_max {
                 return false;
             }
+
             if count > 0 && logged_at.elapsed() >= LOG_EVERY {
                 logged_at = Instant::now();
                 tracing::info!(count, "the drain waits for {what}");
             }
         }
+
         true
     }
 }

@@ -27,6 +27,7 @@ impl System {
         if self.cluster.is_ready() && is_active() {
             lifecycle.started.store(true, Ordering::Relaxed);
         }
+
         // Dialback needs incoming connections while this node still opens outgoing
         // ones (XEP-0220 §2.2).
         let ends = if profile == Profile::Server {
@@ -39,6 +40,7 @@ impl System {
             self.cluster.withdrawn_for(),
             Some(Fitness::Slow | Fitness::Stalled | Fitness::NoStore)
         );
+
         lifecycle.started.load(Ordering::Relaxed)
             && !ends.load(Ordering::Acquire)
             && !is_impaired

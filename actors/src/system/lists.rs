@@ -70,10 +70,12 @@ impl System {
         let due = Rc::<DueLists>::default();
         let mut schedule = CountSchedule::default();
         self.clone().check_lists(due.clone());
+
         let providers = self.providers().clone();
         let context = self.context.clone();
         let reported = Arc::new(Mutex::new(HashSet::<Key>::new()));
         context.requests.register::<CountList>(&reported);
+
         self.tasks()
             .every("list-updates", UPDATE_INTERVAL, async move || {
                 schedule.changed.extend(reported.lock().drain());
@@ -89,11 +91,14 @@ impl System {
                             .is_ok()
                     })
                 };
+
                 apply_writes(&providers, &due, &mut schedule, tell_owner).await;
                 Ok(Next::Interval)
             });
     }
 
+    /// Starts the task that checks the due lists. The lists of this node's domains become due each
+    /// hour and after each change of the view.
     fn check_lists(self, due: Rc<DueLists>) {
         let mut epoch = Epoch::ZERO;
         let mut next = Instant::now();
@@ -104,10 +109,12 @@ impl System {
                 if self.is_ready().is_err() {
                     return outcome;
                 }
+
                 let is_hourly = next <= Instant::now();
                 if is_hourly {
                     next = Instant::now() + CHECK_INTERVAL;
                 }
+
                 if std::mem::replace(&mut epoch, self.epoch()) != epoch || is_hourly {
                     for domain in self
                         .options()
@@ -122,6 +129,7 @@ impl System {
                         }
                     }
                 }
+
                 for list in due.take() {
                     if let Err(error) = index::check(&**self.providers(), &list).await {
                         outcome = Err(error.into());
@@ -130,6 +138,7 @@ impl System {
                     }
                     report_progress();
                 }
+
                 outcome
             });
     }
@@ -159,9 +168,15 @@ async fn apply_writes(
             Some(addresses) => index::update(store, &list, addresses).await.is_ok(),
             None => false,
         };
-        changed.extend((list == map && !tell_owner(&list)).then_some(map));
-        due.borrow_mut().extend((!is_updated).then_some(list));
+
+        if list == map && !tell_owner(&list) {
+            changed.insert(map);
+        }
+        if !is_updated {
+            due.borrow_mut().insert(list);
+        }
     }
+
     pauses.retain(|_, end| *end > Instant::now());
     let ready: Vec<_> = changed
         .extract_if(|list| !pauses.contains_key(list))

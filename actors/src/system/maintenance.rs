@@ -147,11 +147,13 @@ async fn end_entity(
     if mark.is_none_or(|mark| mark.id != request.id) {
         return Ok(Some(request.removal()));
     }
+
     if *state == RequestState::Begin
         && let Some(refusal) = claim_name(context, address).await
     {
         return Ok(Some(request.write(&refusal)));
     }
+
     // The entity would pass the order on to the home, and end the sessions there.
     if context.options.load().location(address) != Location::Here {
         return Ok(None);
@@ -160,6 +162,7 @@ async fn end_entity(
     let handled = until_safe(|done| {
         context.order_here(address, Order::Relocate, DeliveryContext::new(done, None))
     });
+
     // The request stays open in any case, so the outcomes do not matter.
     _ = timeout(ANSWER_TIME_MAX, handled).await;
     registry.call_if_running(slot, address, Call::EvictForMaintenance);
@@ -180,6 +183,7 @@ async fn claim_name(context: &NodeContext, address: &BareJid) -> Option<RequestS
         .change_name(address, NameChange::Maintain { is_room })
         .await
         .err()?;
+
     Some(match error {
         AccountError::Elsewhere(_) => RequestState::Elsewhere,
         AccountError::NotPurged => RequestState::NotPurged,

@@ -166,6 +166,8 @@ impl System {
             &setup.options.server_secret.current(),
         )
         .await?;
+
+        // A domain with sources keeps a mirror of their users in the store.
         let mirrors = std::mem::take(&mut setup.sources)
             .into_iter()
             .filter(|(_, sources)| !sources.is_empty());
@@ -182,6 +184,8 @@ impl System {
                 .collect(),
             setup.credential_cache,
         );
+
+        // Each domain records what its provider can do.
         let with_provider = |domain: DomainRef| {
             let provider = providers.capabilities(&domain.name);
             (
@@ -196,16 +200,20 @@ impl System {
             .options
             .domains
             .apply(setup.options.domains.iter().map(with_provider));
+
         if let Some(sites) = setup.sites {
             (sites.admit)(&*storage, &setup.options.sites).await?;
         }
         muster_cluster::admission::admit(&setup.cluster, &*storage.register()).await?;
+
         prepare(storage.clone(), providers.clone(), &mut setup.options).await;
         Self::enter(setup, storage, providers).await
     }
 
-    /// Starts the threads and enters the cluster. The box makes this crate compile the links: see
-    /// the profile `release`.
+    /// Starts the threads and enters the cluster.
+    ///
+    /// The future is boxed so that this crate, and not the caller's, compiles the code of the links.
+    /// The profile `release` explains why that matters.
     fn enter(
         setup: Setup,
         storage: Arc<dyn Storage>,
@@ -218,6 +226,7 @@ impl System {
             } else {
                 0
             };
+
             let arbiters = (0..workers + links)
                 .map(|_| Arbiter::try_new())
                 .collect::<Result<Vec<_>, _>>()?;
@@ -226,6 +235,7 @@ impl System {
                 .map(|it| Executor::Arbiter(it.handle()))
                 .collect();
             let link_executors = executors.split_off(workers);
+
             let parts = ContextParts {
                 sockets: Box::new(SocketRegistry::new(&executors, &setup.options.limits)),
                 options: setup.options,
@@ -243,8 +253,10 @@ impl System {
                 setup.more_kinds,
                 setup.sites.map_or(&[], |sites| sites.kinds),
             );
+
             context.requests.register::<ScramHashes>(&context);
             let sites = setup.sites.map(|sites| (sites.attach)(&context));
+
             context.quarantine.open(&setup.data);
             // The task repeats this at once, and reports a failure.
             let _ = context
@@ -253,34 +265,39 @@ impl System {
                 .await;
             tasks::follow_quarantine(&context);
             tasks::follow_wall_clock(&context);
+
             if let Some(federation) = setup.federation {
                 // The context is new: nothing is set yet.
                 let _ = SocketRegistry::of(&context)
                     .dialer
                     .set(Dialer::new(federation));
             }
+
             let dispatcher = Arc::new(Dispatcher::default());
             dispatcher.open(&context);
             context.broadcast_credential_changes();
+
             let mut threads = Vec::new();
-            for executor in if links == 0 {
+            let link_threads = if links == 0 {
                 &context.executors
             } else {
                 &context.link_executors
-            } {
+            };
+            for executor in link_threads {
                 threads.extend(executor.thread().await);
             }
             let cluster =
                 Cluster::start(setup.cluster, storage.register(), dispatcher, threads).await?;
             context.connect(cluster.clone());
-            Ok(Self {
+
+            let system = Self {
                 sites,
                 context,
                 cluster,
                 arbiters: Arc::new(arbiters),
                 since: Instant::now(),
-            }
-            .spawn_tasks())
+            };
+            Ok(system.spawn_tasks())
         })
     }
 
@@ -302,6 +319,7 @@ impl System {
             accounts_max: 1_000,
             time_max: Duration::MAX,
         };
+
         let executors = vec![Executor::Local];
         let parts = ContextParts {
             sockets: Box::new(SocketRegistry::new(&executors, &options.limits)),
@@ -315,50 +333,58 @@ impl System {
             log_jids: true,
             tasks: Tasks::default(),
         };
+
         let context = assemble(parts, more_kinds, sites.kinds);
         context.requests.register::<ScramHashes>(&context);
         SocketRegistry::of(&context)
             .dialer
             .get_or_init(|| Dialer::simulated(environment.clone()));
         let sites = Some((sites.attach)(&context));
+
         let dispatcher = Arc::new(Dispatcher::default());
         dispatcher.open(&context);
         let cluster = Cluster::simulate(config, storage.register(), dispatcher, environment)?;
         context.connect(cluster.clone());
-        Ok(Self {
+
+        let system = Self {
             sites,
             context,
             cluster,
             arbiters: Arc::default(),
             since: Instant::now(),
-        }
-        .spawn_tasks())
+        };
+        Ok(system.spawn_tasks())
     }
 
     pub(crate) fn context(&self) -> &Arc<NodeContext> {
         &self.context
     }
 
+    /// Starts the permanent background tasks, including the one that joins the cluster.
     fn spawn_tasks(self) -> Self {
         let tasks = self.tasks();
         let system = self.clone();
+
         self.start_restoring();
         tasks.critical("views", self.clone().follow_tables());
         tasks.critical("membership", self.clone().follow_liveness());
         tasks.critical("timers", self.clone().run_periodic_tasks());
         tasks.serve("join", async move || system.join().await);
         follow_settings(&self.context);
+
         let threads = self
             .context
             .executors
             .iter()
             .chain(&self.context.link_executors);
         self.context.overload.load.start(threads, tasks);
+
         self.report_fitness();
         reload::start(&self.context);
         access_log::start(&self.context);
         crate::services::login_limits::start(&self.context);
         crate::services::block_lists::start(&self.context, self.on_owner());
+
         self
     }
 
@@ -382,10 +408,12 @@ impl System {
         if !listener.rate_limited {
             return Some(Admission::unlimited(peer.ip()));
         }
+
         let admitted = self.context.overload.rate_limits.admit(peer.ip(), free);
         if admitted.is_none() {
             metrics::connection_refused();
         }
+
         admitted
     }
 
@@ -403,6 +431,7 @@ impl System {
             admission,
             attempt: None,
         };
+
         crate::connection::admission::admit(&self.context, connection);
     }
 
@@ -500,18 +529,20 @@ impl System {
             return Err("not a member of the view, or isolated from most of its members");
         }
         // The current table may be older than the view.
-        if self
+        let owner_exists = self
             .context
             .membership
             .table()
             .owner(Role::Sessions, Slot(0))
-            .is_none()
-        {
+            .is_some();
+        if !owner_exists {
             return Err("no node owns accounts yet");
         }
+
         if !self.knows_homes() {
             return Err("recovering: reading the home registries of the other sites");
         }
+
         if !self.context.lifecycle.settled.load(Ordering::Relaxed) {
             if !self.is_settled() {
                 return Err("starting: receiving slots and building replicas");
@@ -521,9 +552,11 @@ impl System {
                 .settled
                 .store(true, Ordering::Relaxed);
         }
+
         if !self.takes_connections(Profile::Client) || self.lagging_listeners() > 0 {
             return Err("opening the ports for clients, servers and components");
         }
+
         Ok(())
     }
 
@@ -536,11 +569,13 @@ impl System {
                 .as_ref()
                 .is_some_and(|facts| facts.load.is_replicated(status.epoch))
         };
+
         let others_have = status
             .members
             .iter()
             .filter(|seen| self.is_other_up_member(&seen.member))
             .all(has_copies);
+
         let is_behind = self.context.membership.epoch() < status.epoch;
         let missing =
             self.context.handovers.arriving_count() + self.context.repair.under_replicated_slots();
@@ -570,24 +605,28 @@ impl System {
         self.stop_outdated_site();
         self.context.sites.load(SiteData::Homes).await;
         self.context.load_groups().await;
+
         let is_member =
             |table: &Arc<RoutingTable>| table.member_of(self.cluster.incarnation()).is_some();
         drop(self.cluster.watch().wait_for(is_member).await);
         self.context
             .handover()
             .apply_table(self.cluster.table(), NodeContext::handle_message);
+
         // The first node continues the cluster time now. If this fails, the slots wait
         // for the next attempt.
         drop(self.restore().await);
         if self.context.lifecycle.draining.load(Ordering::Acquire) {
             return;
         }
+
         match self.cluster.join().await {
             Ok(()) => tracing::info!("this node is a member of the cluster"),
             Err(error) => tracing::warn!(%error, "this node could not join the cluster"),
         }
     }
 
+    /// Applies each new routing table, which starts its handovers and failovers.
     async fn follow_tables(self) {
         let mut tables = self.cluster.watch();
         loop {
@@ -599,6 +638,7 @@ impl System {
             {
                 tokio::time::sleep(pause).await;
             }
+
             self.context.diagnostics.share_traces(&table);
             self.context
                 .handover()
@@ -607,6 +647,7 @@ impl System {
             // only some of them.
             self.context.settings_outdated.request(None);
             self.context.group_reloads.refresher.request(None);
+
             if tables.changed().await.is_err() {
                 return;
             }
@@ -644,6 +685,7 @@ impl System {
                     }
                 }
             }
+
             if liveness.changed().await.is_err() {
                 return;
             }
@@ -659,6 +701,7 @@ impl System {
                 .iter()
                 .map(|registry| registry.discard_all()),
         );
+
         let why = StreamError::with_text(StreamCondition::SystemShutdown, why);
         SocketRegistry::of(&self.context).close_all(&why, usize::MAX);
         ended
@@ -692,6 +735,7 @@ impl System {
             ));
             self.wait_for_executors().await;
         }
+
         // During the first round, a call by the previous table or a promoted replica can
         // still start an entity.
         for _ in 0..2 {
@@ -704,6 +748,7 @@ impl System {
                 registry.replicas.clear();
             }
         }
+
         context.diagnostics.logins.clear();
         // All other nodes can have stopped meanwhile.
         context.lifecycle.stops.expect_snapshots();
@@ -719,6 +764,8 @@ impl System {
         join_all(executors.map(Executor::barrier)).await;
     }
 
+    /// Updates the time for which entities keep idempotency keys. The update says whether a fault
+    /// can delay repetitions at present.
     fn update_key_retention(&self) {
         let context = &self.context;
         // The cluster time jumps when a starting node learns it.
@@ -741,20 +788,24 @@ impl System {
         }
     }
 
+    /// Does the periodic work of the node at each [`TICK`], until the node has stopped.
     async fn run_periodic_tasks(self) {
         let mut tick = tokio::time::interval(TICK);
         let mut before = Epoch::ZERO;
         let mut announcing = None;
         let handover_stall = muster_metrics::Outage::of("handover", "");
+
         while *self.cluster.liveness().borrow() != Liveness::Stopped {
             tick.tick().await;
             let began = Instant::now();
+
             self.stop_outdated_site();
             self.context.send_missed_notices();
             self.context.handover().request_slots();
             self.context
                 .handover()
                 .check_handover_progress(&handover_stall);
+
             // An announcement asks all nodes. Overlapping ones would delay each other
             // beyond their time limit.
             if announcing.as_ref().is_none_or(JoinHandle::is_finished) {
@@ -762,6 +813,7 @@ impl System {
                 announcing = announcement
                     .map(|it| actix_rt::spawn(muster_cluster::critical::task("handover-end", it)));
             }
+
             self.context.handover().drop_unclaimed_replicas();
             self.update_key_retention();
             let time = self.context.tracker_time();
@@ -772,12 +824,14 @@ impl System {
                     time.with_fanout(registry.kind.fans_out),
                 );
             }
+
             self.context.report_queue_state();
             self.context.resend_unconfirmed();
             self.context.sites.notify(NodeEvent::Tick);
             SocketRegistry::of(&self.context).update_fence(&self.context);
             SocketRegistry::of(&self.context).check_idle();
             self.context.send_missing_snapshots();
+
             // Missing replicas are reported for the new view after all entities have applied it.
             let load = Load {
                 epoch: before,
@@ -788,6 +842,7 @@ impl System {
             gauges::set(&self.context, load);
             self.cluster.report_load(load);
             self.context.handover().check_redundancy(load);
+
             // A round visits each arriving slot. On a slow node, overdue rounds would leave no time
             // to start these slots.
             if began.elapsed() > TICK / 2 {
@@ -808,14 +863,14 @@ impl System {
         // With steps of 10 ms, gossip need not spread the jitter of an idle node.
         let millis = |time: Duration| u64::try_from(time.as_millis() / 10 * 10).unwrap_or(u64::MAX);
         let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-        let phase = match (
-            self.context.lifecycle.draining.load(Ordering::Relaxed),
-            self.context.membership.epoch(),
-        ) {
+
+        let is_draining = self.context.lifecycle.draining.load(Ordering::Relaxed);
+        let phase = match (is_draining, self.context.membership.epoch()) {
             (true, _) => Phase::Draining,
             (false, Epoch::ZERO) => Phase::Starting,
             (false, _) => Phase::Serving,
         };
+
         Load {
             connections: number(SocketRegistry::of(&self.context).count()),
             waiting_logins: number(admission.waiting_users()),

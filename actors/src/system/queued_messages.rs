@@ -25,6 +25,7 @@ impl System {
     pub async fn longest_queues(&self, limit: usize) -> Vec<QueuedMessages> {
         let (found, mut reports) = mpsc::unbounded_channel();
         let clocks = self.context().clocks();
+
         // The channel closes when the last session has answered.
         self.context().inspect(
             |_| true,
@@ -35,6 +36,7 @@ impl System {
                 }
             },
         );
+
         let deadline = Instant::now() + INSPECT_TIME_MAX;
         let mut longest = Vec::new();
         while let Ok(Some(waiting)) = timeout_at(deadline, reports.recv()).await {
@@ -43,6 +45,7 @@ impl System {
                 keep_longest(&mut longest, limit);
             }
         }
+
         keep_longest(&mut longest, limit);
         longest
     }

@@ -94,6 +94,7 @@ impl StoppedWriters {
         if let Some(since) = rollback {
             self.rollback = Some(since..now + REMOVAL_TIME_MAX + grace);
         }
+
         let period = self.rollback.as_ref();
         self.left_at
             .take_if(|at| period.is_some_and(|period| period.contains(&*at)))
@@ -114,6 +115,7 @@ impl System {
 /// Starts the tasks that report the losses of this node, and reload its entities.
 pub(super) fn start(node: &Arc<NodeContext>) {
     node.requests.register::<ReloadEntities>(node);
+
     let context = node.clone();
     let mut losses = 0;
     let mut untold = Vec::new();
@@ -132,6 +134,7 @@ pub(super) fn start(node: &Arc<NodeContext>) {
                 "the store has lost acknowledged writes, and a stopped node cannot repeat its own"
             );
         }
+
         if std::mem::replace(&mut losses, context.storage.losses()) != losses || lacks_writer {
             context
                 .store_outage
@@ -143,12 +146,14 @@ pub(super) fn start(node: &Arc<NodeContext>) {
                 .store(true, Ordering::Relaxed);
             untold = context.membership.others();
         }
+
         untold = context
             .requests
             .unconfirmed(untold.clone(), &ReloadEntities)
             .await;
         Ok(Next::Interval)
     });
+
     let context = node.clone();
     node.tasks.every("reload", INTERVAL, async move || {
         if context.store_outage.needs_reload.load(Ordering::Relaxed)
@@ -159,6 +164,7 @@ pub(super) fn start(node: &Arc<NodeContext>) {
                 .store_outage
                 .needs_reload
                 .store(false, Ordering::Relaxed);
+
             tracing::warn!("accounts and rooms are reloaded, because the store has lost writes");
             reload_all::<PubsubNode>(&context).await;
             reload_all::<Room>(&context).await;
@@ -169,6 +175,7 @@ pub(super) fn start(node: &Arc<NodeContext>) {
     });
 }
 
+/// Reloads all entities of one kind at this node, [`ENTITIES_AT_ONCE`] at a time.
 async fn reload_all<M: EntityKind>(context: &Arc<NodeContext>) {
     let mut addresses = Vec::new();
     // An account can start or end during the listing, so sleeping accounts are removed
@@ -179,6 +186,7 @@ async fn reload_all<M: EntityKind>(context: &Arc<NodeContext>) {
         None
     });
     context.kinds.of::<M>().forget_sleeping_in(|_| true);
+
     for some in addresses.chunks(ENTITIES_AT_ONCE) {
         join_all(some.iter().map(|address| reload::<M>(context, address))).await;
         report_progress();
@@ -191,6 +199,7 @@ async fn reload<M: EntityKind>(context: &Arc<NodeContext>, address: &BareJid) {
     let registry = context.kinds.of::<M>();
     let slot = crate::state::replicas::slot_of(address);
     let call = |call| registry.call_if_running(slot, address, call);
+
     let ended = async {
         while registry.is_running(slot, address) {
             if M::HAS_HOME {
@@ -207,6 +216,7 @@ async fn reload<M: EntityKind>(context: &Arc<NodeContext>, address: &BareJid) {
             }
         }
     };
+
     if timeout(REST_TIME_MAX, ended).await.is_err() {
         tracing::warn!(jid = %context.redacted(address), "an account or a room is reloaded with unfinished work");
         call(Call::Evict);

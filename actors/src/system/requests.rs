@@ -50,6 +50,7 @@ impl System {
         let key = key.map(|key| IdempotencyKey::single(hash64(key.as_bytes())));
         until_safe(|completion| context.route(message, DeliveryContext::new(completion, key)))
             .await?;
+
         // A node reports a refusal before it confirms the message, and links keep the order.
         pending
             .response

@@ -56,13 +56,22 @@ impl System {
             let stops = &system.context.lifecycle.stops;
             let mut interval = INTERVAL;
             loop {
-                let is_due = if stops.expects_snapshots.load(Ordering::Acquire) { timeout(interval, stops.restore_due.notified()).await.is_ok() } else {
-                        stops.restore_due.notified().await;
-                        true
-                    };
+                let is_due = if stops.expects_snapshots.load(Ordering::Acquire) {
+                    let notified = timeout(interval, stops.restore_due.notified()).await;
+                    notified.is_ok()
+                } else {
+                    stops.restore_due.notified().await;
+                    true
+                };
+
                 let result = system.restore().await;
                 let is_idle = !is_due && system.context.handovers.arriving_count() == 0;
-                interval = if is_idle { INTERVAL_MAX.min(2 * interval) } else { INTERVAL };
+                interval = if is_idle {
+                    INTERVAL_MAX.min(2 * interval)
+                } else {
+                    INTERVAL
+                };
+
                 let Err(error) = result else {
                     outage.ends();
                     continue;
@@ -91,6 +100,7 @@ impl System {
         if !slots.is_empty() {
             super::sites::read_site_changes(context).await;
         }
+
         let records = read_stops(context, table.epoch()).await?;
         let stops = records
             .iter()
@@ -102,6 +112,7 @@ impl System {
                 .ok()
                 .map(Incarnation)
         });
+
         let restore = Restore {
             context,
             me,
@@ -123,6 +134,7 @@ impl System {
             restore.prepare(&table).await?;
             counts = restore.read_partitions().await?;
         }
+
         if counts.restored > 0 {
             tracing::info!(
                 count = counts.restored,
@@ -137,7 +149,10 @@ impl System {
                  and their clients log in again"
             );
         }
+
         restore.start(|_| true);
+        // When no snapshot is left and all stopping nodes have ended, the records
+        // of the stop can go.
         if counts.remaining == 0 && have_ended {
             if !records.is_empty() {
                 let fields = records
@@ -156,6 +171,7 @@ impl System {
                     removed => removed?,
                 }
             }
+
             let is_needed =
                 !context.membership.is_current_table(&table) || has_draining_owner(&table);
             state.expects_snapshots.store(is_needed, Ordering::Release);
@@ -250,6 +266,7 @@ impl Restore<'_> {
             let write = STOPS.set(CLUSTER, &self.restorer_field(), &Stop::default());
             write_as_member(self.context, self.me, vec![write]).await?;
         }
+
         Ok(())
     }
 
@@ -267,15 +284,17 @@ impl Restore<'_> {
         } else {
             Timestamp(0)
         };
+
         let time = self
             .stops
             .values()
             .map(|stop| stop.time_at(date))
             .max()
             .unwrap_or_default();
-        self.context
-            .cluster()
-            .inspect(|cluster| cluster.advance_time(time.since_origin()));
+
+        if let Some(cluster) = self.context.cluster() {
+            cluster.advance_time(time.since_origin());
+        }
     }
 
     fn owns(&self, (role, slot): SlotKey) -> bool {
@@ -297,11 +316,13 @@ impl Restore<'_> {
     fn takes(&self, field: &str) -> bool {
         SnapshotName::parse(field).is_none_or(|name| {
             let key = self.slot_key(&name);
+            let (role, slot) = key;
             self.owns(key)
-                && (self.slots.contains(&key) || !self.context.handovers.awaits(key.0, key.1))
+                && (self.slots.contains(&key) || !self.context.handovers.awaits(role, slot))
         })
     }
 
+    /// Restores the snapshots of all partitions, [`PARTITIONS_AT_ONCE`] at a time.
     async fn read_partitions(&self) -> Result<Counts, StoreError> {
         let mut total = Counts::default();
         for first in (0..PARTITIONS).step_by(PARTITIONS_AT_ONCE.into()) {
@@ -325,6 +346,8 @@ impl Restore<'_> {
         Ok(total)
     }
 
+    /// Starts the entities of one partition that this pass takes. If a snapshot is unusable, only
+    /// its messages are delivered.
     async fn read_partition(&self, partition: u16) -> Result<Counts, StoreError> {
         let owner = partition_name(partition);
         let mut pages = SNAPSHOTS.pages(&owner, PAGE_SIZE);
@@ -376,10 +399,12 @@ impl Restore<'_> {
             .get_many(&owner, own)
             .read(&*self.context.storage)
             .await?;
+
         if !values.is_empty() {
             self.wait_for_lease().await?;
         }
 
+        // The slots can have moved during the read and the wait.
         values.retain(|(field, _)| self.takes(field));
         counts.remaining += fields.len() - values.len();
         if values.is_empty() {
@@ -399,11 +424,12 @@ impl Restore<'_> {
     /// has started, it can have continued.
     fn is_lost(&self, name: &SnapshotName, found: &HashSet<EntityName>) -> bool {
         let key = self.slot_key(name);
+        let (_, slot) = key;
         let registry = self.context.kinds.get(name.kind);
 
         self.slots.contains(&key)
             && !found.contains(&(name.kind, name.address.clone()))
-            && registry.is_some_and(|registry| !registry.is_running(key.1, &name.address))
+            && registry.is_some_and(|registry| !registry.is_running(slot, &name.address))
     }
 
     /// A node that is about to be removed leaves the snapshots to the next owner. A lease also
@@ -437,6 +463,7 @@ impl Restore<'_> {
             Some((name, kind, value))
         };
         let values = Vec::from_iter(values.into_iter().filter_map(with_kind));
+
         let (sender, decoded) = oneshot::channel();
         context.executors[usize::from(partition) % context.executors.len()].run(move || {
             let is_valid =
@@ -450,6 +477,8 @@ impl Restore<'_> {
         decoded.await.unwrap_or_default()
     }
 
+    /// Starts an entity from its snapshot. The entity then learns that the nodes of its
+    /// connections are gone.
     fn start_entity(
         &self,
         SnapshotName { kind, address, .. }: &SnapshotName,
@@ -462,9 +491,11 @@ impl Restore<'_> {
             .kinds
             .get(*kind)
             .filter(|_| self.context.membership.me() == self.me);
-        let (Some(registry), slot) = (registry, slot_of(address)) else {
+        let Some(registry) = registry else {
             return;
         };
+
+        let slot = slot_of(address);
         reached!("entity-is-restored-from-store");
         if let Some(stopped_at) = self.stops.values().map(|stop| stop.time).max() {
             snapshot
@@ -482,6 +513,7 @@ impl Restore<'_> {
                 Call::Input(Input::NodeLost(node), DeliveryContext::default()),
             );
         }
+
         self.context
             .handover()
             .repeat_losses(registry, slot, address);
@@ -497,21 +529,24 @@ impl Restore<'_> {
     fn deliver(&self, name: &SnapshotName, messages: Vec<Stanza>) {
         let context = self.context;
         let key = self.slot_key(name);
+        let (_, slot) = key;
         self.mark_incomplete(key);
+
         let is_held = self.slots.contains(&key) && context.membership.me() == self.me;
         let registry = context.kinds.get(name.kind);
         for message in messages {
             let call = Call::Input(Input::Undelivered(message), DeliveryContext::default());
             match registry.filter(|_| is_held) {
                 // The registry does not refuse this call.
-                Some(registry) => drop(registry.call(key.1, &name.address, call, None, || true)),
+                Some(registry) => drop(registry.call(slot, &name.address, call, None, || true)),
                 None => context.call(name.kind, &name.address, call),
             }
         }
-        if let Some(registry) = registry.filter(|it| it.is_running(key.1, &name.address)) {
+
+        if let Some(registry) = registry.filter(|it| it.is_running(slot, &name.address)) {
             context
                 .handover()
-                .forward_entity(registry, key.1, &name.address);
+                .forward_entity(registry, slot, &name.address);
         }
     }
 

@@ -65,6 +65,7 @@ impl System {
         else {
             return;
         };
+
         if !self
             .context
             .lifecycle
@@ -73,6 +74,7 @@ impl System {
         {
             tracing::error!("{reason}");
         }
+
         drop(self.discard_state("this site no longer serves the domain; please connect again"));
         self.tasks().stop();
         self.cluster.stop();
@@ -137,6 +139,7 @@ pub(super) async fn await_current_homes(context: &Arc<NodeContext>) -> Result<()
             }
         }
     };
+
     tokio::time::timeout(JOIN_TIME_MAX, current)
         .await
         .map_err(|_| RequestError::Unreachable)

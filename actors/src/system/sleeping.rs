@@ -94,11 +94,13 @@ impl System {
         self.check_index("announced-sessions", Index::Announced);
     }
 
+    /// Starts the task that checks the due slots of an index, while the node is ready.
     fn check_index(&self, task: &'static str, index: Index) {
         let system = self.clone();
         let mut is_indexed = index != Index::Sleeping;
         let mut requests = 0;
         let mut checks = vec![LastCheck::default(); usize::from(PARTITIONS)];
+
         self.tasks().every(task, INTERVAL, async move || {
             let context = &system.context;
             if system.is_ready().is_err()
@@ -106,14 +108,17 @@ impl System {
             {
                 return Ok(Next::Interval);
             }
+
             if !is_indexed {
                 index_old_entries(context).await?;
                 is_indexed = true;
             }
+
             let requested = context.kinds.of::<Session>().check_requests();
             if std::mem::replace(&mut requests, requested) != requested {
                 checks.fill(LastCheck::default());
             }
+
             for (partition, last) in (0..PARTITIONS).zip(checks.iter_mut()) {
                 check_partition(context, index, partition, last).await?;
             }
@@ -128,22 +133,11 @@ async fn index_old_entries(context: &NodeContext) -> Result<(), StoreError> {
     for domain in context.options.domains.iter() {
         let mut pages = UNINDEXED.pages(&domain.name, 16 * PAGE_SIZE);
         while let Some(accounts) = pages.next_names(store).await? {
-            Store::write(
-                store,
-                accounts
-                    .iter()
-                    .map(|it| sleeping::index_write(it, true))
-                    .collect(),
-            )
-            .await?;
-            Store::write(
-                store,
-                accounts
-                    .iter()
-                    .map(|it| UNINDEXED.remove(&domain.name, it))
-                    .collect(),
-            )
-            .await?;
+            let additions = accounts.iter().map(|it| sleeping::index_write(it, true));
+            Store::write(store, additions.collect()).await?;
+
+            let removals = accounts.iter().map(|it| UNINDEXED.remove(&domain.name, it));
+            Store::write(store, removals.collect()).await?;
             report_progress();
         }
     }
@@ -160,6 +154,7 @@ async fn check_partition(
     let now = context.now();
     let node = context.membership.me();
     let epoch = context.membership.epoch();
+
     if last.expires <= now || last.node != node {
         *last = LastCheck {
             expires: now.after_millis(CHECK_MILLIS),
@@ -170,11 +165,13 @@ async fn check_partition(
     if last.epoch == epoch {
         return Ok(());
     }
+
     let owns = |slot: Slot| context.membership.owns(Role::Sessions, slot);
     let own: BTreeSet<Slot> = sleeping::partition_slots(partition)
         .filter(|slot| owns(*slot))
         .collect();
     let mut due = &own - &last.slots;
+
     let table = if index == Index::Sleeping {
         &SLEEPING
     } else {
@@ -188,6 +185,7 @@ async fn check_partition(
         let Some(fields) = pages.next_names(&*context.storage).await? else {
             break;
         };
+
         let mut pause = Duration::ZERO;
         let mut stanzas = Vec::new();
         let mut announced = Vec::new();
@@ -195,6 +193,7 @@ async fn check_partition(
             .iter()
             .filter_map(|field| sleeping::read_field(field))
         {
+            // The index is sorted by slot, so all earlier slots are done.
             due = due.split_off(&slot);
             if due.contains(&slot) && owns(slot) {
                 pause += match index {
@@ -205,11 +204,14 @@ async fn check_partition(
                 };
             }
         }
+
         route_and_wait(context, stanzas, announced).await;
         sleep(pause).await;
         report_progress();
     }
-    (last.epoch, last.slots) = (epoch, own);
+
+    last.epoch = epoch;
+    last.slots = own;
     Ok(())
 }
 
@@ -229,6 +231,7 @@ async fn route_and_wait(context: &Arc<NodeContext>, stanzas: Vec<Stanza>, announ
         }
         done.settle();
     });
+
     // One slow account or room must not stop the check of the others.
     let _ = handled.await;
 }
@@ -244,6 +247,7 @@ async fn check_sessions(
     if context.kinds.of::<Session>().is_running(slot, &account) {
         return Ok(SKIP_PAUSE);
     }
+
     if context.is_account(&account) && context.options.load().is_here(&account) {
         announced.push(account);
     } else if !context.options.load().is_moving(&account) {
@@ -265,6 +269,7 @@ async fn check_account(
 ) -> Result<Duration, StoreError> {
     let store = &*context.storage;
     let registry = context.kinds.of::<Session>();
+
     if !context.is_account(account) || !context.options.load().is_here(account) {
         registry.forget_sleeping(slot, account);
         // A move to another site or the removal of the domain erases the account,
@@ -283,6 +288,7 @@ async fn check_account(
     } else {
         stanzas.push(sleeping::check_request(account));
     }
+
     Ok(LOAD_PAUSE)
 }
 

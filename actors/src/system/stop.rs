@@ -46,8 +46,10 @@ const STORE_TIME_MAX: Duration = Duration::from_secs(60);
 /// All entities must be without work so many times in a row. In each round, a stanza advances by at
 /// least one mailbox.
 const QUIET_ROUNDS: usize = 6;
-/// A batch ends at this number of snapshots, or at so many bytes.
-const BATCH_MAX: (usize, usize) = (256, 1 << 20);
+/// A batch ends at this number of snapshots.
+const BATCH_SNAPSHOTS_MAX: usize = 256;
+/// A batch also ends when it has reached this number of bytes.
+const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The number of batches that wait for the store.
 const PENDING_BATCHES_MAX: usize = 8;
 
@@ -111,6 +113,8 @@ fn entities(context: &NodeContext) -> usize {
     context.kinds.iter().map(|registry| registry.count()).sum()
 }
 
+/// The number of slots that move to or from this node. A view that is not applied yet
+/// counts as one more.
 fn moving_slots(context: &NodeContext) -> usize {
     let is_behind = context
         .cluster()
@@ -143,6 +147,7 @@ pub(super) async fn write_as_member(
     let Some(first) = writes.first() else {
         return Ok(());
     };
+
     let newest = || epoch_as_member(context, me).ok_or(StoreError::Stale);
     // Entities in the record's slot write with the applied epoch. A higher fence would refuse
     // their last writes.
@@ -150,14 +155,11 @@ pub(super) async fn write_as_member(
 
     loop {
         let batch = fenced_batch(&first.key().owner, epoch, writes.clone());
-        match context
-            .storage
-            .write(Batch {
-                retry: Retry::UntilWritten { held_bytes: 0 },
-                ..batch
-            })
-            .await
-        {
+        let batch = Batch {
+            retry: Retry::UntilWritten { held_bytes: 0 },
+            ..batch
+        };
+        match context.storage.write(batch).await {
             Err(StoreError::Stale) => {}
             written => return written,
         }
@@ -183,13 +185,14 @@ fn batches(mut snapshots: Vec<(SnapshotName, Vec<u8>)>) -> Vec<Vec<Write>> {
     let mut batches = Vec::<Vec<Write>>::new();
     let mut last = None;
     let mut bytes = 0;
+
     for (name, value) in snapshots {
         let partition = name.partition();
         let write = SNAPSHOTS.set(partition_name(partition), &name.field(), &value);
         let is_same = last.replace(partition) == Some(partition);
         match batches
             .last_mut()
-            .filter(|it| is_same && it.len() < BATCH_MAX.0 && bytes < BATCH_MAX.1)
+            .filter(|it| is_same && it.len() < BATCH_SNAPSHOTS_MAX && bytes < BATCH_BYTES_MAX)
         {
             Some(batch) => batch.push(write),
             None => {
@@ -199,6 +202,7 @@ fn batches(mut snapshots: Vec<(SnapshotName, Vec<u8>)>) -> Vec<Vec<Write>> {
         }
         bytes += value.len();
     }
+
     batches
 }
 
@@ -243,6 +247,7 @@ impl System {
         {
             tracing::warn!("the store was not closed in time; its last writes can be missing");
         }
+
         self.context.quarantine.close();
         self.kill();
         saved
@@ -292,11 +297,13 @@ impl System {
         for registry in context.kinds.iter() {
             registry.call_each(|_| Some(Call::Leave(STORE)));
         }
+
         let count = self.write_snapshots(me).await?;
         if !has_all_entities {
             self.write_messages_of_replicas(me).await?;
         }
         self.write_stop(me, has_all_entities).await?;
+
         stops.stage.store(Stage::Stored as u8, Ordering::Release);
 
         // Otherwise this node could start again, and take slots whose snapshots
@@ -324,11 +331,13 @@ impl System {
         Progress::new(STALL_TIME_MAX)
             .wait_while("slots", slots)
             .await;
+
         let has_peers = self.reach(Stage::Closed, true).await;
         Progress::new(WORK_TIME_MAX)
             .wait_for_zero("unfinished work", async || self.open_work().await)
             .await;
         self.reach(Stage::Quiet, has_peers).await;
+
         Progress::new(STALL_TIME_MAX)
             .wait_while("slots", slots)
             .await
@@ -356,6 +365,7 @@ impl System {
             .stops
             .stage
             .store(stage as u8, Ordering::Release);
+
         let remaining = async || {
             self.work_of_peers(0..stage as u8)
                 .await
@@ -377,6 +387,7 @@ impl System {
                 0
             }
         };
+
         let sum = async {
             loop {
                 let answers = self
@@ -395,6 +406,7 @@ impl System {
                 }
             }
         };
+
         timeout(STALL_TIME_MAX, sum).await.ok()
     }
 
@@ -439,12 +451,14 @@ impl System {
                 it.call_actors(|| Call::ReportWork(sender.clone()));
             }
             drop(sender);
+
             let mut count = 0;
             // The channel closes when the last entity has handled the call. One that
             // loads can take long.
             while let Ok(Some(())) = timeout(WORK_TIME_MAX, reports.recv()).await {
                 count += 1;
             }
+
             count += reports.sender_strong_count() + self.context.deliveries.count();
             if count > 0 {
                 return count;
@@ -470,6 +484,7 @@ impl System {
                 stops.writing.store(unwritten.len(), Ordering::Relaxed);
                 std::mem::take(&mut *unwritten)
             };
+
             count += snapshots.len();
             are_encoded &= snapshots.iter().all(|(_, value)| has_entity(value));
             let mut batches = batches(snapshots).into_iter().peekable();
@@ -482,6 +497,7 @@ impl System {
                     .collect();
                 stops.writing.fetch_sub(written, Ordering::Relaxed);
             }
+
             if outcome.is_err() { 0 } else { running }
         };
         let is_empty = Progress::new(STORE_TIME_MAX)
@@ -535,6 +551,7 @@ impl System {
         Ok(())
     }
 
+    /// Stores the record of this node's stop. `is_complete` says that all its snapshots are stored.
     async fn write_stop(&self, me: Incarnation, is_complete: bool) -> Result<(), IncompleteStop> {
         let clocks = self.context.clocks();
         let peers = self.last_owners();
@@ -590,13 +607,13 @@ mod tests {
         };
         let small = batches((0..20_000).map(|number| snapshot(number, 1)).collect());
         assert_eq!(small.iter().map(Vec::len).sum::<usize>(), 20_000);
-        assert_eq!(small.iter().map(Vec::len).max(), Some(BATCH_MAX.0));
+        assert_eq!(small.iter().map(Vec::len).max(), Some(BATCH_SNAPSHOTS_MAX));
         assert!(
             small
                 .iter()
                 .all(|batch| batch.iter().all(|write| write.key() == batch[0].key()))
         );
-        let large = batches((0..5).map(|_| snapshot(0, BATCH_MAX.1 / 2)).collect());
+        let large = batches((0..5).map(|_| snapshot(0, BATCH_BYTES_MAX / 2)).collect());
         assert_eq!(Vec::from_iter(large.iter().map(Vec::len)), [2, 2, 1]);
     }
 }

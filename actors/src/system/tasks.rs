@@ -70,6 +70,7 @@ impl System {
                 .take_while(|it| it.node != member.node)
                 .count()
         };
+
         let eligible = table
             .view()
             .members
@@ -86,6 +87,7 @@ impl System {
     }
 }
 
+/// Starts the task that shows the clocks to the retention clock once a second.
 pub(super) fn follow_wall_clock(context: &Arc<NodeContext>) {
     let node = context.clone();
     context.tasks.every(
@@ -98,11 +100,14 @@ pub(super) fn follow_wall_clock(context: &Arc<NodeContext>) {
     );
 }
 
+/// Starts the tasks of the quarantine. One saves its inputs, and the other refreshes
+/// it from the store.
 pub(super) fn follow_quarantine(context: &Arc<NodeContext>) {
     let node = context.clone();
     context.tasks.serve("quarantine", async move || {
         node.quarantine.save_inputs().await
     });
+
     let node = context.clone();
     let mut epoch = Epoch::ZERO;
     context.tasks.every(

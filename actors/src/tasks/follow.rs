@@ -106,10 +106,12 @@ impl OnOwner {
         let pending = refresher.pending.clone();
         let wake = refresher.wake.clone();
         let mut next_comparison = None;
+
         let step = async move || {
             // This step covers all earlier requests, so none of them may end the next pause.
             _ = wake.notified().now_or_never();
             let (mut changes, success) = std::mem::replace(&mut *pending.lock(), nothing());
+
             // A failure leaves `None`, so the next step compares all data.
             let planned = next_comparison
                 .take()
@@ -118,10 +120,15 @@ impl OnOwner {
             if !(self.owns)(name) {
                 return Ok(Next::Interval);
             }
+
             let next = read(changes).await?;
-            success
-                .filter(|_| !matches!(next, Next::Retry(..)))
-                .inspect(|success| success.send_replace(()));
+            // Dropping the sender without a value tells the waiting callers that the step has failed.
+            if let Some(success) = &success
+                && !matches!(next, Next::Retry(..))
+            {
+                success.send_replace(());
+            }
+
             let pause = match next {
                 Next::Interval => interval,
                 Next::After(pause) => pause,
@@ -130,6 +137,7 @@ impl OnOwner {
             let at = *next_comparison.insert(planned.unwrap_or(Instant::now() + pause));
             Ok(Next::After(at.duration_since(Instant::now())))
         };
+
         self.tasks
             .repeat(name, interval, refresher.wake.clone(), Box::new(step));
     }

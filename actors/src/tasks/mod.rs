@@ -155,13 +155,12 @@ impl Tasks {
 
     /// For tests: one instance of this task panics once, at the place where it waits.
     pub fn inject_panic(&self, name: &str) {
-        self.0
-            .records
-            .lock()
-            .get(name)
-            .inspect(|record| record.injected_panic.notify_one());
+        if let Some(record) = self.0.records.lock().get(name) {
+            record.injected_panic.notify_one();
+        }
     }
 
+    /// Counts a new instance of a task. All instances with one name share a record.
     fn register(&self, name: &'static str, is_critical: bool) -> Instance {
         let mut records = self.0.records.lock();
         Instance::new(
@@ -182,6 +181,7 @@ impl Tasks {
     ) {
         let tasks = self.clone();
         let mut instance = self.register(name, false);
+
         actix_rt::spawn(async move {
             let record = instance.record.clone();
             let mut pause = None;
@@ -192,22 +192,24 @@ impl Tasks {
                         Some(Duration::ZERO) => tokio::task::yield_now().await,
                         Some(pause) => _ = timeout(pause, wake.notified()).await,
                     }
+
                     if tasks.is_stopped() {
                         return Ok(Next::End);
                     }
                     overdue::watch(&record, interval, step.run()).await
                 };
+
                 let failures = instance.failures;
                 pause = Some(match instance.catch_panic(pause_and_step).await {
                     None => RESTART.pause(failures, simulation::random()),
                     Some(Err(error)) => {
                         instance.report_error(&error.to_string());
                         instance.record_error(error.to_string());
-                        Backoff {
+                        let backoff = Backoff {
                             max: interval,
                             ..RESTART
-                        }
-                        .pause(failures, simulation::random())
+                        };
+                        backoff.pause(failures, simulation::random())
                     }
                     Some(Ok(next)) => {
                         match &next {

@@ -57,6 +57,8 @@ pub(super) async fn watch<T>(
         .await
 }
 
+/// Never returns. It counts the step as overdue for as long as the step has made no
+/// progress for `time_max`.
 async fn check(record: &Record, time_max: Duration) -> std::convert::Infallible {
     let is_overdue = || {
         LAST_PROGRESS

@@ -92,12 +92,14 @@ impl OnOwner {
         let Self { tasks, owns } = self;
         let turn = Rc::new(Semaphore::new(1));
         let mut running = BTreeSet::<Rc<str>>::new();
+
         tasks
             .clone()
             .every(task.name, task.interval, async move || {
                 let own = list().into_iter().filter(|work| owns(work.as_ref()));
                 let own: BTreeMap<_, _> =
                     own.map(|work| (work.as_ref().to_owned(), work)).collect();
+
                 let mut assignments = assignments.lock();
                 for (_, lost) in
                     assignments.extract_if(.., |name, it| own.get(name) != Some(&it.work))
@@ -105,6 +107,7 @@ impl OnOwner {
                     lost.is_revoked.store(true, Ordering::Relaxed);
                     lost.wake.notify_one();
                 }
+
                 // An instance that has ended has dropped its reference.
                 running.retain(|name| Rc::strong_count(name) > 1);
                 for (name, work) in own {
@@ -115,13 +118,13 @@ impl OnOwner {
                             wake: Arc::default(),
                         })
                     };
-                    let (name, assignment) = (
-                        Rc::<str>::from(&*name),
-                        assignments.entry(name).or_insert_with(new).clone(),
-                    );
+                    let shared_name = Rc::<str>::from(&*name);
+                    let assignment = assignments.entry(name).or_insert_with(new).clone();
+                    let name = shared_name;
                     if !running.insert(name.clone()) {
                         continue;
                     }
+
                     let mut step = start(assignment.clone());
                     let owns = owns.clone();
                     let turn = turn.clone();
@@ -135,6 +138,7 @@ impl OnOwner {
                         if assignment.is_revoked.load(Ordering::Relaxed) || !owns(&name) {
                             return Ok(Next::End);
                         }
+
                         // The box keeps thousands of instances small while they
                         // wait for their turn.
                         Box::pin(step())
@@ -143,6 +147,7 @@ impl OnOwner {
                     };
                     tasks.repeat(task.name, task.interval, wake, Box::new(step));
                 }
+
                 Ok(Next::Interval)
             });
     }

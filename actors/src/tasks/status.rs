@@ -68,6 +68,7 @@ impl Record {
         muster_task_overdue(name).set(0);
         muster_task_errors_total(name).increment(0);
         muster_task_panics_total(name).increment(0);
+
         let status = Mutex::new(TaskStatus {
             name: name.into(),
             critical,
@@ -131,10 +132,12 @@ impl Instance {
                 output = work => output,
             }
         };
+
         let panic = match AssertUnwindSafe(work).catch_unwind().await {
             Ok(output) => return Some(output),
             Err(panic) => panic,
         };
+
         let why = panic
             .downcast_ref::<String>()
             .map(String::as_str)
@@ -144,6 +147,7 @@ impl Instance {
             why,
             "a background task has panicked"
         );
+
         self.record_failure(format!("panic: {}", why.unwrap_or_default()));
         muster_task_panics_total(self.record.name).increment(1);
         self.record.status.lock().panics += 1;
@@ -178,7 +182,8 @@ impl Instance {
         let mut status = self.record.status.lock();
         status.failing += u32::from(self.failures == 0);
         status.failing_since.get_or_insert(now().0);
-        (status.last_error, status.last_error_at) = (Some(error), Some(now().0));
+        status.last_error = Some(error);
+        status.last_error_at = Some(now().0);
         muster_task_failing(self.record.name).set(status.failing);
         self.failures = self.failures.saturating_add(1);
     }
@@ -191,11 +196,13 @@ impl Instance {
                 "a background task works again"
             );
         }
+
         self.record.status.lock().last_success_at = Some(now().0);
         self.record.last_success.set((now().0 / 1_000) as f64);
         self.clear_failures();
     }
 
+    /// Ends this instance's run of failures, so that it no longer counts as failing.
     pub(super) fn clear_failures(&mut self) {
         if std::mem::take(&mut self.failures) > 0 {
             let mut status = self.record.status.lock();

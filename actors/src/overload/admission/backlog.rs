@@ -74,6 +74,7 @@ impl Backlog {
         self.completed += 1.0;
     }
 
+    /// Lets the count of completed logins decay for the time that has passed.
     pub(super) fn advance(&mut self, passed: Duration) {
         self.completed *= (-passed.div_duration_f64(WAIT_TARGET)).exp();
     }

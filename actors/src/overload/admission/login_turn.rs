@@ -105,6 +105,7 @@ impl LoginTurn {
         });
     }
 
+    /// Replaces the login's present wait, if it has one, by this one.
     fn enter_backlog(&mut self, wait: Wait) {
         self.end_wait();
         self.queue.update(|state| state.backlog.begin_wait(wait));
@@ -157,11 +158,8 @@ impl LoginTurn {
     /// at once. Otherwise the caller waits for the future.
     pub(crate) fn pace_session(&self) -> Option<impl Future<Output = ()> + use<>> {
         let mut entry = self.queue.enter(Gate::Sessions, self.path);
-        entry
-            .turn
-            .try_recv()
-            .is_err()
-            .then_some(async move { entry.wait().await })
+        let must_wait = entry.turn.try_recv().is_err();
+        must_wait.then_some(async move { entry.wait().await })
     }
 
     /// The connection has a session.

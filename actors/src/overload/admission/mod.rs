@@ -207,6 +207,7 @@ impl AdmissionQueue {
             last_number: 0,
             is_task_running: false,
         };
+
         let executor = executors.first().cloned().unwrap_or(Executor::Local);
         Arc::new(Self {
             state: Mutex::new(state),
@@ -247,6 +248,7 @@ impl AdmissionQueue {
             Gate::Connections,
             Path::new(class, address).with_rate_limit(is_rate_limited),
         );
+
         if entry.turn.try_recv().is_err() {
             tokio::select! {
                 biased;
@@ -258,6 +260,7 @@ impl AdmissionQueue {
                 }
             }
         }
+
         Ok(LoginTurn::new(&entry))
     }
 
@@ -278,6 +281,8 @@ impl AdmissionQueue {
         next_turn().await
     }
 
+    /// Queues a login at a gate, and starts the task that gives turns unless it runs. The login can
+    /// get its turn at once.
     fn enter(self: &Arc<Self>, gate: Gate, path: Path) -> QueueEntry {
         let (sender, turn) = oneshot::channel();
         let number = self.update(|state| state.push(gate, path, sender));
@@ -402,12 +407,8 @@ impl AdmissionQueue {
             return at_gates;
         }
 
-        at_gates.max(
-            state
-                .backlog
-                .expected_hash_wait(state.conditions.threads)
-                .min(WAIT_MAX),
-        )
+        let for_hashes = state.backlog.expected_hash_wait(state.conditions.threads);
+        at_gates.max(for_hashes.min(WAIT_MAX))
     }
 
     /// Changes the state at the present time, and gives the turns that are due.
@@ -468,6 +469,7 @@ impl State {
             .refill(self.session_rate.rate(self.conditions), passed);
     }
 
+    /// Gives turns at both gates until their tokens are used up, or no eligible login waits.
     fn give_turns(&mut self) {
         let now = self.advanced_at;
 

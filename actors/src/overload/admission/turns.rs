@@ -43,6 +43,7 @@ impl Path {
                 Self([0, bits >> 16 | IPV6, bits])
             }
         };
+
         if let PeerClass::Relayed(site) = class {
             path.0[1] = SITE | u64::from(site.0);
         }
@@ -105,10 +106,16 @@ pub fn network_and_address(address: IpAddr) -> (u64, u64) {
 pub(super) struct Turns<T> {
     /// The items by path and number.
     items: BTreeMap<(Path, u64), T>,
-    /// The arrivals by number, each with its network.
-    arrivals: BTreeMap<u64, (Duration, u64)>,
+    /// The arrivals by number.
+    arrivals: BTreeMap<u64, Arrival>,
     /// For each level and each parent that has items: the child that had the last turn.
     last_turns: BTreeMap<(usize, Path), u64>,
+}
+
+/// When an item was added, and from which network.
+struct Arrival {
+    since: Duration,
+    network: u64,
 }
 
 impl<T> Default for Turns<T> {
@@ -134,14 +141,20 @@ impl<T> Turns<T> {
     pub(super) fn oldest(&self, is_selected: impl Fn(u64) -> bool) -> Option<Duration> {
         self.arrivals
             .values()
-            .find(|(_, network)| is_selected(*network))
-            .map(|(since, _)| *since)
+            .find(|arrival| is_selected(arrival.network))
+            .map(|arrival| arrival.since)
     }
 
     /// Adds an item. Its number must exceed all earlier ones.
     pub(super) fn push(&mut self, path: Path, number: u64, now: Duration, item: T) {
         self.items.insert((path, number), item);
-        self.arrivals.insert(number, (now, path.network()));
+        self.arrivals.insert(
+            number,
+            Arrival {
+                since: now,
+                network: path.network(),
+            },
+        );
     }
 
     /// Removes the item that has its turn. Returns it with its path. Paths that are not
@@ -152,18 +165,20 @@ impl<T> Turns<T> {
         now: Duration,
     ) -> Option<(Path, T)> {
         let path = self.next_path(Path([0; LEVELS]), 0, is_eligible)?;
+
         for level in 0..LEVELS {
             self.last_turns
                 .insert((level, path.filled(level, 0)), path.0[level]);
         }
 
         let mut own = self.items.range((path, 0)..=(path, u64::MAX));
-        let (oldest, _) = own.next()?;
-        let (since, _) = self.arrivals.get(&oldest.1)?;
-        let newest = own
-            .next_back()
-            .filter(|_| now.saturating_sub(*since) >= ORDERED_WAIT_MAX);
-        let (_, number) = *newest.map_or(oldest, |(key, _)| key);
+        let (&(_, oldest), _) = own.next()?;
+        let since = self.arrivals.get(&oldest)?.since;
+        let number = match own.next_back() {
+            Some((&(_, newest), _)) if now.saturating_sub(since) >= ORDERED_WAIT_MAX => newest,
+            _ => oldest,
+        };
+
         Some((path, self.remove(path, number)?))
     }
 
@@ -181,6 +196,7 @@ impl<T> Turns<T> {
                 self.first_child(parent, level, child.checked_add(1)?)
             })
         };
+
         let last = self.last_turns.get(&(level, parent.filled(level, 0)));
         let next = last.map_or(0, |last| last.wrapping_add(1));
         let mut in_turn =
@@ -196,14 +212,17 @@ impl<T> Turns<T> {
         })
     }
 
+    /// Removes an item, and forgets the last turn of each parent that has no item left.
     pub(super) fn remove(&mut self, path: Path, number: u64) -> Option<T> {
         let item = self.items.remove(&(path, number))?;
         self.arrivals.remove(&number);
+
         for level in 0..LEVELS {
             if self.first_child(path, level, 0).is_none() {
                 self.last_turns.remove(&(level, path.filled(level, 0)));
             }
         }
+
         Some(item)
     }
 

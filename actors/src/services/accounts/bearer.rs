@@ -24,6 +24,7 @@ impl AccountService {
             let verifier =
                 verifier.ok_or_else(|| BearerError::Invalid("the client sent no token".into()))?;
             let user = verifier.verify(&check.token, share).await?;
+
             if check.account.is_some_and(|named| named != user.account) {
                 return Err(BearerError::Invalid(
                     "the token is for another account".into(),
@@ -32,9 +33,11 @@ impl AccountService {
             if options.location(&user.account) != Location::Here {
                 return Err(BearerError::OtherHome(user.account));
             }
+
             let found = self.admit(&user, share).await?;
             Ok((user.account, found))
         };
+
         BearerVerdict {
             outcome: outcome.await,
             discovery_url: self.providers.discovery_url(&check.domain),
@@ -62,6 +65,7 @@ impl AccountService {
                     _ => BearerError::Invalid(refusal.reason.into()),
                 })?;
         }
+
         single_sign_on::admit(self, user).await
     }
 }

@@ -36,6 +36,7 @@ impl AccountService {
                 .ok()
                 .and_then(|(found, _)| found),
         };
+
         let options = self.options();
         let now = self.now();
         let found = complete.as_ref().unwrap_or(seen);
@@ -45,6 +46,7 @@ impl AccountService {
             &options.sasl_secret.current(),
             options.sasl_iterations,
         );
+
         let generated = key_derivation::offload(address.domain().as_str(), move || {
             DevicePassword::generate(&name, &salts, key_derivation::seed(), now)
         });
@@ -52,6 +54,7 @@ impl AccountService {
             .await
             .map_err(|error| StoreError::Failed(error.to_string()))?;
         device.expires = lifetime.map(|lifetime| Timestamp(now.0 + lifetime.as_secs() * 1_000));
+
         device_passwords::add(self, address, seen, &device).await?;
         Ok(password)
     }

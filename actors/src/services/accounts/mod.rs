@@ -154,6 +154,7 @@ impl NodeContext {
             Operation::RevokeDevice { credential, .. } => credential.clone(),
             _ => audit::MAIN_LOGIN.into(),
         };
+
         let outcome = self.operate(account.clone(), operation).await;
         if let Some(change) = change {
             // An operation that has failed may still have taken effect.
@@ -162,6 +163,7 @@ impl NodeContext {
             let confirmed = outcome.is_ok();
             audit!(self.options, None, credential, %requester, %account, change, confirmed, "change of an account");
         }
+
         outcome
     }
 }
@@ -215,6 +217,7 @@ impl AccountEnvironment for AccountService {
         if self.options().is_moving(address) {
             return Err(AccountError::moving());
         }
+
         let is_removal = matches!(change, Change::Remove);
         // A removal repeats its change, and adds the event only to the first.
         if !is_removal {
@@ -223,6 +226,7 @@ impl AccountEnvironment for AccountService {
         if is_removal && !self.has_cluster() {
             crate::state::stops::discard_snapshot(self.providers.storage(), address).await?;
         }
+
         let apply = async |condition: Option<Write>| {
             self.providers
                 .change(
@@ -232,6 +236,7 @@ impl AccountEnvironment for AccountService {
                 )
                 .await
         };
+
         if matches!(change, Change::Create(_) | Change::Mirror(_, None)) {
             let was_site = self.options().sites.is_enabled();
             self.claim_name(address).await?;
@@ -242,6 +247,7 @@ impl AccountEnvironment for AccountService {
             } else {
                 None
             };
+
             let count = self
                 .providers
                 .count(address.domain().as_str(), Selection::All);
@@ -249,6 +255,7 @@ impl AccountEnvironment for AccountService {
             if !self.has_cluster() {
                 crate::state::stops::discard_snapshot(self.providers.storage(), address).await?;
             }
+
             // The cluster has become a site meanwhile, and its list of accounts can lack this one.
             return if !was_site && self.options().sites.is_enabled() {
                 self.claim_name(address).await
@@ -256,8 +263,9 @@ impl AccountEnvironment for AccountService {
                 Ok(())
             };
         }
+
         apply(None).await?;
-        if let (true, Process::Node(context)) = (is_removal, &self.process) {
+        if is_removal && let Process::Node(context) = &self.process {
             context.diagnostics.erase_logins(address);
         }
         Ok(())
@@ -316,6 +324,7 @@ impl AccountEnvironment for AccountService {
         let Some(delete) = self.files.clone() else {
             return false;
         };
+
         let deleted = tokio::task::spawn_blocking(move || delete(&place)).await;
         let Err(error) = deleted.unwrap_or_else(|panic| Err(panic.into())) else {
             return true;
@@ -376,6 +385,7 @@ impl AccountEnvironment for AccountService {
             });
             DeliveryContext::new(handled, None)
         };
+
         let send = async |message| match message {
             Message::Order(account, order) => {
                 context.order_until_safe(&account, order, delivery).await
@@ -391,11 +401,8 @@ impl AccountEnvironment for AccountService {
             | Message::Removed(..)
             | Message::RemoveAdministrator(_) => Ok(()),
         };
-        join_all(routed.into_iter().map(send))
-            .await
-            .iter()
-            .all(Result::is_ok)
-            && is_done
+        let outcomes = join_all(routed.into_iter().map(send)).await;
+        outcomes.iter().all(Result::is_ok) && is_done
     }
 }
 

@@ -54,6 +54,7 @@ impl Request for Operate {
         {
             return Err(is_moving(&self.account));
         }
+
         let change = self
             .operation
             .audited_change()
@@ -62,9 +63,11 @@ impl Request for Operate {
             .clone()
             .operate_here(self.account.clone(), self.operation)
             .await;
+
         let account = context.redacted(&self.account);
         let confirmed = outcome.is_ok();
         audit!(context.options, from, audit::SITE_CERTIFICATE, %account, change, confirmed, "change of an account");
+
         match outcome {
             Ok(()) => Ok(OperationResult::Done),
             Err(AccountError::Unknown) => Ok(OperationResult::Unknown),

@@ -34,6 +34,8 @@ impl AccountService {
         while_active(self.options(), address.domain().as_str(), check).await?
     }
 
+    /// Checks the password at each source of the account, until one accepts it. Without a source,
+    /// the provider checks it.
     async fn check_password(
         &self,
         address: &BareJid,
@@ -54,6 +56,7 @@ impl AccountService {
                 (None, _) => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
             };
         }
+
         for source in sources {
             if let Some(external) = source.authenticate(address, password, share).await? {
                 return self
@@ -62,6 +65,7 @@ impl AccountService {
                     .ok_or_else(name_is_taken);
             }
         }
+
         Err(Failure::NotAuthorized.because(NO_ACCOUNT))
     }
 
@@ -77,36 +81,26 @@ impl AccountService {
     ) -> Result<(Option<Credentials>, Option<External>), Refusal> {
         let found = self.providers.scram_keys(address).await?;
         for source in self.providers.sources_of(address, found.as_ref()) {
-            if let Some((
-                external,
-                Credentials {
-                    sha1,
-                    sha256,
-                    sha512,
-                    ..
-                },
-            )) = source.scram_keys(address, share).await?
-            {
-                let known = found.as_ref().and_then(|found| found.external.as_ref());
-                let (account, new_user) = if known.is_some_and(|known| known.id == external.id) {
-                    (self.mirrored(address, &external, found).await?, None)
-                } else {
-                    (
-                        Some(Credentials::default().mirroring(&External::new(source.kind(), ""))),
-                        Some(external),
-                    )
-                };
-                return Ok((
-                    account.map(|account| Credentials {
-                        sha1,
-                        sha256,
-                        sha512,
-                        ..account
-                    }),
-                    new_user,
-                ));
+            let Some((external, keys)) = source.scram_keys(address, share).await? else {
+                continue;
+            };
+            let with_keys = |account: Credentials| Credentials {
+                sha1: keys.sha1,
+                sha256: keys.sha256,
+                sha512: keys.sha512,
+                ..account
+            };
+
+            let known = found.as_ref().and_then(|found| found.external.as_ref());
+            if known.is_some_and(|known| known.id == external.id) {
+                let account = self.mirrored(address, &external, found).await?;
+                return Ok((account.map(with_keys), None));
             }
+
+            let unclaimed = Credentials::default().mirroring(&External::new(source.kind(), ""));
+            return Ok((Some(with_keys(unclaimed)), Some(external)));
         }
+
         Ok((found, None))
     }
 
@@ -124,6 +118,7 @@ impl AccountService {
             .iter()
             .find(|source| source.kind() == user.source)
             .ok_or_else(name_is_taken)?;
+
         match source.scram_keys(address, share).await? {
             Some((now, _))
                 if (&now.id, now.password_changed) == (&user.id, user.password_changed) =>
@@ -147,10 +142,12 @@ impl AccountService {
     ) -> Result<(), Refusal> {
         let found = self.providers.scram_keys(address).await?;
         let sources = self.providers.sources_of(address, found.as_ref());
+
         // The caller refuses a local account, and that of another source.
         let Some(source) = sources.iter().find(|source| source.kind() == kind) else {
             return Ok(());
         };
+
         let known = found.as_ref().and_then(|found| found.external.as_ref());
         let is_mirrored = known.is_some_and(|known| !known.is_unclaimed());
         match source.scram_keys(address, share).await {
@@ -185,6 +182,7 @@ impl AccountService {
         {
             return Ok(found);
         }
+
         let mirrored = match &self.process {
             // The write has its own task. A login that is cancelled during the write would leave
             // the account locked.
@@ -202,6 +200,7 @@ impl AccountService {
             }
             Process::CommandLine(_) => mirror::mirror(self, address, external).await,
         };
+
         match mirrored {
             Ok(account) => Ok(Some(account)),
             Err(AccountError::Exists) => Ok(None),
