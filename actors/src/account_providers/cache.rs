@@ -40,12 +40,21 @@ pub(crate) struct CredentialCache {
     revision: AtomicU64,
 }
 
-/// The entries, each with the time and the number of its last confirmation.
+/// The cached accounts, and the order in which a full cache evicts them.
 #[derive(Default)]
 struct CacheEntries {
-    accounts: HashMap<Arc<str>, (EncodedCredentials, Instant, u64)>,
+    accounts: HashMap<Arc<str>, CacheEntry>,
     order: EvictionOrder,
     confirmations: u64,
+}
+
+/// The credentials of one account, as its provider last confirmed them.
+#[derive(Clone)]
+struct CacheEntry {
+    json: EncodedCredentials,
+    confirmed_at: Instant,
+    /// The number of that confirmation, which is the entry's age in the eviction order.
+    confirmation: u64,
 }
 
 /// A change of an account in progress. Dropping it removes the account from the
@@ -107,13 +116,14 @@ impl CredentialCache {
     ) -> Result<Option<Credentials>, StoreError> {
         let revision = self.revision();
         let answer = answer.await;
+
         match &answer {
             Ok(found) => self.record(account, found.as_ref(), revision, is_complete),
             Err(StoreError::Unavailable(_)) => {
                 let cached = self.entries.lock().accounts.get(account).cloned();
-                if let Some((json, ..)) =
-                    cached.filter(|(_, at, _)| at.elapsed() < self.limits.time_max)
-                    && let Ok(found) = serde_json::from_slice::<Credentials>(&json)
+                if let Some(cached) = cached
+                    && cached.confirmed_at.elapsed() < self.limits.time_max
+                    && let Ok(found) = serde_json::from_slice::<Credentials>(&cached.json)
                 {
                     crate::runtime::metrics::muster_logins_with_cached_keys_total().increment(1);
                     return Ok(Some(found));
@@ -121,6 +131,7 @@ impl CredentialCache {
             }
             Err(StoreError::Stale | StoreError::Failed(_) | StoreError::Damaged(_)) => {}
         }
+
         answer
     }
 
@@ -136,6 +147,7 @@ impl CredentialCache {
         if self.limits.accounts_max == 0 || found.is_some_and(|found| !is_complete(found)) {
             return;
         }
+
         let json = found.and_then(|found| Some(serde_json::to_vec(found).ok()?.as_slice().into()));
         let mut entries = self.entries.lock();
         match json {
@@ -152,10 +164,16 @@ impl CacheEntries {
     fn insert(&mut self, account: &str, json: EncodedCredentials, accounts_max: usize) {
         self.remove(account);
         self.confirmations += 1;
+
         let name = Arc::<str>::from(account);
         self.order.insert(name.clone(), self.confirmations, 1);
-        self.accounts
-            .insert(name, (json, Instant::now(), self.confirmations));
+        let entry = CacheEntry {
+            json,
+            confirmed_at: Instant::now(),
+            confirmation: self.confirmations,
+        };
+        self.accounts.insert(name, entry);
+
         if self.accounts.len() > accounts_max
             && let Some(oldest) = self.order.first()
         {
@@ -164,8 +182,8 @@ impl CacheEntries {
     }
 
     fn remove(&mut self, account: &str) {
-        if let Some((name, (.., number))) = self.accounts.remove_entry(account) {
-            self.order.remove(name, number, 1);
+        if let Some((name, entry)) = self.accounts.remove_entry(account) {
+            self.order.remove(name, entry.confirmation, 1);
         }
     }
 }

@@ -66,6 +66,7 @@ pub(crate) async fn offload_login<T: Send + 'static>(
     };
     let permit = permit
         .map_err(|_| StoreError::Unavailable("too many passwords wait for their check".into()))?;
+
     offload_with(async { permit }, work)
         .await
         .map_err(|error| StoreError::Failed(error.to_string()))
@@ -118,6 +119,7 @@ pub async fn offload_with<T: Send + 'static>(
     if simulation::is_active() {
         return Ok(work());
     }
+
     // The thread holds the permit, because the work continues after its client has disconnected.
     let permit = permit.await;
     spawn_blocking(move || {

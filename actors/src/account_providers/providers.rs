@@ -59,7 +59,7 @@ impl AccountProviders {
 
     /// The store, which has all other data of the accounts.
     pub fn storage(&self) -> &dyn Storage {
-        &*self.stored.0
+        &*self.stored.storage
     }
 
     pub(crate) fn provider_of(&self, domain: &str) -> Arc<dyn Accounts> {
@@ -96,6 +96,9 @@ impl AccountProviders {
     }
 
     /// See [`Accounts::exists`]. The cache answers while the provider is unavailable.
+    ///
+    /// # Errors
+    /// The provider failed, and the cache cannot answer in its place.
     pub async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
         let provider = self.provider_of(address.domain().as_str());
         self.cache
@@ -119,11 +122,15 @@ impl AccountProviders {
         } else {
             try_join(self.exists(address), self.storage().query_all(queries)).await?
         };
+
         replies.insert(0, state_reply(found));
         Ok(replies)
     }
 
     /// See [`Accounts::scram_keys`]. The cache answers while the provider is unavailable.
+    ///
+    /// # Errors
+    /// The provider failed, and the cache cannot answer in its place.
     pub async fn scram_keys(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
         let provider = self.provider_of(address.domain().as_str());
         self.cache
@@ -133,6 +140,9 @@ impl AccountProviders {
 
     /// As [`AccountProviders::exists`]. This bypasses the cache, so that long lists do not
     /// displace active accounts.
+    ///
+    /// # Errors
+    /// The provider failed.
     pub async fn uncached(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
         self.provider_of(address.domain().as_str())
             .exists(address)
@@ -140,6 +150,9 @@ impl AccountProviders {
     }
 
     /// Whether the account is disabled, without the cache.
+    ///
+    /// # Errors
+    /// The provider failed.
     pub async fn is_disabled(&self, address: &BareJid) -> Result<bool, StoreError> {
         Ok(self
             .uncached(address)
@@ -184,16 +197,16 @@ impl AccountProviders {
     }
 
     /// The addresses of all accounts of a domain, sorted.
+    ///
+    /// # Errors
+    /// The provider failed.
     pub async fn all(&self, domain: &str) -> Result<Vec<String>, StoreError> {
+        let all = FieldRange {
+            limit: usize::MAX,
+            ..FieldRange::default()
+        };
         self.provider_of(domain)
-            .list(
-                domain,
-                Selection::All,
-                FieldRange {
-                    limit: usize::MAX,
-                    ..FieldRange::default()
-                },
-            )
+            .list(domain, Selection::All, all)
             .await
     }
 
@@ -213,6 +226,7 @@ impl AccountProviders {
         let Some(last) = page.last() else {
             return Ok(None);
         };
+
         range.after.clone_from(last);
         let address =
             |name: &String| BareJid::stored(name).map_err(|_| ACCOUNTS.report_damage(domain, name));
@@ -232,6 +246,9 @@ impl AccountProviders {
 
     /// Sends a query to the store or to a provider. The request starts at once, as with
     /// [`Storage::query`].
+    ///
+    /// # Errors
+    /// The store or the provider failed.
     pub fn read(
         self: &Arc<Self>,
         read: Read,
@@ -247,6 +264,8 @@ impl AccountProviders {
                 async move { query.answer(&*providers).await }.boxed()
             }
         };
+
+        // A future does nothing until it is polled, so this poll starts the request.
         match (&mut answer).now_or_never() {
             Some(reply) => Either::Left(Pending::ready(reply)),
             None => Either::Right(answer),
@@ -263,6 +282,7 @@ impl AccountProviders {
         self.provider_of(domain).count(domain, selection).await
     }
 
+    /// Answers a query about accounts in the form of a reply of the store.
     async fn answer(&self, query: AccountQuery) -> Result<Reply, StoreError> {
         Ok(match query {
             AccountQuery::Exists(address) => state_reply(self.exists(&address).await?),
@@ -300,6 +320,7 @@ impl AccountProviders {
         {
             return Err(AccountError::ReadOnly);
         }
+
         let _invalidation = self.cache.invalidate(address.as_str());
         match change {
             Change::Create(new) => provider.create(address, new, &mut related).await?,
@@ -318,6 +339,7 @@ impl AccountProviders {
             }
             Change::Remove => provider.remove(address, &mut related).await?,
         }
+
         if !related.is_empty() {
             self.write(related).await?;
         }
@@ -361,6 +383,7 @@ impl Store for AccountProviders {
                 invalidations.push(self.cache.invalidate(&write.key().owner));
             }
         }
+
         self.storage().write(Batch::unfenced(writes)).await
     }
 }
@@ -373,20 +396,14 @@ fn can_serve_login(found: &Credentials) -> bool {
 
 /// The answer to [`AccountQuery::Exists`]. It has no keys.
 fn state_reply(found: Option<Credentials>) -> Reply {
-    Reply::Document(found.map(
-        |Credentials {
-             disabled,
-             reason,
-             generation,
-             ..
-         }| {
-            let state = Credentials {
-                disabled,
-                reason,
-                generation,
-                ..Credentials::default()
-            };
-            serde_json::to_vec(&state).expect("the state of an account is plain data")
-        },
-    ))
+    let encode_state = |found: Credentials| {
+        let state = Credentials {
+            disabled: found.disabled,
+            reason: found.reason,
+            generation: found.generation,
+            ..Credentials::default()
+        };
+        serde_json::to_vec(&state).expect("the state of an account is plain data")
+    };
+    Reply::Document(found.map(encode_state))
 }

@@ -85,6 +85,7 @@ pub(crate) fn common_hashes(sources: &[Arc<dyn AccountSource>]) -> &'static [Has
         &[Sha1],
         &[Sha512],
     ];
+
     let is_served = |hash: &Hash| sources.iter().all(|source| source.serves(*hash));
     SETS.into_iter()
         .find(|set| set.iter().all(is_served))
@@ -107,6 +108,7 @@ impl AccountProviders {
         let claimed =
             found.filter(|found| !found.external.as_ref().is_some_and(External::is_unclaimed));
         let owner = claimed.map(|found| found.external.as_ref().map(|external| external.source));
+
         let provider = self.provider_of(address.domain().as_str());
         let sources = provider.sources().iter();
         sources
@@ -121,6 +123,7 @@ impl AccountProviders {
         if self.exists(address).await?.is_some() {
             return Ok(true);
         }
+
         for source in self.sources_of(address, None) {
             if source
                 .has_user(address)
@@ -130,6 +133,7 @@ impl AccountProviders {
                 return Ok(true);
             }
         }
+
         Ok(false)
     }
 }

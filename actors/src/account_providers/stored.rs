@@ -18,7 +18,10 @@ use crate::overload::ShareKey;
 use crate::storage::Storage;
 
 /// The accounts in a store: local ones, and those that mirror the users of sources.
-pub struct StoredAccounts(pub(super) Arc<dyn Storage>, Vec<Arc<dyn AccountSource>>);
+pub struct StoredAccounts {
+    pub(super) storage: Arc<dyn Storage>,
+    sources: Vec<Arc<dyn AccountSource>>,
+}
 
 impl StoredAccounts {
     /// The provider of a domain that has sources.
@@ -26,11 +29,14 @@ impl StoredAccounts {
         storage: Arc<dyn Storage>,
         sources: Vec<Arc<dyn AccountSource>>,
     ) -> Arc<dyn Accounts> {
-        Arc::new(Self(storage, sources))
+        Arc::new(Self { storage, sources })
     }
 
     pub(super) fn new(storage: Arc<dyn Storage>) -> Self {
-        Self(storage, Vec::new())
+        Self {
+            storage,
+            sources: Vec::new(),
+        }
     }
 
     /// [`Accounts::exists`] and the replies to further queries, in one request.
@@ -40,13 +46,12 @@ impl StoredAccounts {
         mut queries: Vec<Query>,
     ) -> Result<(Option<Credentials>, Vec<Reply>), StoreError> {
         queries.push(stored::look_up(address));
-        let mut replies = self.0.query_all(queries).await?;
-        Ok((
-            replies
-                .pop()
-                .and_then(|reply| stored::account(address, &reply)),
-            replies,
-        ))
+        let mut replies = self.storage.query_all(queries).await?;
+
+        let account = replies
+            .pop()
+            .and_then(|reply| stored::account(address, &reply));
+        Ok((account, replies))
     }
 
     pub(super) async fn apply(
@@ -55,18 +60,18 @@ impl StoredAccounts {
         change: Change<'_>,
         related: Vec<Write>,
     ) -> Outcome {
-        stored::apply(&*self.0, address, change, related).await
+        stored::apply(&*self.storage, address, change, related).await
     }
 }
 
 #[async_trait]
 impl Accounts for StoredAccounts {
     fn mechanisms(&self) -> &'static [Hash] {
-        common_hashes(&self.1)
+        common_hashes(&self.sources)
     }
 
     fn sources(&self) -> &[Arc<dyn AccountSource>] {
-        &self.1
+        &self.sources
     }
 
     fn is_read_only(&self) -> bool {
@@ -80,12 +85,12 @@ impl Accounts for StoredAccounts {
     async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
         Ok(stored::account(
             address,
-            &self.0.query(stored::look_up(address)).await?,
+            &self.storage.query(stored::look_up(address)).await?,
         ))
     }
 
     async fn scram_keys(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
-        records::credentials(address, self.0.query(stored::look_up(address)).await?)
+        records::credentials(address, self.storage.query(stored::look_up(address)).await?)
     }
 
     async fn verify_password(
@@ -111,12 +116,15 @@ impl Accounts for StoredAccounts {
     ) -> Result<Vec<String>, StoreError> {
         stored::list(selection)
             .names(domain, names)
-            .read(&*self.0)
+            .read(&*self.storage)
             .await
     }
 
     async fn count(&self, domain: &str, selection: Selection) -> Result<u64, StoreError> {
-        stored::list(selection).count(domain).read(&*self.0).await
+        stored::list(selection)
+            .count(domain)
+            .read(&*self.storage)
+            .await
     }
 
     async fn create(

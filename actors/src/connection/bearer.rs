@@ -11,8 +11,9 @@ use crate::overload::failed_logins::{Attempt, Secret};
 use crate::services::login_limits::{self, TooManyFailures};
 
 impl Socket {
-    /// Checks a bearer token. An opaque token must pass the limits for failed logins first, because it
-    /// costs a request to its provider. This node checks a JWT by itself, so no limit applies to a JWT.
+    /// Checks a bearer token. An opaque token must pass the limits for failed logins first,
+    /// because it costs a request to its provider. This node checks a JWT by itself, so no
+    /// limit applies to a JWT.
     pub(super) fn verify_bearer(&mut self, check: BearerCheck, ctx: &mut Context<Self>) {
         // The stream header can have named an account, whose password is not tested.
         self.cancel_attempt();

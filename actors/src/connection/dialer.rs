@@ -404,9 +404,9 @@ impl Attempt {
         }
     }
 
-    /// Whether this attempt must wait because the node is closing its connections for a drain. Dialback
-    /// would fail now, and that failure must not bounce the stanzas that wait for the domain. The next
-    /// owner of the domain makes its own connection.
+    /// Whether this attempt must wait because the node is closing its connections for a drain.
+    /// Dialback would fail now, and that failure must not bounce the stanzas that wait for the
+    /// domain. The next owner of the domain makes its own connection.
     fn is_suspended(&self) -> bool {
         self.partition().is_some() && self.context.lifecycle.closing.load(Ordering::Acquire)
     }

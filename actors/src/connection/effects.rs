@@ -175,8 +175,8 @@ impl Socket {
             }
         }
 
-        // A peer without acknowledgements does not send its last stanzas again. If its connection is lost,
-        // the socket therefore stays until they are safe.
+        // A peer without acknowledgements does not send its last stanzas again. If its connection
+        // is lost, the socket therefore stays until they are safe.
         if *ending != CloseReason::Lost || self.stream.peer_gets_acks() || !self.await_safe(ctx) {
             self.begin_close(ending.is_resumable(), ctx);
         }

@@ -309,8 +309,8 @@ impl Socket {
         }
     }
 
-    /// Moves bytes both ways until nothing more can be done now. Each round writes the waiting output,
-    /// and then takes input.
+    /// Moves bytes both ways until nothing more can be done now. Each round writes the waiting
+    /// output, and then takes input.
     fn drive(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) {
         for _ in 0..READS_MAX {
             if self.state == State::Handshake && !self.continue_handshake(cx, ctx) {

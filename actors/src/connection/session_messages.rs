@@ -48,8 +48,8 @@ impl Socket {
         tracing::debug!(jid = %self.context.redacted(jid), sid = sid.0, socket = self.id.number, %stream, %peer, "{how}");
     }
 
-    /// Makes the system reset the connection of a managed client if this node is killed, so that the
-    /// client notices at once. After a connection that ends without a TLS alert, Dino waits two
+    /// Makes the system reset the connection of a managed client if this node is killed, so that
+    /// the client notices at once. After a connection that ends without a TLS alert, Dino waits two
     /// minutes. Data that a reset discards is sent again, because the stream is managed.
     fn reset_if_killed(&mut self) {
         if self.stream.is_client() && self.stream.last_written().is_some() {

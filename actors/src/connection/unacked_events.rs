@@ -89,8 +89,8 @@ impl UnackedEvents {
         }
     }
 
-    /// The size of the stanzas in the window. The first one does not count, so a single large stanza
-    /// never fills the window.
+    /// The size of the stanzas in the window. The first one does not count, so a single large
+    /// stanza never fills the window.
     pub(super) fn bytes(&self) -> u32 {
         let total = |unacked: Option<&UnackedEvent>| unacked.map_or(0, |unacked| unacked.bytes);
         let first = self
@@ -361,8 +361,8 @@ impl Socket {
         }
     }
 
-    /// Tells the session which stanza was written last, so that it sends the later ones again. That is
-    /// needed when the session has another owner, or when one of its messages was lost.
+    /// Tells the session which stanza was written last, so that it sends the later ones again. That
+    /// is needed when the session has another owner, or when one of its messages was lost.
     pub(super) fn reattach(&mut self) {
         let (Some(sid), Some(account)) = (self.sid(), self.stream.account().cloned()) else {
             return;

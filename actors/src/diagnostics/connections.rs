@@ -82,6 +82,7 @@ impl OnlineIndex {
         } else {
             Bound::Excluded(range.after.as_str())
         };
+
         let mut total = 0;
         let mut page = Vec::new();
         for domain in &range.domains {
@@ -96,6 +97,7 @@ impl OnlineIndex {
                 .take(range.limit);
             page.extend(found.map(|(address, sessions)| (address.to_string(), *sessions)));
         }
+
         page.sort_unstable();
         page.truncate(range.limit);
         (total, page)
@@ -127,6 +129,8 @@ pub struct PeerStatus {
 }
 
 impl PeerStatus {
+    /// The address and the state of one partition of an external domain. `None`: it
+    /// has no connections.
     pub(crate) fn of<P: Protocol>(
         domain: &ExternalDomain<P>,
         clocks: Clocks,
@@ -147,6 +151,7 @@ impl PeerStatus {
                 .min(),
             error: None,
         };
+
         (!domain.connections.is_empty()).then(|| {
             (
                 partition::address(&domain.address, domain.partition).to_string(),
@@ -179,10 +184,12 @@ impl PeerErrors {
             at: now(),
             text: why.trim().chars().take(ERROR_CHARS_MAX).collect(),
         };
+
         if options.component(domain).is_some() {
             self.components.lock().insert(domain.to_owned(), error);
             return;
         }
+
         let mut servers = self.servers.lock();
         servers.insert(domain.to_owned(), error);
         if servers.len() > SERVER_ERRORS_MAX

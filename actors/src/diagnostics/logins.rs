@@ -235,14 +235,17 @@ impl LoginTable {
         let (name, mut records, uncopied_since) = self
             .remove(account)
             .unwrap_or_else(|| (account.into(), Vec::new(), None));
+
         change(&mut records);
         trim(&mut records);
+
         if let Some(entry) = AccountRecords::new(&records, uncopied_since) {
             self.len += records.len();
             self.by_age
                 .insert(name.clone(), entry.newest, records.len());
             self.accounts.insert(name.clone(), entry);
         }
+
         while self.len > max
             && let Some(oldest) = self.by_age.first()
         {
@@ -261,25 +264,28 @@ impl LoginTable {
             };
             match records.iter_mut().rfind(is_repeated) {
                 Some(old) => {
-                    (old.at, old.count) = (new.at, old.count.saturating_add(new.count));
+                    old.at = new.at;
+                    old.count = old.count.saturating_add(new.count);
                     old.resource = new.resource.or(old.resource.take());
                 }
                 None if new.count > 0 => records.push(new),
                 None => {}
             }
         });
+
         let Some(AccountRecords { uncopied_since, .. }) = self.accounts.get_mut(account) else {
             return;
         };
-        if uncopied_since
-            .replace(uncopied_since.map_or(at, |since| since.min(at)))
-            .is_none()
-        {
+        let was_copied = uncopied_since.is_none();
+        *uncopied_since = Some(uncopied_since.map_or(at, |since| since.min(at)));
+        if was_copied {
             self.uncopied.push_front(name);
             self.uncopied.truncate(max);
         }
     }
 
+    /// Adds about [`COPIES_MAX`] records that are not copied yet to `copies`, and
+    /// marks them as copied.
     fn take_uncopied(&mut self, category: Category, copies: &mut Vec<LoginCopy>) {
         let mut count = 0;
         while count < COPIES_MAX
@@ -307,17 +313,25 @@ impl LoginTable {
 /// A node's part of the login history: its own records, and copies from other nodes.
 #[derive(Default)]
 pub struct LoginHistory {
-    /// The name of this node, and the lifetime of a record in milliseconds. Not set:
-    /// nothing is recorded.
-    settings: OnceLock<(String, u64)>,
+    /// Not set: nothing is recorded.
+    settings: OnceLock<HistorySettings>,
     tables: Mutex<[LoginTable; 3]>,
+}
+
+struct HistorySettings {
+    /// The name of this node.
+    node: String,
+    /// The lifetime of a record.
+    lifetime_millis: u64,
 }
 
 impl LoginHistory {
     pub(crate) fn turn_on(&self, node: &str, days: u16) {
         if days > 0 {
-            self.settings
-                .get_or_init(|| (node.to_owned(), u64::from(days) * DAY_MILLIS));
+            self.settings.get_or_init(|| HistorySettings {
+                node: node.to_owned(),
+                lifetime_millis: u64::from(days) * DAY_MILLIS,
+            });
         }
     }
 
@@ -332,9 +346,10 @@ impl LoginHistory {
         result: LoginResult<'_>,
         now: Timestamp,
     ) {
-        let Some((node, _)) = self.settings.get() else {
+        let Some(HistorySettings { node, .. }) = self.settings.get() else {
             return;
         };
+
         let (count, resource, failure) = match result {
             LoginResult::Succeeded => (1, None, None),
             LoginResult::Bound(resource) => (0, Some(printable(resource)), None),
@@ -352,12 +367,15 @@ impl LoginHistory {
             resource,
             failure,
         };
+
         let account = attempt.account.as_str();
         let mut tables = self.tables.lock();
         let is_in = |category: Category| tables[category as usize].accounts.contains_key(account);
         let category = match result {
             LoginResult::Succeeded | LoginResult::Bound(_) => Category::Successes,
             LoginResult::Failed { exists, .. } => {
+                // `|` evaluates all operands, so the time does not reveal whether
+                // the account exists.
                 if exists | is_in(Category::Successes) | is_in(Category::Failures) {
                     Category::Failures
                 } else {
@@ -476,10 +494,11 @@ impl LoginHistory {
         *self.tables.lock() = Default::default();
     }
 
+    /// The time of the oldest record that has not expired.
     fn oldest(&self, now: Timestamp) -> u64 {
         self.settings
             .get()
-            .map_or(0, |(_, lifetime)| now.0.saturating_sub(*lifetime))
+            .map_or(0, |settings| now.0.saturating_sub(settings.lifetime_millis))
     }
 }
 

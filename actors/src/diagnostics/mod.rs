@@ -137,6 +137,7 @@ impl Diagnostics {
         tasks.every("diagnostics", TICK, async move || {
             self.end_traces(&options);
             self.share_traces(&self.membership.table());
+
             let successors = self.successors();
             if successors != known {
                 // The node with the other copy of a record may be gone.
@@ -144,6 +145,7 @@ impl Diagnostics {
                 known = successors;
             }
             self.copy_logins(&known);
+
             if tick == 0 {
                 self.logins.expire(now());
             }
@@ -159,6 +161,7 @@ impl Diagnostics {
         if traces.is_empty() {
             return;
         }
+
         let update = Update::Traces(traces);
         let members = table
             .view()
@@ -185,16 +188,12 @@ impl Diagnostics {
         };
         let ended = self.tracer.all().into_iter().filter(is_inactive);
         let now = now();
-        self.tracer.merge(
-            ended
-                .map(|trace| Trace {
-                    until: now.0,
-                    stopped: true,
-                    ..trace
-                })
-                .collect(),
-            now,
-        );
+        let stopped = ended.map(|trace| Trace {
+            until: now.0,
+            stopped: true,
+            ..trace
+        });
+        self.tracer.merge(stopped.collect(), now);
     }
 
     /// Adds an attempt to the login history, if it names an account of a hosted domain.
@@ -218,6 +217,7 @@ impl Diagnostics {
         if !self.logins.is_on() {
             return;
         }
+
         self.logins.erase(account.as_str());
         for node in self.membership.others() {
             // A node that cannot be reached leaves the cluster, and then forgets all logins.
@@ -240,6 +240,7 @@ impl Diagnostics {
             .map(|it| (it.node.to_string(), it.incarnation))
             .collect();
         members.sort();
+
         let own = members
             .iter()
             .position(|(_, node)| *node == self.membership.me())

@@ -85,9 +85,18 @@ pub(crate) struct Observation {
     expects_delivery: bool,
     /// The number of the last stanza in the queue of each connection, before the step.
     sent: Vec<(SessionId, u32)>,
-    /// The connection and the number of an acknowledgement, with the stanzas that it covers.
-    acknowledged: Option<(SessionId, u32, Vec<Stanza>)>,
+    /// Set if the input is an acknowledgement.
+    acknowledged: Option<Acknowledgement>,
     findings: Vec<Finding>,
+}
+
+/// An acknowledgement that a step handles (XEP-0198).
+struct Acknowledgement {
+    /// The session of the connection that has sent it.
+    sid: SessionId,
+    h: u32,
+    /// The traced stanzas that it covers.
+    stanzas: Vec<Stanza>,
 }
 
 fn is_message(stanza: &Stanza) -> bool {
@@ -173,6 +182,7 @@ impl Observation {
         if stanza.is_some_and(|stanza| !observation.is_traced(stanza)) {
             return None;
         }
+
         if let Some(stanza) = input.and_then(|input| input::routed(input).last()) {
             observation.expects_delivery = is_message(stanza);
             if is_blocked(stanza) {
@@ -183,6 +193,7 @@ impl Observation {
                 );
             }
         }
+
         observation.note_peers(&peers(), input);
         Some(Box::new(observation))
     }
@@ -199,10 +210,12 @@ impl Observation {
         {
             stanza.from = Some(client.clone().into());
         }
+
         self.sent = peers
             .iter()
             .filter_map(|peer| Some((peer.sid, peer.queue?.sent)))
             .collect();
+
         self.acknowledged = input.and_then(acknowledgement).and_then(|(sid, h)| {
             let queue = peer(sid)?.queue?;
             let covered = queue
@@ -210,14 +223,11 @@ impl Observation {
                 .iter()
                 .take(queue.newly_acked(h).ok()?)
                 .map(|queued| &queued.stanza);
-            Some((
-                sid,
-                h,
-                covered
-                    .filter(|stanza| self.is_traced(stanza))
-                    .cloned()
-                    .collect(),
-            ))
+            let stanzas = covered
+                .filter(|stanza| self.is_traced(stanza))
+                .cloned()
+                .collect();
+            Some(Acknowledgement { sid, h, stanzas })
         });
     }
 
@@ -242,6 +252,7 @@ impl Observation {
                 format!("{}: {action}", excess.limit),
             );
         }
+
         // A delayed stanza still has an outcome of its own.
         let earlier = self.findings.len();
         for effect in &out.effects {
@@ -272,6 +283,7 @@ impl Observation {
                 _ => {}
             }
         }
+
         self.add_queued(peers);
         for report in out.pushes.iter() {
             self.add_push(report);
@@ -280,6 +292,7 @@ impl Observation {
         self.record();
     }
 
+    /// Whether a trace covers the entity, or the sender or the receiver of the stanza.
     fn is_traced(&self, stanza: &Stanza) -> bool {
         let addresses = [
             Some(&*self.entity),
@@ -302,6 +315,7 @@ impl Observation {
         })
     }
 
+    /// Adds a finding if the stanza belongs to the input, or concerns a trace itself.
     fn add(&mut self, stanza: &Stanza, outcome: TraceOutcome, detail: Option<String>) {
         let is_of_input = self.origin(stanza).is_some();
         if is_of_input || self.is_traced(stanza) {
@@ -323,6 +337,8 @@ impl Observation {
         });
     }
 
+    /// Adds the finding for a stanza that the step routes. An error that the step has created is a
+    /// refusal, and one that it passes on from another server or a component is a bounce.
     fn add_routed(&mut self, stanza: &Stanza, is_unknown_account: bool) {
         let is_relayed = self.origin(stanza).is_some_and(Stanza::is_answer);
         let is_external = self.entity.node().is_none() && !self.sent.is_empty();
@@ -331,6 +347,7 @@ impl Observation {
                 .from
                 .as_ref()
                 .is_some_and(|it| it.domain() == self.entity.domain());
+
         match (is_error(stanza), is_relayed) {
             (true, false) if is_unknown_account => {
                 self.add(
@@ -381,6 +398,8 @@ impl Observation {
         }
     }
 
+    /// Adds a finding for each stanza that the step writes to the offline
+    /// messages or to an archive.
     fn add_stored(&mut self, writes: &[Write], queue: QueueState) {
         for write in writes {
             let Write::Append(key, _, xml) = write else {
@@ -394,6 +413,7 @@ impl Observation {
             let Ok(stanza) = Stanza::parse(xml) else {
                 continue;
             };
+
             let note = if queue == QueueState::Normal {
                 ""
             } else {
@@ -415,6 +435,7 @@ impl Observation {
             let Some(queue) = peer.queue.filter(|queue| !queue.is_attached()) else {
                 continue;
             };
+
             let before = self
                 .sent
                 .iter()
@@ -431,15 +452,19 @@ impl Observation {
         }
     }
 
+    /// Adds a finding for each stanza that the input has acknowledged, if the queue has accepted
+    /// that acknowledgement.
     fn add_acknowledged(&mut self, peers: &[Peer<'_>]) {
-        let Some((sid, h, stanzas)) = self.acknowledged.take() else {
+        let Some(Acknowledgement { sid, h, stanzas }) = self.acknowledged.take() else {
             return;
         };
+
         let is_accepted =
             |peer: &&Peer<'_>| peer.sid == sid && peer.queue.is_some_and(|it| it.acked() == h);
         let Some(peer) = peers.iter().find(is_accepted) else {
             return;
         };
+
         let (outcome, detail) = match peer.device() {
             Some(device) => (TraceOutcome::Acknowledged, device),
             None => (
@@ -467,6 +492,7 @@ impl Observation {
         let Some(input) = self.input.clone() else {
             return;
         };
+
         let is_result = |it: &Finding| {
             it.stanza
                 .as_ref()
@@ -477,6 +503,7 @@ impl Observation {
             .findings
             .first()
             .is_some_and(|it| it.outcome == TraceOutcome::Blocked);
+
         if !is_blocked && !self.findings.iter().skip(earlier).any(reports_input) {
             let outcome = if self.expects_delivery {
                 TraceOutcome::NotDelivered
@@ -509,6 +536,7 @@ impl Observation {
             ) {
                 std::mem::swap(&mut from, &mut to);
             }
+
             for trace in self.traces.iter() {
                 let direction = match input {
                     _ if trace.covers(to) => TraceDirection::In,
@@ -522,6 +550,7 @@ impl Observation {
         }
     }
 
+    /// The event that a trace shows for a finding.
     fn event(
         &self,
         finding: &Finding,
@@ -537,6 +566,7 @@ impl Observation {
             TraceOutcome::Bounced => None,
             _ => stanza.and_then(|it| it.kind.type_name()),
         };
+
         TraceEvent {
             at: now().0,
             node: String::new(),

@@ -58,12 +58,14 @@ impl PushFailures {
             }
             PushOutcome::Failed(reason) => reason,
         };
+
         let mut servers = servers();
         servers.retain(|_, server| server.is_recent(now));
         let failures = servers
             .remove(&**domain)
             .map_or(0, |server| server.failures)
             + 1;
+
         if servers.len() >= SERVERS_MAX
             && let Some(least) = servers
                 .iter()
@@ -72,6 +74,7 @@ impl PushFailures {
         {
             servers.remove(&least);
         }
+
         servers.insert(
             domain.to_string(),
             FailingAppServer {

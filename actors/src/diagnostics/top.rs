@@ -258,6 +258,8 @@ impl TopCounters {
         self.sum(Summary::clear)
     }
 
+    /// Adds the summaries of all threads. Each is copied under its lock, so its thread does not
+    /// wait for the conversion to text.
     fn sum(&self, after_reading: fn(&mut Summary)) -> TopLists<TopCounts> {
         let mut sum = TopLists::<TopCounts>::default();
         for mut lists in self.0.each() {

@@ -145,8 +145,15 @@ pub(super) struct EventBuffer {
     jid: String,
     /// Distinguishes the buffers of all nodes and processes.
     number: u32,
-    /// The number of replaced events, and the others.
-    events: Mutex<(u64, VecDeque<TraceEvent>)>,
+    events: Mutex<RecentEvents>,
+}
+
+/// The last [`EVENTS_MAX`] events of a trace.
+#[derive(Default)]
+struct RecentEvents {
+    /// The number of earlier events that were dropped.
+    replaced: u64,
+    kept: VecDeque<TraceEvent>,
 }
 
 impl EventBuffer {
@@ -160,12 +167,12 @@ impl EventBuffer {
     }
 
     pub(super) fn push(&self, event: TraceEvent) {
-        let (replaced, events) = &mut *self.events.lock();
-        if events.len() >= EVENTS_MAX {
-            events.pop_front();
-            *replaced += 1;
+        let mut events = self.events.lock();
+        if events.kept.len() >= EVENTS_MAX {
+            events.kept.pop_front();
+            events.replaced += 1;
         }
-        events.push_back(event);
+        events.kept.push_back(event);
     }
 }
 
@@ -197,6 +204,8 @@ impl Tracer {
             .collect()
     }
 
+    /// Adds a trace on this node, unless its caller or the cluster runs too many. `who` and
+    /// `tenant` name the caller.
     pub(crate) fn start(
         &self,
         jid: &BareJid,
@@ -210,12 +219,14 @@ impl Tracer {
         let running = || all.iter().map(|(trace, _)| trace).filter(competes);
         let is_own =
             |trace: &&Trace| trace.tenant.as_deref().unwrap_or(&trace.who) == tenant.unwrap_or(who);
+
         let free = RUNNING_MAX.saturating_sub(running().count());
         // A tenant leaves the last traces to the other tenants.
         let own_max = RUNNING_PER_CALLER_MAX.min(tenant.map_or(usize::MAX, |_| free));
         if free == 0 || running().filter(is_own).count() >= own_max {
             return Err(TooManyTraces);
         }
+
         let trace = Trace {
             id: format!("{:016x}", rand::random::<u64>()),
             jid: jid.to_string(),
@@ -225,6 +236,7 @@ impl Tracer {
             until: now.0.saturating_add(time.as_secs().saturating_mul(1_000)),
             stopped: false,
         };
+
         self.update(&mut all, vec![trace.clone()], now);
         Ok(trace)
     }
@@ -235,12 +247,14 @@ impl Tracer {
         self.update(&mut self.all.lock(), traces, now);
     }
 
+    /// Merges traces into `all`, drops those that have expired or exceed a limit, and publishes the
+    /// running ones for the steps of entities.
     fn update(&self, all: &mut Vec<(Trace, Arc<EventBuffer>)>, traces: Vec<Trace>, now: Timestamp) {
         for trace in traces {
             match all.iter_mut().find(|(known, _)| known.id == trace.id) {
                 Some((known, _)) => {
-                    (known.until, known.stopped) =
-                        (known.until.min(trace.until), known.stopped | trace.stopped);
+                    known.until = known.until.min(trace.until);
+                    known.stopped |= trace.stopped;
                 }
                 None => {
                     let jid = trace.jid.clone();
@@ -256,6 +270,7 @@ impl Tracer {
                 }
             }
         }
+
         all.retain(|(trace, _)| now.0 < trace.until.saturating_add(KEPT_MILLIS));
         all.sort_by_key(|(trace, _)| std::cmp::Reverse(trace.until));
         let mut kept = HashMap::<_, usize>::new();
@@ -265,6 +280,7 @@ impl Tracer {
             trace.tenant.is_none() || *count <= KEPT_PER_TENANT_MAX
         });
         all.truncate(KEPT_MAX);
+
         let running: Vec<_> = all
             .iter()
             .filter(|(it, _)| it.is_running(now))
@@ -276,16 +292,20 @@ impl Tracer {
         }
     }
 
-    /// `None`: this node does not know the trace.
+    /// The next events of a trace after the reader's position. `None`: this node does
+    /// not know the trace.
     pub(crate) fn page(&self, id: &str, positions: &HashMap<u32, u64>) -> Option<TracePage> {
         let buffer = self
             .all
             .lock()
             .iter()
-            .find(|(trace, _)| trace.id == id)?
-            .1
-            .clone();
-        let (replaced, all) = &*buffer.events.lock();
+            .find(|(trace, _)| trace.id == id)
+            .map(|(_, buffer)| buffer.clone())?;
+
+        let RecentEvents {
+            replaced,
+            kept: all,
+        } = &*buffer.events.lock();
         let position = positions.get(&buffer.number).copied();
         let end = replaced + all.len() as u64;
         let first = position.unwrap_or_default().clamp(*replaced, end);
@@ -296,6 +316,7 @@ impl Tracer {
             .take(PAGE_EVENTS_MAX)
             .cloned()
             .collect();
+
         let next = first + events.len() as u64;
         let lost = replaced.saturating_sub(position.unwrap_or_default());
         Some(TracePage {

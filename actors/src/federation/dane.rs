@@ -63,6 +63,7 @@ impl Pins {
         let validated = targets.iter().filter(|target| target.is_validated);
         let pins = validated.map(|target| Self::look_up(resolver, &target.host, target.port));
         let pins = futures_util::future::join_all(pins).await;
+
         let is_covered = pins
             .iter()
             .flatten()
@@ -107,6 +108,7 @@ impl Pins {
             }
             _ => false,
         };
+
         let covered = self.0.iter().any(covers);
         // A rejected certificate leaves errors in the queue of the thread.
         drop(ErrorStack::get());
@@ -127,13 +129,17 @@ impl PeerCertificates {
         })
     }
 
+    /// Whether the peer's certificate is valid for the domain if `issuer` is the only
+    /// trusted authority.
     fn is_issued_by(&self, issuer: &X509Ref, domain: &str) -> Result<bool, ErrorStack> {
         let mut parameters = X509VerifyParam::new()?;
         parameters.set_flags(X509VerifyFlags::PARTIAL_CHAIN)?;
         parameters.set_host(domain)?;
+
         let mut store = X509StoreBuilder::new()?;
         store.add_cert(issuer.to_owned())?;
         store.set_param(&parameters)?;
+
         X509StoreContext::new()?.init(&store.build(), &self.leaf, &self.chain, |context| {
             context.verify_cert()
         })
@@ -150,6 +156,7 @@ fn is_pinned(pin: &TLSA, certificate: &X509Ref) -> bool {
         _ => return false,
     };
     let Ok(data) = data else { return false };
+
     let digest = match pin.matching {
         Matching::Raw => return data == pin.cert_data,
         Matching::Sha256 => MessageDigest::sha256(),

@@ -80,6 +80,7 @@ impl Targets {
                 found.unwrap_or(Err(LookupFailed))?
             }
         };
+
         Ok(Self {
             remaining: targets.into(),
             is_configured: route.is_some(),
@@ -113,12 +114,14 @@ impl Targets {
                 Err(_) => return Err(Failure::Temporary("no server answers in time".into())),
             }
         }
+
         Err(self
             .temporary
             .take()
             .map_or(Failure::NotFound(not_found), Failure::Temporary))
     }
 
+    /// Resolves one target, and connects to the first of its addresses that answers.
     async fn connect_to(
         &self,
         target: &Target,
@@ -127,16 +130,14 @@ impl Targets {
     ) -> Result<DialedConnection, Failure> {
         let temporary = |error: std::io::Error| Failure::Temporary(error.to_string());
         let (addresses, pins) = if self.is_configured {
-            (
-                lookup_host((&*target.host, target.port))
-                    .await
-                    .map_err(temporary)?
-                    .collect(),
-                Pins::default(),
-            )
+            let addresses = lookup_host((&*target.host, target.port))
+                .await
+                .map_err(temporary)?;
+            (addresses.collect(), Pins::default())
         } else {
             resolve(target, resolver, rules).await?
         };
+
         let time_max = if self.remaining.is_empty() {
             LAST_TARGET_TIME_MAX
         } else {
@@ -148,6 +149,7 @@ impl Targets {
             Ok(Err(Some(error))) => return Err(temporary(error)),
             Err(late) => return Err(temporary(late.into())),
         };
+
         set_keepalive(&tcp);
         Ok(DialedConnection {
             tcp: tcp.into_std().map_err(temporary)?,
@@ -180,15 +182,14 @@ async fn resolve(
             "{ip} is not public, and not in federation.private_networks"
         )));
     }
-    Ok((
-        allowed
-            .into_iter()
-            .map(|ip| SocketAddr::new(ip, target.port))
-            .collect(),
-        pins,
-    ))
+
+    let addresses = allowed
+        .into_iter()
+        .map(|ip| SocketAddr::new(ip, target.port));
+    Ok((addresses.collect(), pins))
 }
 
+/// The target that a configured route names.
 fn configured(route: &Route) -> Target {
     let (host, port) = route
         .address
@@ -210,6 +211,7 @@ fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let (one, other): (Vec<_>, Vec<_>) = addresses
         .into_iter()
         .partition(|address| address.is_ipv6() == first);
+
     let mut one = one.into_iter();
     let mut other = other.into_iter();
     let mut mixed = Vec::new();
@@ -235,6 +237,7 @@ async fn race(
                 sleep(NEXT_ADDRESS_DELAY * number).await;
                 TcpStream::connect(address).await.map(|tcp| (tcp, address))
             });
+
     let mut attempts: FuturesUnordered<_> = attempts.collect();
     let mut last = None;
     while let Some(result) = attempts.next().await {

@@ -24,6 +24,7 @@ impl NameServers {
         let (four, six) = try_join(lookup(RecordType::A), lookup(RecordType::AAAA))
             .await
             .ok()?;
+
         let records = four.records.into_iter().chain(six.records);
         let mut addresses: Vec<_> = records.filter_map(|data| data.ip_addr()).collect();
         addresses.sort_unstable();
@@ -38,13 +39,8 @@ impl NameServers {
     /// The hosts and ports of SRV records. An empty host means that there is no such service.
     /// `None`: no name server answers.
     pub async fn services(&self, name: &str) -> Option<Vec<(String, u16)>> {
-        let records = self
-            .0
-            .lookup(name, RecordType::SRV)
-            .await
-            .ok()?
-            .records
-            .into_iter();
+        let answer = self.0.lookup(name, RecordType::SRV).await.ok()?;
+        let records = answer.records.into_iter();
         let target = |data| match data {
             RData::SRV(srv) => Some((
                 srv.target.to_ascii().trim_end_matches('.').to_owned(),

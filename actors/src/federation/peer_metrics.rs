@@ -82,6 +82,7 @@ pub(crate) fn limited(excess: &BudgetExcess) {
         "delayed"
     };
     muster_federation_limited_total(label(domain), limit, action).increment(1);
+
     if excess.is_logged {
         tracing::info!(
             domain,

@@ -99,9 +99,11 @@ impl Resolver {
             .take(SERVERS_MAX)
             .map(|ip| SocketAddr::new(ip, PORT))
             .collect();
+
         let mut options = text.lines().filter_map(|line| line.strip_prefix("options"));
         let are_trusted =
             options.any(|line| line.split_whitespace().any(|option| option == "trust-ad"));
+
         Self {
             servers,
             are_trusted,
@@ -118,10 +120,12 @@ impl Resolver {
         let Some(query) = query(name, kind) else {
             return Ok(Answer::default());
         };
+
         let message = match self.cache.get(&query, Instant::now()) {
             Some(Ok(message)) => message,
             _ => self.fetch(query).await?,
         };
+
         let records = message
             .answers
             .into_iter()
@@ -139,17 +143,20 @@ impl Resolver {
         if !known.is_empty() {
             return Ok(known);
         }
+
         let (six, four) = join(
             self.lookup(host, RecordType::AAAA),
             self.lookup(host, RecordType::A),
         )
         .await;
+
         let has_failed = six.is_err() || four.is_err();
         let records = six
             .into_iter()
             .chain(four)
             .flat_map(|answer| answer.records);
         let found: Vec<_> = records.filter_map(|data| data.ip_addr()).collect();
+
         if found.is_empty() && has_failed {
             Err(LookupFailed)
         } else {
@@ -171,6 +178,7 @@ impl Resolver {
             .is_some_and(|server| self.trusts(server));
         // TLSA records are only requested after a validated answer, so a trusted server exists.
         let needs_trust = kind == RecordType::TLSA || (kind == RecordType::SRV && is_first_trusted);
+
         self.servers
             .iter()
             .copied()
@@ -192,11 +200,14 @@ impl Resolver {
             let Some(mut message) = result.ok().filter(is_complete) else {
                 continue;
             };
+
             message.metadata.authentic_data &= self.trusts(&server);
             message
                 .answers
                 .retain(|record| record.record_type() == kind);
-            (message.authorities, message.additionals) = (vec![], vec![]);
+            message.authorities = vec![];
+            message.additionals = vec![];
+
             // TLSA records are not cached, so that a replaced certificate counts at once.
             if kind != RecordType::TLSA && (1..=CACHED_RECORDS_MAX).contains(&message.answers.len())
             {
@@ -205,6 +216,7 @@ impl Resolver {
             }
             return Ok(message);
         }
+
         Err(LookupFailed)
     }
 }
@@ -222,6 +234,7 @@ pub(crate) fn static_addresses(host: &str) -> Vec<IpAddr> {
     if host.eq_ignore_ascii_case("localhost") {
         return vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
     }
+
     let hosts = Hosts::from_system().unwrap_or_default();
     let found =
         [RecordType::AAAA, RecordType::A].map(|kind| hosts.lookup_static_host(&query(host, kind)?));
@@ -244,6 +257,7 @@ fn is_complete(message: &Message) -> bool {
         )
 }
 
+/// Sends one query to one name server, and asks for the result of its DNSSEC validation.
 async fn send(
     server: SocketAddr,
     mut transport: ConnectionConfig,
@@ -252,6 +266,7 @@ async fn send(
     let mut request = DnsRequest::from_query(query.clone(), DnsRequestOptions::default());
     request.metadata.authentic_data = true;
     transport.port = server.port();
+
     // The provider owns the task of the connection, so it must outlive the answer.
     let provider = TokioRuntimeProvider::default();
     let context = PoolContext::new(options(), TlsConfig::new()?);

@@ -29,6 +29,7 @@ pub(crate) async fn find(resolver: &Resolver, domain: &str) -> Result<Vec<Target
     if ip_literal(domain).is_some() {
         return Ok(order(domain, Answer::default(), Answer::default()));
     }
+
     let direct = format!("_xmpps-server._tcp.{domain}");
     let starttls = format!("_xmpp-server._tcp.{domain}");
     let lookup = |name| resolver.lookup(name, RecordType::SRV);
@@ -37,6 +38,8 @@ pub(crate) async fn find(resolver: &Resolver, domain: &str) -> Result<Vec<Target
     Ok(order(domain, direct, starttls))
 }
 
+/// Merges the records of both services into the order of RFC 2782. Without any record, the domain
+/// itself is the target.
 fn order(domain: &str, direct: Answer, starttls: Answer) -> Vec<Target> {
     let is_validated = starttls.is_validated;
     let of = |answer: Answer, direct: bool| {
@@ -49,6 +52,7 @@ fn order(domain: &str, direct: Answer, starttls: Answer) -> Vec<Target> {
             _ => None,
         })
     };
+
     let mut all: Vec<_> = of(direct, true)
         .chain(of(starttls, false))
         .take(RECORDS_MAX)
@@ -62,12 +66,14 @@ fn order(domain: &str, direct: Answer, starttls: Answer) -> Vec<Target> {
             is_validated,
         }];
     }
+
     // Within a priority, the probability that a record comes first is proportional to its weight.
     all.sort_by_cached_key(|(record, ..)| {
         let random = f64::from(rand::random::<u32>()).max(1.0) / f64::from(u32::MAX);
         let place = -random.ln() / f64::from(record.weight).max(0.01);
         (record.priority, (place * 1e9) as u64)
     });
+
     // "." says that there is no such service.
     let there = all
         .into_iter()

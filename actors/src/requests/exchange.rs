@@ -91,7 +91,8 @@ impl Requests {
     /// [`Request::TIME_MAX`].
     ///
     /// # Errors
-    /// The request has no response. After [`RequestError::Timeout`], it may still have taken effect.
+    /// The request has no response. After [`RequestError::Timeout`], it may still
+    /// have taken effect.
     pub fn ask<R: Request>(
         &self,
         node: Incarnation,

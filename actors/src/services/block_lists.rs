@@ -83,6 +83,8 @@ impl Request for ChangeList {
     }
 }
 
+/// Passes a notification to the node of this site that subscribes to its list. A notification that
+/// cannot be sent is counted and dropped.
 fn tell_subscriber(context: &NodeContext, event: ListEvent) {
     let owner = context.membership.owner_of_name(&event.source);
     let request = ChangeList {
@@ -101,6 +103,7 @@ pub(crate) fn share(context: Arc<NodeContext>, event: ListEvent) -> impl Future<
         let Some(table) = context.options.sites.table() else {
             return;
         };
+
         let request = || ChangeList {
             event: event.clone(),
             is_of_site: true,
@@ -121,6 +124,7 @@ pub(crate) fn start(context: &Arc<NodeContext>, on_owner: OnOwner) {
         pending: Mutex::default(),
     });
     context.requests.register::<ChangeList>(&state);
+
     let node = context.clone();
     let task = Singleton {
         name: "block-list",
@@ -135,6 +139,7 @@ pub(crate) fn start(context: &Arc<NodeContext>, on_owner: OnOwner) {
             .map(BlockList::source)
             .collect::<Vec<_>>()
     };
+
     on_owner.for_each(task, Arc::default(), sources, move |assignment| {
         let state = state.clone();
         let source = assignment.work.clone();
@@ -148,6 +153,7 @@ pub(crate) fn start(context: &Arc<NodeContext>, on_owner: OnOwner) {
         };
         async move || subscriber.step().await
     });
+
     let node = context.clone();
     let mut copies = Copies::new();
     context
@@ -157,8 +163,14 @@ pub(crate) fn start(context: &Arc<NodeContext>, on_owner: OnOwner) {
         });
 }
 
-/// The revision and the hashes of each source.
-type Copies = BTreeMap<String, (Option<u64>, Arc<Hashes>)>;
+/// This node's copy of each list, by source.
+type Copies = BTreeMap<String, ListCopy>;
+
+/// The hashes of one list, and the stored revision at which they were read.
+struct ListCopy {
+    revision: Option<u64>,
+    hashes: Arc<Hashes>,
+}
 
 /// Reads the lists that have changed. Their former subscribers erase those that the
 /// settings no longer have.
@@ -168,29 +180,36 @@ async fn refresh(context: &NodeContext, copies: &mut Copies) -> Outcome {
     if lists.is_empty() && copies.is_empty() {
         return Ok(Next::Interval);
     }
+
     let revisions = BTreeMap::from_iter(BLOCK_LIST_REVISIONS.all(CLUSTER).read(store).await?);
     let mut by_name = BTreeMap::new();
     let mut current = Copies::new();
     for list in lists {
         let source = list.source();
         let revision = revisions.get(&source).copied();
-        let hashes = match copies.get(&source).filter(|(known, _)| *known == revision) {
-            Some((_, hashes)) => hashes.clone(),
+        let hashes = match copies
+            .get(&source)
+            .filter(|known| known.revision == revision)
+        {
+            Some(known) => known.hashes.clone(),
             None => Arc::new(read(store, &source).await?),
         };
         by_name.insert(list.name.clone(), hashes.clone());
-        current.insert(source, (revision, hashes));
+        current.insert(source, ListCopy { revision, hashes });
     }
+
     context.options.listed_senders.replace(by_name.clone());
     for (name, hashes) in by_name {
         muster_block_list_entries(name).set(u32::try_from(hashes.len()).unwrap_or(u32::MAX));
     }
+
     for source in revisions.keys().filter(|it| !current.contains_key(*it)) {
         if context.membership.owner_of_name(source) == Some(context.membership.me()) {
             Store::write(store, vec![BLOCK_LIST.clear(source)]).await?;
             Store::write(store, vec![BLOCK_LIST_REVISIONS.remove(CLUSTER, source)]).await?;
         }
     }
+
     *copies = current;
     Ok(Next::Interval)
 }
@@ -219,6 +238,8 @@ struct Subscriber {
 }
 
 impl Subscriber {
+    /// Updates the stored list once. After a failure, each step reports that failure
+    /// until a fetch succeeds.
     async fn step(&mut self) -> Outcome {
         let context = self.state.context.clone();
         let options = context.options.load_full();
@@ -229,10 +250,12 @@ impl Subscriber {
         else {
             return Ok(Next::End);
         };
+
         // A node that has left can have lost a notification.
         if std::mem::replace(&mut self.epoch, context.membership.epoch()) != self.epoch {
             self.due = self.due.min(Instant::now() + VIEW_DELAY);
         }
+
         if let Err(error) = self.update(list).await {
             self.failure = Some(format!(
                 "the block list {} is not up to date: {error}",
@@ -241,6 +264,7 @@ impl Subscriber {
             self.due = Instant::now() + RETRY.pause(self.failures, simulation::random());
             self.failures += 1;
         }
+
         self.failure
             .clone()
             .map_or(Ok(Next::Interval), |failure| Err(failure.into()))
@@ -256,6 +280,7 @@ impl Subscriber {
                 .entry(self.source.clone())
                 .or_default(),
         );
+
         let store = &*self.state.context.providers;
         match changes.len() {
             0 => {}
@@ -269,6 +294,7 @@ impl Subscriber {
                 .await?
             }
         }
+
         if self.due <= Instant::now() {
             let domain = self
                 .state
@@ -277,6 +303,7 @@ impl Subscriber {
                 .domains
                 .first()
                 .map(|it| it.name.clone());
+
             // A list is useful even if the service refuses subscriptions.
             let subscribed = self
                 .request(list, list.subscription(&domain.unwrap_or_default()))
@@ -284,11 +311,16 @@ impl Subscriber {
             let fetched = self.fetch(list).await?;
             write(store, &self.source, |hashes| *hashes = fetched).await?;
             subscribed?;
-            (self.due, self.failures, self.failure) = (Instant::now() + FETCH_INTERVAL, 0, None);
+
+            self.due = Instant::now() + FETCH_INTERVAL;
+            self.failures = 0;
+            self.failure = None;
         }
+
         Ok(())
     }
 
+    /// Reads the list from its service, page by page. It stops early if the list exceeds its limit.
     async fn fetch(&self, list: &BlockList) -> Result<Hashes, Box<dyn Error>> {
         let mut hashes = Hashes::new();
         let mut after = None;
@@ -301,9 +333,12 @@ impl Subscriber {
             }
             after = last;
         }
+
         Err(format!("it has more than {PAGES_MAX} pages").into())
     }
 
+    /// Sends a request to the service of the list. Any answer other than a result from that
+    /// service is an error.
     async fn request(&self, list: &BlockList, request: Stanza) -> Result<Stanza, Box<dyn Error>> {
         let answer = self
             .state
@@ -313,6 +348,7 @@ impl Subscriber {
         if answer.kind == Kind::Iq(IqType::Result) && list.is_sender_of(&answer) {
             return Ok(answer);
         }
+
         let error = answer.child("error", muster_proto::ns::CLIENT);
         let condition = error
             .as_ref()
@@ -341,19 +377,18 @@ async fn write(
     let old = read(store, source).await?;
     let mut new = old.clone();
     change(&mut new);
+
     if new.len() > ENTRIES_MAX {
         return Err(format!("it has more than {ENTRIES_MAX} entries").into());
     }
+
     let to_write =
         |hash: &String| BLOCK_LIST.set_or_remove(source, hash, new.contains(hash).then_some(&()));
     for batch in Vec::from_iter(old.symmetric_difference(&new).map(to_write)).chunks(BATCH_MAX) {
         store.write(batch.to_vec()).await?;
     }
-    Ok(store
-        .write(vec![BLOCK_LIST_REVISIONS.set(
-            CLUSTER,
-            source,
-            &simulation::random(),
-        )])
-        .await?)
+
+    // The revision changes last, because it makes the other nodes read the list.
+    let revision = BLOCK_LIST_REVISIONS.set(CLUSTER, source, &simulation::random());
+    Ok(store.write(vec![revision]).await?)
 }

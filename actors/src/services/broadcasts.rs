@@ -133,8 +133,10 @@ impl NodeContext {
             }
             NodeBroadcast::Changed(domain, name, json) => Broadcast::Changed(domain, name, json),
         };
+
         let responses = self.requests.ask_each(self.membership.others(), &request);
         request.on_arrival(self);
+
         async {
             responses
                 .await
@@ -174,6 +176,7 @@ impl NodeContext {
         }
     }
 
+    /// Replaces this node's copy of a domain's settings by the stored ones.
     async fn read_settings(&self, domain: &str) -> Result<(), StoreError> {
         let revision = self.options.runtime_settings.revision(domain);
         let fields = SETTINGS.raw().all(domain).read(&*self.storage).await?;
@@ -270,6 +273,7 @@ impl NodeContext {
         } else {
             QueueState::Normal
         };
+
         if outage.report(self.membership.me(), state) || state != QueueState::Normal {
             for node in self.membership.others() {
                 if self.send(node, NodeMessage::WriteQueue(state)).is_err() {
@@ -277,6 +281,7 @@ impl NodeContext {
                 }
             }
         }
+
         outage.tick();
     }
 
@@ -285,6 +290,7 @@ impl NodeContext {
         if !self.is_account(account) {
             return QueueState::Normal;
         }
+
         let table = self.membership.table();
         let account = account.to_bare();
         let owner = table.owner(Role::Sessions, Slot::of(account.as_str().as_bytes()));
@@ -297,10 +303,11 @@ impl NodeContext {
 /// Keeps the settings of administrators up to date while the node runs.
 pub fn follow_settings(node: &Arc<NodeContext>) {
     let context = node.clone();
-    let read = async move |Changes {
-                               keys: mut names,
-                               is_all,
-                           }: Changes<String>| {
+    let read = async move |changes: Changes<String>| {
+        let Changes {
+            keys: mut names,
+            is_all,
+        } = changes;
         if is_all {
             context.sites.load(SiteData::TableOnce).await;
             names = context
@@ -310,6 +317,7 @@ pub fn follow_settings(node: &Arc<NodeContext>) {
                 .map(|domain| domain.name.clone())
                 .collect();
         }
+
         let interval =
             SETTINGS_INTERVAL_PER_DOMAIN * u32::try_from(names.len()).unwrap_or(u32::MAX);
         let mut outcome = Ok(Next::After(interval.max(SETTINGS_INTERVAL)));
@@ -319,6 +327,7 @@ pub fn follow_settings(node: &Arc<NodeContext>) {
         }
         Ok(outcome?)
     };
+
     node.tasks
         .follow("settings", SETTINGS_INTERVAL, &node.settings_outdated, read);
 }

@@ -51,6 +51,7 @@ impl NodeContext {
                     Ok(outcome?)
                 },
             );
+
             // Telling all entities takes seconds, which must not delay the next read.
             let context = self.clone();
             let changes = &self.group_reloads.rule_changes;
@@ -66,6 +67,7 @@ impl NodeContext {
                 },
             );
         }
+
         while !refresher.refresh(None).await {
             sleep(RETRY_INTERVAL).await;
         }
@@ -84,6 +86,9 @@ impl NodeContext {
                 read
             }
         };
+
+        // A read that has failed halfway can have changed groups too, so the entities
+        // are told in any case.
         for it in affected.rule_owners.iter() {
             self.group_reloads.rule_changes.request(Some(it.clone()));
         }
@@ -105,6 +110,7 @@ impl NodeContext {
                     .any(|it| it == ALL_DOMAINS || *it == domain.name)
             })
         };
+
         for registry in [self.kinds.of::<Room>(), self.kinds.of::<Session>()] {
             let mut addresses = vec![];
             registry.call_each(|address| {

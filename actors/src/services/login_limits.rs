@@ -157,6 +157,7 @@ async fn is_stored(context: &NodeContext, source: LoginSource, account: &BareJid
         .is_some_and(|at| familiar_addresses::is_valid(at, now()))
 }
 
+/// Stores that the account has logged in from there.
 async fn store(
     context: &NodeContext,
     source: LoginSource,

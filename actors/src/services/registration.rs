@@ -31,6 +31,7 @@ impl NodeContext {
                 .filter(|it| it.is_open(now()))
                 .ok_or(AccountError::NoInvitation)?);
         }
+
         Ok(accounts::invitation(&self.accounts(), token, now()).await?)
     }
 
@@ -50,6 +51,7 @@ impl NodeContext {
         {
             return Err(Condition::NotAllowed.text(text));
         }
+
         // An administrator may invite a whole school, which has one address.
         let from = from.filter(|_| {
             !registrant
@@ -57,6 +59,7 @@ impl NodeContext {
                 .as_ref()
                 .is_some_and(|token| self.is_official(token))
         });
+
         if let Some(peer) = from.filter(|peer| !self.overload.rate_limits.register(*peer)) {
             crate::runtime::metrics::muster_registrations_refused_total().increment(1);
             tracing::info!(%peer, "too many accounts were registered from one address");
@@ -64,10 +67,12 @@ impl NodeContext {
                 "Too many accounts were created from your address. Please try again tomorrow.";
             return Err(Condition::ResourceConstraint.text(text));
         }
+
         let made = self.create_account(registrant).await;
         if let (Err(_), Some(peer)) = (&made, from) {
             self.overload.rate_limits.refund_registration(peer);
         }
+
         made
     }
 
@@ -80,6 +85,8 @@ impl NodeContext {
                 .is_administrator(&token.owner, token.owner.domain().as_str())
     }
 
+    /// Checks that the name is free, derives the keys of the password, and creates the account.
+    /// With an invitation at a site, the code for sites creates it.
     async fn create_account(self: &Arc<Self>, registrant: Registrant) -> Result<(), StanzaError> {
         let Registrant {
             account,
@@ -88,6 +95,7 @@ impl NodeContext {
         } = registrant;
         self.check_reservation(&account, invitation.as_ref())
             .await?;
+
         // The creation checks the accounts again under a lock, but it does not ask their sources.
         if self
             .providers
@@ -97,6 +105,7 @@ impl NodeContext {
         {
             return Err(AccountError::Exists.into());
         }
+
         let rounds = self.options.load().sasl_iterations;
         let derived = key_derivation::offload(account.domain().as_str(), move || {
             key_derivation::derive(&password, rounds)
@@ -105,14 +114,16 @@ impl NodeContext {
         let credentials = derived
             .map_err(|_| Condition::InternalServerError)?
             .map_err(|_| Condition::NotAcceptable)?;
+
         let invitation = match (invitation, self.sites.others()) {
             (Some(token), Some(sites)) => {
                 return sites.register(account, credentials, &token).await;
             }
-            (Some(token), None) => Some((
-                accounts::register(&self.accounts(), &account, &credentials, &token).await?,
-                token,
-            )),
+            (Some(token), None) => {
+                let makes_contact =
+                    accounts::register(&self.accounts(), &account, &credentials, &token).await?;
+                Some((makes_contact, token))
+            }
             (None, _) => {
                 Operation::Create(Box::new(credentials))
                     .run(&self.accounts(), &account)
@@ -120,6 +131,7 @@ impl NodeContext {
                 None
             }
         };
+
         self.finish_registration(self.options.sites.me(), &account, invitation);
         Ok(())
     }
@@ -137,6 +149,7 @@ impl NodeContext {
         } else {
             "none"
         };
+
         if let Some((true, token)) = invitation {
             let preauth = Element::bare("preauth", ns::PARS).with("token", token.to_string());
             let request = Stanza::presence(PresenceType::Subscribe).with_from(account.clone());
@@ -145,6 +158,7 @@ impl NodeContext {
                 DeliveryContext::default(),
             );
         }
+
         let account = self.redacted(account);
         audit!(self.options, from, credential, %account, change = "register", confirmed = true, "change of an account");
         crate::runtime::metrics::muster_registrations_total().increment(1);
@@ -164,6 +178,7 @@ impl NodeContext {
             .read(&*self.storage)
             .await
             .map_err(|error| store_error(&error))?;
+
         let is_for_another =
             |it: &Reservation| it.expires > now() && token.is_none_or(|token| token.id != it.id);
         if reserved.is_some_and(|it| is_for_another(&it)) {

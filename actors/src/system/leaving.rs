@@ -96,8 +96,8 @@ impl System {
             for number in batch {
                 sockets.close(number, &why);
             }
-            // A connection passes from its listener through the admission queue to the registry. The sum reads
-            // them in that order, so it misses none.
+            // A connection passes from its listener through the admission queue to the registry.
+            // The sum reads them in that order, so it misses none.
             self.lagging_listeners() + context.lifecycle.guarded_connections() + sockets.count()
         };
 

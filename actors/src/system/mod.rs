@@ -212,8 +212,8 @@ impl System {
 
     /// Starts the threads and enters the cluster.
     ///
-    /// The future is boxed so that this crate, and not the caller's, compiles the code of the links.
-    /// The profile `release` explains why that matters.
+    /// The future is boxed so that this crate, and not the caller's, compiles the code of the
+    /// links. The profile `release` explains why that matters.
     fn enter(
         setup: Setup,
         storage: Arc<dyn Storage>,

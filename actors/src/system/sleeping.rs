@@ -26,8 +26,8 @@ use crate::tasks::{Next, report_progress};
 
 /// The interval at which a node looks for due slots. That needs no query.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The time between two checks of a slot: one hour.
-const CHECK_MILLIS: u64 = 3_600_000;
+/// The time between two checks of a slot.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The number of accounts in one query.
 const PAGE_SIZE: usize = 64;
 /// The pause for an account that does its own check: at most 200 in a second.
@@ -157,7 +157,7 @@ async fn check_partition(
 
     if last.expires <= now || last.node != node {
         *last = LastCheck {
-            expires: now.after_millis(CHECK_MILLIS),
+            expires: now.after(CHECK_INTERVAL),
             node,
             ..LastCheck::default()
         };

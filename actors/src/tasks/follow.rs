@@ -122,7 +122,8 @@ impl OnOwner {
             }
 
             let next = read(changes).await?;
-            // Dropping the sender without a value tells the waiting callers that the step has failed.
+            // Dropping the sender without a value tells the waiting callers that
+            // the step has failed.
             if let Some(success) = &success
                 && !matches!(next, Next::Retry(..))
             {

@@ -75,6 +75,7 @@ impl AccountService {
         } else {
             Vec::new()
         };
+
         let host = name.to_owned();
         let has_rooms = kind == HostKind::Rooms;
         let visit_after = async move |after| {
@@ -89,8 +90,10 @@ impl AccountService {
         sweep::step(self, (name, kind), visit_after).await
     }
 
-    /// Returns the position up to which all addresses are examined. So a pass ends although each of
-    /// its steps has a failure.
+    /// Examines one page of addresses, while the next node in `pages` works on the following ones.
+    ///
+    /// Returns the position up to which all addresses are examined. After a failure, the next step
+    /// continues there. So a pass ends even if each of its steps has a failure.
     async fn sweep_pages(&self, pages: SweepPages) -> Result<Option<String>, StoreError> {
         let SweepPages {
             host,
@@ -103,29 +106,26 @@ impl AccountService {
         } else {
             HostKind::Users
         };
+
         let read = async |read: Read| self.providers.read(read).await;
         let (addresses, next) = sweep::list((&host, kind), after, read).await?;
+
         let further = async {
             let (Process::Node(context), Some(node), Some(after)) =
                 (&self.process, nodes.pop(), next.clone())
             else {
                 return None;
             };
-            context
-                .requests
-                .ask(
-                    node,
-                    &SweepPages {
-                        host,
-                        has_rooms,
-                        after,
-                        nodes,
-                    },
-                )
-                .await
-                .inspect_err(|error| log_failure(error))
-                .ok()
+            let request = SweepPages {
+                host,
+                has_rooms,
+                after,
+                nodes,
+            };
+            let answer = context.requests.ask(node, &request).await;
+            answer.inspect_err(|error| log_failure(error)).ok()
         };
+
         let mut examined = None;
         let visit = async {
             for some in addresses.chunks(CHUNK) {
@@ -135,6 +135,7 @@ impl AccountService {
             }
             Ok(())
         };
+
         let (further, visited) = join(further, visit).await;
         match (further, visited.inspect_err(|error| log_failure(error))) {
             (further, Ok(())) => Ok(further.unwrap_or(next)),
