@@ -47,9 +47,11 @@ pub async fn admit(config: &Config, register: &dyn ViewRegister) -> Result<(), S
     }
 }
 
-/// Returns false if another node changed the view meanwhile.
+/// Checks the view, and removes the members that cannot share a cluster with this node. Returns
+/// false if another node changed the view meanwhile.
 async fn try_admit(config: &Config, register: &dyn ViewRegister) -> Result<bool, StartError> {
     let view = checked_view(config, register, load(register).await?).await?;
+
     let is_obsolete = |member: &Member| member.link.is_none() || config.network.is_none();
     let members = view.members.iter().cloned().filter_map(|member| {
         if is_obsolete(&member) {
@@ -59,6 +61,7 @@ async fn try_admit(config: &Config, register: &dyn ViewRegister) -> Result<bool,
             Some(member)
         }
     });
+
     let next = view.next(members.collect());
     Ok(next.members == view.members || replace(register, &view, &next).await?)
 }
@@ -73,6 +76,7 @@ pub async fn check(config: &Config, register: &dyn ViewRegister) -> Result<(), S
     if has_same_lock(config, &view) {
         view.members.retain(|member| member.node != config.node);
     }
+
     checked_view(config, register, view).await.map(drop)
 }
 
@@ -85,20 +89,21 @@ async fn checked_view(
     if let Some(network) = &config.network {
         Tls::new(&network.tls, &config.node, &network.cluster_id)?;
     }
+
     let mut running = view.stand_alone().cloned();
     if has_same_lock(config, &view) {
         running = running.filter(|_| is_locked(config, &view));
     } else if let Some(member) = &running {
         tracing::info!(member = %member.node, "a stand-alone node has used this store; this node checks whether it still runs");
         let found = probe::ask(register, |_| true).await?;
-        (view, running) = (
-            found.view,
-            found.alive.into_iter().find(|member| member.link.is_none()),
-        );
+        view = found.view;
+        running = found.alive.into_iter().find(|member| member.link.is_none());
     }
+
     if let Some(member) = running {
         return Err(Conflict::StandAlone(member.node).into());
     }
+
     match Conflict::find(config, &view) {
         None | Some(Conflict::StandAlone(_)) => Ok(view),
         Some(conflict) => Err(conflict.into()),
@@ -150,11 +155,13 @@ pub async fn recover_with(
             .map(|member| member.node.clone())
             .collect::<Vec<_>>()
     };
+
     let identity = Identity::of(config);
     let probe::ProbeResult { view, alive } = probe::ask(register, Member::is_active).await?;
     if let Some(paused) = view.stand_alone().filter(|_| is_locked(config, &view)) {
         return Err(RecoverError::Alive(vec![paused.node.clone()]));
     }
+
     let may_stay = Conflict::find(config, &view).is_none();
     let (waiting, old): (Vec<_>, Vec<_>) = alive
         .into_iter()
@@ -162,12 +169,14 @@ pub async fn recover_with(
     if !old.is_empty() {
         return Err(RecoverError::Alive(names(&old)));
     }
+
     let gone: Vec<_> = view
         .members
         .iter()
         .filter(|member| !waiting.contains(member))
         .cloned()
         .collect();
+
     if !is_copy {
         // A new node may have the address of an old member.
         let may_listen = |member: &&Member| {
@@ -178,6 +187,7 @@ pub async fn recover_with(
             return Err(RecoverError::Listening(names(&listening)));
         }
     }
+
     prepare.await?;
     let next = View {
         epoch: Epoch(view.epoch.0 + RECOVERY_EPOCHS),
@@ -191,6 +201,7 @@ pub async fn recover_with(
         trail: Vec::new(),
         identity: Some(identity),
     };
+
     if replace(register, &view, &next).await? {
         Ok(names(&gone))
     } else {
@@ -213,6 +224,7 @@ pub async fn running(
         .filter(|member| member.state != State::Down)
         .cloned()
         .collect();
+
     let found = match (&view.identity, lock) {
         _ if present.is_empty() => present,
         (Some(Identity::StandAlone { lock: Some(id) }), Some(lock)) if *id == lock.id => {
@@ -223,6 +235,7 @@ pub async fn running(
             alive => alive,
         },
     };
+
     Ok(found.into_iter().map(|member| member.node).collect())
 }
 
@@ -252,6 +265,7 @@ pub async fn needs_recovery(
     Ok(has_others || Conflict::find(config, &view).is_some())
 }
 
+/// Reads the view. A store that has never had a view yields an empty one.
 async fn load(register: &dyn ViewRegister) -> Result<View, RegisterError> {
     Ok(probe::Record::load(register)
         .await?
@@ -259,6 +273,7 @@ async fn load(register: &dyn ViewRegister) -> Result<View, RegisterError> {
         .unwrap_or_default())
 }
 
+/// Stores `next` if the register still holds `view`. Returns whether it did.
 async fn replace(
     register: &dyn ViewRegister,
     view: &View,

@@ -33,6 +33,7 @@ pub fn decode_frames<M: DeserializeOwned>(frames: &[u8]) -> Option<M> {
     while let Ok(Some((_, part))) = frame::split(&mut buffer, PAYLOAD_MAX) {
         whole.extend_from_slice(&part);
     }
+
     codec::decode_message(&whole).ok()
 }
 

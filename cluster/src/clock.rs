@@ -17,6 +17,7 @@ pub fn now() -> Duration {
     if let Some(now) = simulation::now() {
         return now;
     }
+
     let time = clock_gettime(CLOCK);
     let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
     Duration::new(seconds, u32::try_from(time.tv_nsec).unwrap_or_default())

@@ -41,8 +41,8 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
         false
     }
 
-    /// Whether a full link takes the message all the same, because its receiver waits for it
-    /// without a time limit. The application bounds the number and the size of such messages.
+    /// Whether a full link still accepts the message, because its receiver waits for it without a
+    /// time limit. The application bounds the number and the size of such messages.
     fn is_essential(&self) -> bool {
         false
     }
@@ -126,6 +126,7 @@ impl<M> fmt::Debug for Cluster<M> {
 struct DecodingSink<M>(Arc<dyn Inbox<M>>);
 
 impl<M: Message> DecodingSink<M> {
+    /// Decodes a message of this version. The bytes that follow the message are its body.
     fn message(&self, version: u8, payload: &[u8]) -> Result<M, CodecError> {
         M::with_version(version, || {
             let (mut message, length) = codec::decode_prefix(payload)?;
@@ -145,11 +146,13 @@ impl<M: Message> Sink for DecodingSink<M> {
         payload: &[u8],
     ) -> Result<(), (&'static str, String)> {
         crate::simulation::receives(payload, crate::wire::variants::<M>);
+
         let message = self.message(version, payload).map_err(|error| {
             let unreadable = Unreadable::new::<M>(payload, error);
             self.0.unreadable(from, &unreadable);
             (unreadable.kind, unreadable.to_string())
         })?;
+
         self.0.receive(from, message);
         Ok(())
     }
@@ -188,8 +191,10 @@ impl<M: Message> Cluster<M> {
             sink: Arc::new(DecodingSink(inbox)),
             lanes: Arc::new(Lanes::new(threads)),
         };
+
         let addresses =
             thread::start(config, shared.clone(), register, receivers, receiver).await?;
+
         Ok(Cluster {
             shared,
             commands,
@@ -215,6 +220,7 @@ impl<M: Message> Cluster<M> {
             sink: Arc::new(DecodingSink(inbox)),
             lanes: Arc::new(Lanes::new(Vec::new())),
         };
+
         thread::simulate(
             config,
             shared.clone(),
@@ -223,6 +229,7 @@ impl<M: Message> Cluster<M> {
             receiver,
             environment,
         );
+
         Ok(Cluster {
             shared,
             commands,
@@ -353,6 +360,7 @@ impl<M: Message> Cluster<M> {
         let Some(version) = version else {
             return Err(SendError::Unreachable(message));
         };
+
         let mut frames = Vec::new();
         let bytes_max = self.shared.message_bytes_max;
         match codec::encode_with_body(&mut frames, version, (&message, body), bytes_max) {
@@ -385,6 +393,7 @@ impl<M: Message> Cluster<M> {
         if version != message.version {
             return Err(SendError::Unknown(message));
         }
+
         remote.flush_draft(false);
         if remote.outbox.push(&message.frames, message.count) {
             Ok(())
@@ -394,6 +403,8 @@ impl<M: Message> Cluster<M> {
         }
     }
 
+    /// Encodes a message and its body for a peer, and lets `push` add the frames to
+    /// the peer's outbox.
     fn push(
         &self,
         to: Incarnation,
@@ -404,6 +415,7 @@ impl<M: Message> Cluster<M> {
         thread_local! {
             static FRAME: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
         }
+
         let remotes = self.shared.remotes.load();
         let Some((remote, version)) = remotes
             .get(&to)
@@ -411,9 +423,12 @@ impl<M: Message> Cluster<M> {
         else {
             return Err(SendError::Unreachable(message));
         };
+
+        // The draft holds earlier content. It enters the outbox first, so that the order is kept.
         if !message.may_overtake_draft() {
             remote.flush_draft(false);
         }
+
         // Encoding happens before the outbox is locked, so that senders encode in parallel.
         FRAME.with_borrow_mut(|frame| {
             frame.clear();
@@ -424,9 +439,11 @@ impl<M: Message> Cluster<M> {
                 Err(CodecError::Oversized(_)) => return Err(SendError::TooLarge(message)),
                 Err(_) => return Err(SendError::Unknown(message)),
             };
+
             if push(&remote.outbox, frame, count) {
                 return Ok(());
             }
+
             metrics::muster_link_full_total().increment(1);
             Err(SendError::Full(message))
         })
@@ -530,14 +547,21 @@ impl<M: Message> Cluster<M> {
         }
     }
 
+    /// Sends all drafts, asks for the state `gone`, and waits until the cluster's
+    /// thread has stopped.
+    ///
+    /// The wait continues while new views arrive, because other nodes may be leaving first. After a
+    /// timeout, the thread is stopped.
     async fn leave_as(&self, gone: DesiredState) -> Result<(), TransitionError> {
         let mut liveness = self.liveness();
         for remote in self.shared.remotes.load().values() {
             remote.flush_draft(true);
         }
         self.send_command(Command::DesiredState(gone))?;
+
         let mut views = self.watch();
         let until = Instant::now() + Self::LEAVING_TIME_MAX;
+
         loop {
             views.mark_unchanged();
             let time_max =
@@ -548,6 +572,7 @@ impl<M: Message> Cluster<M> {
             if has_left {
                 return Ok(());
             }
+
             if !views.has_changed().unwrap_or(false) || Instant::now() >= until {
                 self.stop();
                 return Err(TransitionError::Timeout);
@@ -591,6 +616,7 @@ impl<M: Message> Cluster<M> {
             }
             Some(_) => {}
         }
+
         let until = Instant::now() + Self::AGREEMENT_TIME_MAX;
         while Instant::now() < until {
             self.send_command(Command::Forget(node.clone()))?;
@@ -603,6 +629,7 @@ impl<M: Message> Cluster<M> {
                 return done;
             }
         }
+
         Err(TransitionError::Timeout)
     }
 
@@ -629,6 +656,7 @@ impl<M: Message> Cluster<M> {
     pub fn peer_delay(&self) -> Duration {
         let table = self.shared.table.load();
         let reports = self.shared.reports.load();
+
         let is_up = |incarnation| {
             table
                 .member_of(incarnation)
@@ -637,6 +665,7 @@ impl<M: Message> Cluster<M> {
         let peers = reports
             .values()
             .filter(|it| it.incarnation != self.incarnation() && is_up(it.incarnation));
+
         let mut delays = Vec::from_iter(peers.map(|report| report.load.delay()));
         delays.sort_unstable();
         delays
@@ -662,17 +691,21 @@ impl<M: Message> Cluster<M> {
     pub fn needs_write_probe(&self) -> bool {
         let table = self.shared.table.load();
         let reports = self.shared.reports.load();
+
         // A node that does not keep up takes no slots from a slow one, so an
         // overload adds no writes.
         let load = *self.shared.load.lock();
         let takes_slots = load.has_headroom() || load.keeps_up();
+
         let relevant = reports
             .values()
             .filter(|it| takes_slots || it.fitness != Fitness::Slow);
+
         let mut members = relevant.filter_map(|it| Some((it, table.member_of(it.incarnation)?)));
-        members.any(|(report, member)| {
+        let is_withdrawal_wanted = members.any(|(report, member)| {
             report.alive && report.fitness.next_state(member.state).is_some()
-        }) || self.shared.meter.lock().fitness == Fitness::NoStore
+        });
+        is_withdrawal_wanted || self.shared.meter.lock().fitness == Fitness::NoStore
     }
 
     /// The impairment because of which this node is not ready. It stays until the node returns.
@@ -722,6 +755,8 @@ impl<M: Message> Cluster<M> {
             .unwrap_or(Err(TransitionError::Timeout))
     }
 
+    /// Waits for a view that meets the condition. Fails if this incarnation stops
+    /// being a member first.
     async fn wait(
         &self,
         condition: impl Fn(&View, Incarnation) -> bool,

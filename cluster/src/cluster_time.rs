@@ -64,6 +64,7 @@ impl ClusterClock {
         let Some(time) = time_millis.map(Duration::from_millis) else {
             return;
         };
+
         let offset = micros(time) - micros(local);
         if self.is_set.swap(true, Relaxed) {
             self.offset.fetch_max(offset, Relaxed);

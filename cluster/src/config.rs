@@ -79,6 +79,7 @@ impl Config {
         }
     }
 
+    /// Limits the configured version of messages to the version that this build has.
     pub(crate) fn with_messages<M: Message>(self) -> Config {
         Config {
             messages: self.messages.min(M::VERSION),

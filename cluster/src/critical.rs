@@ -19,11 +19,10 @@ pub async fn task<T>(name: &str, work: impl Future<Output = T>) -> T {
 /// The thread cannot be started.
 pub fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<Thread> {
     let name = name.to_owned();
-    Ok(Builder::new()
+    let handle = Builder::new()
         .name(name.clone())
-        .spawn(move || abort_on_panic(&name, work))?
-        .thread()
-        .clone())
+        .spawn(move || abort_on_panic(&name, work))?;
+    Ok(handle.thread().clone())
 }
 
 fn abort_on_panic<T>(task: &str, work: impl FnOnce() -> T) -> T {

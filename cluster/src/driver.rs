@@ -79,6 +79,14 @@ pub(crate) struct NodeResources {
     pub(crate) log_throttle: Arc<LogThrottle>,
 }
 
+/// A request to leave the cluster, which waits until the peers have confirmed all messages.
+#[derive(Clone, Copy)]
+struct Leaving {
+    since: Instant,
+    /// The state that the node asks for after the wait.
+    state: DesiredState,
+}
+
 /// Runs the [`Membership`] of one incarnation.
 pub(crate) struct MembershipDriver<'a> {
     resources: &'a NodeResources,
@@ -90,7 +98,7 @@ pub(crate) struct MembershipDriver<'a> {
     tasks: JoinSet<()>,
     dials: HashMap<Incarnation, AbortHandle>,
     desired_state: DesiredState,
-    leaving_since: Option<(Instant, DesiredState)>,
+    leaving: Option<Leaving>,
     /// Whether the lease held at the last check.
     had_lease: bool,
     lease_outage: muster_metrics::Outage,
@@ -105,6 +113,7 @@ impl NodeResources {
         self.bound.is_none() && self.environment.is_none()
     }
 
+    /// The entry with which this incarnation enters the view.
     fn member(&self, incarnation: Incarnation) -> Member {
         Member {
             node: self.config.node.clone(),
@@ -138,6 +147,7 @@ impl<'a> MembershipDriver<'a> {
         let me = resources.member(me);
         let (sender, events) = mpsc::unbounded_channel();
         let network = resources.config.network.as_ref();
+
         let context = Arc::new(LinkContext {
             me: Peer {
                 node: me.node.clone(),
@@ -156,10 +166,12 @@ impl<'a> MembershipDriver<'a> {
             log_throttle: resources.log_throttle.clone(),
             environment: resources.environment.clone(),
         });
+
         if !resources.is_stand_alone() {
             shared.set_lease(Duration::ZERO);
             shared.time.unset();
         }
+
         let mut tasks = JoinSet::new();
         if !resources.is_stand_alone() {
             tasks.spawn_local(link::send_pings(context.clone()));
@@ -182,19 +194,20 @@ impl<'a> MembershipDriver<'a> {
                 context.clone(),
             ));
         }
+
+        let identity = resources
+            .environment
+            .is_none()
+            .then(|| resources.config.clone());
+        let membership = Membership::new(
+            me,
+            desired_state,
+            resources.is_stand_alone(),
+            &resources.config.limits,
+        )
+        .with_identity(identity);
         MembershipDriver {
-            membership: Membership::new(
-                me,
-                desired_state,
-                resources.is_stand_alone(),
-                &resources.config.limits,
-            )
-            .with_identity(
-                resources
-                    .environment
-                    .is_none()
-                    .then(|| resources.config.clone()),
-            ),
+            membership,
             resources,
             context,
             events,
@@ -202,7 +215,7 @@ impl<'a> MembershipDriver<'a> {
             tasks,
             dials: HashMap::default(),
             desired_state,
-            leaving_since: None,
+            leaving: None,
             had_lease: false,
             lease_outage: muster_metrics::Outage::of("lease", ""),
             ticks: 0,
@@ -222,6 +235,7 @@ impl<'a> MembershipDriver<'a> {
         });
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.check_health();
+
         loop {
             let input = tokio::select! {
                 // A fixed order lets a simulation repeat the run. Links bound the number of events.
@@ -242,11 +256,12 @@ impl<'a> MembershipDriver<'a> {
                 }
                 command = commands.recv() => match command {
                     Some(Command::DesiredState(gone)) if gone.is_gone() => {
-                        self.leaving_since.get_or_insert((Instant::now(), gone)).1 = gone;
+                        let since = self.leaving.map_or_else(Instant::now, |it| it.since);
+                        self.leaving = Some(Leaving { since, state: gone });
                         None
                     }
                     Some(Command::DesiredState(desired_state)) => {
-                        self.leaving_since.take_if(|(_, gone)| *gone == DesiredState::GoneUnlessLast);
+                        self.leaving.take_if(|it| it.state == DesiredState::GoneUnlessLast);
                         self.desired_state = desired_state;
                         Some(Input::DesiredState(desired_state))
                     }
@@ -256,6 +271,7 @@ impl<'a> MembershipDriver<'a> {
                     Some(Command::Stop) | None => return self.end(ExitReason::Stop),
                 },
             };
+
             let was_member = self.is_member();
             if let Some(input) = input {
                 self.step(input);
@@ -265,12 +281,15 @@ impl<'a> MembershipDriver<'a> {
                 self.check_health();
                 self.step(Input::Tick);
             }
-            if let Some((since, gone)) = self.leaving_since
+
+            // A leaving node first lets its peers confirm its messages, because its links end with it.
+            if let Some(Leaving { since, state }) = self.leaving
                 && (since.elapsed() >= FLUSH_TIME_MAX || self.is_flushed())
             {
-                self.leaving_since = None;
-                self.step(Input::DesiredState(gone));
+                self.leaving = None;
+                self.step(Input::DesiredState(state));
             }
+
             if self.membership.left() {
                 self.flush_control_frames().await;
                 return self.end(ExitReason::Stop);
@@ -291,6 +310,7 @@ impl<'a> MembershipDriver<'a> {
         if self.resources.is_stand_alone() {
             return;
         }
+
         let NodeResources { shared, config, .. } = self.resources;
         let now = crate::clock::now();
         let remotes = self.context.remotes.load();
@@ -300,15 +320,18 @@ impl<'a> MembershipDriver<'a> {
                 .filter(|remote| remote.is_up())
                 .filter_map(|remote| remote.rtt())
         };
+
         // A single link does not show which of its ends is slow.
         let rtt = rtts()
             .min()
             .filter(|_| rtts().count() > 1)
             .unwrap_or_default();
+
         let lacks_register =
             self.membership.view().epoch > Epoch::ZERO && !self.membership.is_register_up();
         let mut load = *shared.load.lock();
         load.delay_millis = load.delay_millis.max(rtt.as_millis() as u64 / 2);
+
         let own = self
             .membership
             .view()
@@ -318,6 +341,7 @@ impl<'a> MembershipDriver<'a> {
             .meter
             .lock()
             .tick(lacks_register, is_draining, load.delay(), now);
+
         let roles = if config.weight == 0 {
             Roles::EDGE
         } else {
@@ -330,6 +354,7 @@ impl<'a> MembershipDriver<'a> {
                 .lock()
                 .advise(roles, fitness, load, || shared.status(), now),
         };
+
         let advice = match advice {
             Advice::Serve(share) => Advice::Serve(shared.steps.lock().next(
                 share,
@@ -339,6 +364,7 @@ impl<'a> MembershipDriver<'a> {
             )),
             Advice::Wait | Advice::Withdraw(_) => advice,
         };
+
         if let Advice::Withdraw(state) = advice
             && self.resources.log_throttle.due("withdrawal").is_some()
         {
@@ -348,11 +374,14 @@ impl<'a> MembershipDriver<'a> {
         self.membership.set_advice(advice);
     }
 
-    /// A removal waits for the slowest voter of its majority. A member that reports slowness may
-    /// have the longest grace.
+    /// Updates the extra time that the removal of a silent member can take.
+    ///
+    /// A removal waits for the slowest voter of its majority. If any member reports that it is
+    /// slow, this node assumes the longest grace.
     fn update_grace(&self) {
         let shared = &self.resources.shared;
         let view = self.membership.view();
+
         let is_slow = |it: &GossipReport| {
             it.alive
                 && it.fitness >= Fitness::Slow
@@ -365,6 +394,7 @@ impl<'a> MembershipDriver<'a> {
         } else {
             self.membership.grace()
         };
+
         let mut until = shared.grace_until.lock();
         *until = (crate::clock::now() + grace).max(*until);
     }
@@ -374,10 +404,13 @@ impl<'a> MembershipDriver<'a> {
         end
     }
 
+    /// Passes one input to [`Membership`], publishes the new lease and promises, and
+    /// performs the effects.
     fn step(&mut self, input: Input) {
         let mut effects = Vec::new();
         self.membership
             .handle(input, self.context.now(), &mut effects);
+
         // Readiness is updated before the table is published, because a waiting caller
         // may check it at once.
         self.resources
@@ -385,25 +418,28 @@ impl<'a> MembershipDriver<'a> {
             .ready
             .store(self.membership.is_ready(), Ordering::Relaxed);
         self.resources.shared.set_lease(self.membership.lease());
+
         for (peer, remote) in self.context.remotes.load().iter() {
             remote.set_promises(self.membership.promises(*peer, self.context.now()));
         }
         for effect in effects {
             self.perform(effect);
         }
+
         let register = self.membership.is_register_up();
-        if self
+        let was_up = self
             .resources
             .shared
             .is_register_up
-            .swap(register, Ordering::Relaxed)
-            != register
-        {
+            .swap(register, Ordering::Relaxed);
+        if was_up != register {
             tracing::debug!(reached = register, "the view register");
             metrics::muster_cluster_register_up().set(f64::from(u8::from(register)));
         }
     }
 
+    /// Carries out one decision of [`Membership`]. A call to the register runs in the background,
+    /// and its result becomes a later input.
     fn perform(&mut self, effect: Effect) {
         match effect {
             Effect::Load => {
@@ -494,10 +530,13 @@ impl<'a> MembershipDriver<'a> {
         }
     }
 
+    /// Makes a new view the current one: updates the links, tells the peers its epoch, and
+    /// publishes its routing table. With `broadcast`, the peers also get the view itself.
     fn adopt(&mut self, view: View, broadcast: bool) {
         let shared = &self.resources.shared;
         let before = shared.table.load_full();
         reporting::log_changes(before.view(), &view, &self.context.me.node);
+
         self.context.epoch.store(view.epoch.0, Ordering::Relaxed);
         self.update_links(&view);
         if broadcast {
@@ -508,6 +547,8 @@ impl<'a> MembershipDriver<'a> {
         self.broadcast_control(&Control::Known {
             epoch: self.context.epoch(),
         });
+
+        // The table is published last, so that its users find an outbox for each new member.
         let table = Arc::new(if before.epoch() == Epoch::ZERO {
             RoutingTable::new(view)
         } else {
@@ -524,6 +565,7 @@ impl<'a> MembershipDriver<'a> {
         let me = self.resources.member(mine);
         let own_end =
             view.member_of(mine).is_some_and(|m| m.state == State::Down) && !self.membership.left();
+
         let mut remotes = HashMap::clone(&self.context.remotes.load());
         let wanted =
             |m: &Member| m.state != State::Down && m.node != self.context.me.node && !own_end;
@@ -535,6 +577,7 @@ impl<'a> MembershipDriver<'a> {
             }
             keep
         });
+
         let mut fresh = Vec::new();
         for member in view.members.iter().filter(|m| wanted(m)) {
             let Some(address) = member.link else { continue };
@@ -552,6 +595,7 @@ impl<'a> MembershipDriver<'a> {
                 remote
             });
         }
+
         self.context.remotes.store(Arc::new(remotes));
         if !self.resources.is_stand_alone() {
             for remote in fresh {
@@ -564,10 +608,12 @@ impl<'a> MembershipDriver<'a> {
         }
     }
 
+    /// Ends all links. The node is then not ready, and has no lease unless it is stand-alone.
     fn close_links(&self) {
         for remote in self.context.remotes.swap(Arc::default()).values() {
             remote.end();
         }
+
         self.resources.shared.ready.store(false, Ordering::Relaxed);
         if !self.resources.is_stand_alone() {
             self.resources.shared.set_lease(Duration::ZERO);
@@ -590,6 +636,7 @@ impl<'a> MembershipDriver<'a> {
         let _ = timeout(FLUSH_TIME_MAX, told).await;
     }
 
+    /// Whether the peers have confirmed all messages.
     fn is_flushed(&self) -> bool {
         self.context
             .remotes
@@ -695,6 +742,7 @@ impl<'a> MembershipDriver<'a> {
         let fact = facts
             .get(&remote.peer.node)
             .filter(|f| f.incarnation == peer);
+
         let gossiped = fact.map(|f| GossipEntry {
             alive: f.alive,
             missing: f.missing,
@@ -706,6 +754,7 @@ impl<'a> MembershipDriver<'a> {
             answered: remote.answered(),
             gossiped,
         };
+
         let mut effects = Vec::new();
         self.membership
             .handle(signs, self.context.now(), &mut effects);

@@ -91,17 +91,20 @@ impl Gossip {
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
+
         let mut keys = vec![
             (ZONE.to_owned(), me.zone.clone()),
             (ROLES.to_owned(), me.roles.bits().to_string()),
             (VERSION.to_owned(), setting.version.to_owned()),
         ];
         keys.extend(me.link.map(|link| (LINK.to_owned(), link.to_string())));
+
         let transport =
             encryption::EncryptedSocket::new(setting.socket, setting.cipher, setting.log_throttle);
         let handle = spawn_chitchat(config, keys, &transport)
             .await
             .map_err(std::io::Error::other)?;
+
         Ok(Gossip {
             handle,
             fanout: transport.fanout,
@@ -130,6 +133,7 @@ impl Gossip {
     ) {
         let fitness = serde_json::to_string(&fitness).expect("a fitness is a name");
         let is_load_due = self.fanout.lock().admits_load();
+
         self.handle
             .with_chitchat(|chitchat| {
                 let state = chitchat.self_node_state();
@@ -178,6 +182,7 @@ impl Drop for Gossip {
     }
 }
 
+/// Parses the keys that a node has published. A missing or malformed key yields its default.
 fn read(state: &NodeState, incarnation: Incarnation, alive: bool) -> GossipReport {
     GossipReport {
         alive,

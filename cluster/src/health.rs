@@ -138,12 +138,14 @@ impl FitnessMeter {
         let Some((reported, at)) = self.report else {
             return self.fitness;
         };
+
         let age = now.saturating_sub(at);
         let age_max = if is_draining {
             DRAINING_REPORT_AGE_MAX
         } else {
             REPORT_AGE_MAX
         };
+
         self.fitness = if age >= age_max || (is_draining && delay >= DELAY_STALLED) {
             Fitness::Stalled
         } else if delay >= DELAY_SLOW {
@@ -180,8 +182,16 @@ pub(crate) struct Health {
     heard_at: Duration,
     /// The time without an impairment after which this node returns.
     hold: Duration,
-    /// The hold of the last withdrawal, and when that withdrawal or its slow start ended.
-    last_return: (Duration, Duration),
+    last_return: LastReturn,
+}
+
+/// The last return after a withdrawal. A relapse soon after it triples the hold.
+#[derive(Clone, Copy, Debug, Default)]
+struct LastReturn {
+    /// The hold of that withdrawal.
+    hold: Duration,
+    /// When the withdrawal or its slow start ended.
+    at: Duration,
 }
 
 /// The gradual return of a slow node.
@@ -233,11 +243,13 @@ impl Health {
         let passed = now
             .saturating_sub(std::mem::replace(&mut self.advised_at, now))
             .min(WINDOW);
+
         let is_impaired = fitness > Fitness::Normal;
         if !is_impaired && self.withdrawn_for.is_none() && self.slow_start.is_none() {
             self.due_state(None, passed);
             return Advice::Serve(Member::SHARE_FULL);
         }
+
         let peers = Peers {
             status: status(),
             roles,
@@ -245,6 +257,7 @@ impl Health {
         if peers.are_heard() {
             self.heard_at = now;
         }
+
         if is_impaired {
             self.impaired_at = now;
             let differs = |seen: &MemberStatus| {
@@ -256,6 +269,7 @@ impl Health {
                 self.stays_until = now + COMMON_FAULT_GRACE;
             }
         }
+
         if let Some(start) = &mut self.slow_start {
             // A node that is up gets its full part of the new clients, however few slots it has.
             let is_able = !is_impaired && !peers.have_too_much_work_for(load);
@@ -265,10 +279,14 @@ impl Health {
                 start.ready_for.saturating_sub(4 * passed)
             };
         }
+
+        // A new view changes the work of each node, so the measurement begins again.
         let state = peers.own().map_or(State::Down, |own| own.member.state);
         if std::mem::replace(&mut self.epoch, peers.status.epoch) != self.epoch {
-            (self.worse_for, self.unable_for) = (Duration::ZERO, Duration::ZERO);
+            self.worse_for = Duration::ZERO;
+            self.unable_for = Duration::ZERO;
         }
+
         let may_withdraw =
             |_: &State| now >= self.stays_until && peers.can_take_over(fitness, load);
         let cannot_forward =
@@ -282,6 +300,7 @@ impl Health {
         if let Some(next) = self.due_state(wanted, passed) {
             return self.withdraw(fitness, next, now);
         }
+
         if (state != State::Up || !self.hold.is_zero()) && self.stays_out(fitness, &peers, now) {
             self.withdrawn_for.get_or_insert(fitness);
             return Advice::Wait;
@@ -303,16 +322,18 @@ impl Health {
         })
     }
 
-    /// A slow node that has coped with the smallest share falls back to it. Each
-    /// other node withdraws.
+    /// Begins a withdrawal, and chooses how long the node must be healthy before it returns.
+    ///
+    /// A slow node whose share has already grown only falls back to the smallest share, with which
+    /// it has coped before.
     fn withdraw(&mut self, fitness: Fitness, next: State, now: Duration) -> Advice {
-        let (last, ended) = self.last_return;
-        let hold = if now < ended + BACKOFF_MAX {
-            last * 3
+        let hold = if now < self.last_return.at + BACKOFF_MAX {
+            self.last_return.hold * 3
         } else {
             Duration::ZERO
         };
         let hold = hold.max(self.hold).clamp(BACKOFF_MIN, BACKOFF_MAX);
+
         let has_grown = self
             .slow_start
             .as_ref()
@@ -320,12 +341,16 @@ impl Health {
         if fitness.cause() == Fitness::Slow {
             self.slow_start = Some(SlowStart::FIRST);
         }
+
         if fitness == Fitness::Slow && has_grown {
-            (self.last_return, self.worse_for, self.unable_for) =
-                ((hold, now), Duration::ZERO, Duration::ZERO);
+            self.last_return = LastReturn { hold, at: now };
+            self.worse_for = Duration::ZERO;
+            self.unable_for = Duration::ZERO;
             return Advice::Serve(SHARE_MIN);
         }
-        (self.hold, self.withdrawn_for) = (hold, Some(fitness));
+
+        self.hold = hold;
+        self.withdrawn_for = Some(fitness);
         Advice::Withdraw(next)
     }
 
@@ -333,11 +358,15 @@ impl Health {
     /// hold did, unless the peers are overloaded.
     fn serve(&mut self, state: State, peers: &Peers, now: Duration) -> Advice {
         if self.withdrawn_for.take().is_some() && !self.hold.is_zero() {
-            self.last_return = (std::mem::take(&mut self.hold), now);
+            self.last_return = LastReturn {
+                hold: std::mem::take(&mut self.hold),
+                at: now,
+            };
         }
         if self.slow_start.is_some() {
-            self.last_return.1 = now;
+            self.last_return.at = now;
         }
+
         let is_needed = peers.suffice(|seen| {
             seen.load()
                 .is_some_and(|it| of_online_users(it).is_overloaded())
@@ -345,8 +374,9 @@ impl Health {
         let step_time = if is_needed {
             BACKOFF_MIN
         } else {
-            self.last_return.0
+            self.last_return.hold
         };
+
         match &mut self.slow_start {
             Some(start) if state != State::Up => start.ready_for = Duration::ZERO,
             Some(start) if start.ready_for >= step_time => {
@@ -358,10 +388,12 @@ impl Health {
             }
             _ => {}
         }
+
         Advice::Serve(self.share())
     }
 
-    /// Whether a node without slots takes none. It takes them early if its peers need it.
+    /// Whether a node that has no slots should continue without them. The node returns before its
+    /// hold ends if too few of its peers are left to do the work.
     fn stays_out(&self, fitness: Fitness, peers: &Peers, now: Duration) -> bool {
         // A node that lacks processor time can miss gossip even while it has no delay.
         let is_held =
@@ -369,6 +401,7 @@ impl Health {
         if is_held && !peers.are_heard() && now < self.heard_at + SILENCE_MAX {
             return true;
         }
+
         let is_alive = |seen: &MemberStatus| fitness_of(seen).is_some();
         match (
             fitness.withdraws_to().filter(|_| !self.hold.is_zero()),
@@ -393,8 +426,8 @@ impl Health {
     }
 }
 
-/// A load without the wait of new clients. They wait at all nodes while the users
-/// of some nodes wait.
+/// The load without the time that new clients wait. That time says nothing about one node, because
+/// all nodes delay new clients while the users of some nodes wait.
 fn of_online_users(load: Load) -> Load {
     Load {
         admission_wait_millis: 0,
@@ -445,10 +478,10 @@ impl Peers {
                     && (seen.member.is_active() || seen.gossip.as_ref().is_some_and(|it| it.alive))
             };
             let others = || self.status.members.iter().filter(counts);
-            2 * others()
+            let accepted = others()
                 .filter(|seen| self.is_up(seen) && accepts(seen))
-                .count()
-                > others().count()
+                .count();
+            2 * accepted > others().count()
         })
     }
 
@@ -489,15 +522,14 @@ impl Peers {
             fitness_of(seen) == Some(Fitness::Proven)
                 && (fitness != Fitness::Slow || is_faster(seen.load().unwrap_or_default()))
         };
-        self.suffice(is_better_off)
-            && self
-                .status
-                .members
-                .iter()
-                .all(|seen| !seen.member.voter || seen.link != LinkStatus::Lost)
-            && self
-                .own()
-                .and_then(|own| own.gossip.as_ref())
-                .is_some_and(|own| own.load.lacking == 0)
+
+        let has_lost_voter = self
+            .status
+            .members
+            .iter()
+            .any(|seen| seen.member.voter && seen.link == LinkStatus::Lost);
+        let own_report = self.own().and_then(|own| own.gossip.as_ref());
+        let lacks_nothing = own_report.is_some_and(|own| own.load.lacking == 0);
+        self.suffice(is_better_off) && !has_lost_voter && lacks_nothing
     }
 }

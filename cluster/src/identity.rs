@@ -69,6 +69,7 @@ impl Identity {
                 lock: held.map(|lock| lock.id.clone()),
             };
         };
+
         let key_fingerprint = Keyring::fingerprint(&network.keys.primary());
         Identity::Cluster {
             name: network.cluster_id.clone(),
@@ -84,6 +85,7 @@ impl Identity {
             .iter()
             .find(|member| member.state == State::Up)
             .filter(|first| first.incarnation == me)?;
+
         let own = Identity::of(config);
         match (&own, view.identity.as_ref()?) {
             (
@@ -111,6 +113,7 @@ impl Conflict {
             keys.iter()
                 .any(|key| Keyring::fingerprint(key) == *fingerprint)
         };
+
         match (&Identity::of(config), &view.identity) {
             (Cluster { name, .. }, Some(Cluster { name: stored, .. })) if name != stored => {
                 Some(Conflict::Name {

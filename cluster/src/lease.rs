@@ -60,17 +60,15 @@ struct Peer {
 
 impl Lease {
     pub(crate) fn new(me: Incarnation, is_stand_alone: bool) -> Lease {
-        let voters = Vec::new();
-        let peers = Unordered::default();
         Lease {
             me,
             is_stand_alone,
             epoch: Epoch::ZERO,
-            voters,
+            voters: Vec::new(),
             future_voters: Vec::new(),
             view_confirmed_at: None,
             resized_in_epoch: None,
-            peers,
+            peers: Unordered::default(),
             key_requested_at: None,
             key_granted_at: None,
             key_extends_lease: false,
@@ -85,7 +83,9 @@ impl Lease {
         {
             self.resized_in_epoch = Some(view.epoch);
         }
-        (self.epoch, self.voters) = (view.epoch, voters);
+
+        self.epoch = view.epoch;
+        self.voters = voters;
         self.peers.retain(|peer, _| view.member_of(*peer).is_some());
 
         let future_voters = view
@@ -142,6 +142,8 @@ impl Lease {
 
     /// The store was asked for the key at that time, and gave it or refused.
     pub(crate) fn claimed(&mut self, asked: Duration, granted: bool, now: Duration) {
+        // The lease is read before the new grant is recorded, because the key must not
+        // bridge a gap in it.
         self.key_extends_lease = now < self.until();
         self.key_granted_at = if granted { Some(asked) } else { None };
     }
@@ -151,6 +153,7 @@ impl Lease {
         if self.is_stand_alone {
             return Duration::MAX;
         }
+
         let key_counts = self.key_extends_lease && self.is_even() && self.is_settled();
         let key = self
             .key_granted_at
@@ -179,14 +182,13 @@ impl Lease {
         let proof = answered
             .max(self.view_confirmed_at)
             .map_or(Duration::ZERO, |at| at + LEASE);
+
         // Without its own vote, this node needs one more from its peers.
-        proof.max(
-            self.nth_vote(
-                self.peers_votes()
-                    .filter(|until| *until != Duration::MAX)
-                    .collect(),
-            ),
-        )
+        let votes_of_others = self
+            .peers_votes()
+            .filter(|until| *until != Duration::MAX)
+            .collect();
+        proof.max(self.nth_vote(votes_of_others))
     }
 
     /// Whether this node holds the store's key, and its vote counts.
@@ -210,11 +212,13 @@ impl Lease {
         {
             return false;
         }
+
         let fresh = self.peers_votes().filter(|until| *until > now).count();
         let key_decides = fresh + 1 >= self.majority();
         let claims = needs
             || (key_decides
                 && self.nth_vote(self.peers_votes().collect()) < now + KEY_CLAIM_MARGIN);
+
         if claims {
             self.key_requested_at = Some(now);
         }
@@ -227,6 +231,7 @@ impl Lease {
         let Some(resized) = self.resized_in_epoch else {
             return true;
         };
+
         let knows = |voter: &&Incarnation| {
             let peer = self.peers.get(voter);
             **voter == self.me
@@ -245,6 +250,7 @@ impl Lease {
         if !self.voters.contains(&self.me) {
             return self.voters.len().div_ceil(2).max(1);
         }
+
         let store = usize::from(self.is_even() && !self.voters.is_empty());
         (self.voters.len() + store) / 2 + 1
     }

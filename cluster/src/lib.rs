@@ -1,5 +1,15 @@
-//! Membership, ownership of slots, and links between nodes. Generic over the message
-//! type; keys are bytes.
+//! Turns several processes into one cluster. This crate decides which nodes are members and which
+//! node owns each [`Slot`], and it carries messages between the nodes. It knows nothing about XMPP:
+//! the application chooses the [`Message`] type.
+//!
+//! Begin with [`Cluster`], the handle that the application uses. Then read these modules in order:
+//!
+//! - `view`: the list of members, which changes only by compare-and-set in a [`ViewRegister`].
+//! - `ring`: computes the [`RoutingTable`] of a view, with the owner and backup node of each slot.
+//! - `lease`: decides for how long this node may act as an owner.
+//! - `membership`: decides when to propose a new view. `driver` performs these decisions.
+//! - `link`: delivers messages to another node, in order and exactly once.
+//! - `slot`: the state machines for the replicas and the handover of one slot.
 
 pub mod admission;
 #[doc(hidden)]

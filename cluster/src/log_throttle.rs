@@ -10,7 +10,15 @@ const PERIOD: Duration = Duration::from_secs(60);
 /// Counts the lines that were not written.
 #[derive(Debug, Default)]
 pub(crate) struct LogThrottle {
-    reasons: Mutex<HashMap<&'static str, (Option<Instant>, u64)>>,
+    reasons: Mutex<HashMap<&'static str, Occurrences>>,
+}
+
+/// The occurrences of one reason.
+#[derive(Debug, Default)]
+struct Occurrences {
+    logged_at: Option<Instant>,
+    /// Their number since the last line.
+    count: u64,
 }
 
 impl LogThrottle {
@@ -21,13 +29,17 @@ impl LogThrottle {
 
     fn due_at(&self, reason: &'static str, now: Instant) -> Option<u64> {
         let mut reasons = self.reasons.lock();
-        let (last, times) = reasons.entry(reason).or_default();
-        *times += 1;
-        if last.is_some_and(|last| now.saturating_duration_since(last) < PERIOD) {
+        let seen = reasons.entry(reason).or_default();
+        seen.count += 1;
+        if seen
+            .logged_at
+            .is_some_and(|at| now.saturating_duration_since(at) < PERIOD)
+        {
             return None;
         }
-        *last = Some(now);
-        Some(std::mem::take(times))
+
+        seen.logged_at = Some(now);
+        Some(std::mem::take(&mut seen.count))
     }
 }
 

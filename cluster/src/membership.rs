@@ -322,6 +322,7 @@ impl Membership {
         // This comes first. If this node itself was suspended, silence of others during that
         // time does not count.
         self.suspicion.tick(now);
+
         match input {
             Input::Loaded(view) => self.loaded(view, now, out),
             Input::Proposed(agreed) => self.proposed(agreed, now, out),
@@ -382,15 +383,19 @@ impl Membership {
             Input::Resign(incarnation) => self.must_resign |= incarnation == self.me.incarnation,
             Input::Tick => {}
         }
+
         self.act(now, out);
     }
 
+    /// Reads the register at once if another node knows a newer view.
     fn note_epoch(&mut self, epoch: Epoch, now: Duration) {
         if epoch > self.view.epoch {
             self.load_at = now;
         }
     }
 
+    /// Answers a request for a vote. After a vote against the suspect, this node makes no more
+    /// promises to it in this view.
     fn vote(
         &mut self,
         by: Incarnation,
@@ -403,6 +408,7 @@ impl Membership {
         if agree {
             self.voted_against.insert(suspect);
         }
+
         out.push(Effect::Vote {
             to: by,
             epoch: self.view.epoch,
@@ -419,10 +425,13 @@ impl Membership {
         }
     }
 
+    /// Handles a read of the register. Adopts the stored view, or repairs it if the store has
+    /// lost recent writes.
     fn loaded(&mut self, view: Option<View>, now: Duration, out: &mut Vec<Effect>) {
         self.register_call = None;
         self.is_register_up = true;
         self.load_at = now + POLL_EVERY;
+
         let view = view.unwrap_or_default();
         if let Some(next) = self.repair_of(&view) {
             out.push(Effect::Propose {
@@ -456,6 +465,8 @@ impl Membership {
         is_fork.then(|| self.view.continued_beyond(stored.epoch))
     }
 
+    /// Handles the answer to a proposal. An accepted view becomes the current one. After a refusal
+    /// the register is read again.
     fn proposed(&mut self, agreed: bool, now: Duration, out: &mut Vec<Effect>) {
         self.is_register_up = true;
         match self.register_call.take().flatten() {
@@ -475,6 +486,8 @@ impl Membership {
         }
     }
 
+    /// Makes the view the current one. Ends this incarnation if the view removes,
+    /// replaces or refuses it.
     fn adopt(&mut self, view: View, broadcast: bool, now: Duration, out: &mut Vec<Effect>) {
         if view
             .member_of(self.me.incarnation)
@@ -483,6 +496,7 @@ impl Membership {
             // Another node started in the same microsecond, and both have the same incarnation.
             return self.end(Effect::Evicted, out);
         }
+
         let is_absent = view.member_of(self.me.incarnation).is_none();
         if is_absent
             && let Some(conflict) = self
@@ -492,13 +506,16 @@ impl Membership {
         {
             return self.end(Effect::Refused(conflict), out);
         }
+
         // A paused node can miss the view in which it was down. Its state is outdated all the same.
         let was_removed = is_absent
             && self
                 .view
                 .member_of(self.me.incarnation)
                 .is_some_and(Member::is_active);
-        (self.view, self.view_received_at) = (view, now);
+
+        self.view = view;
+        self.view_received_at = now;
         self.suspicion.members(&self.view, self.me.incarnation, now);
         self.lease.set_view(&self.view);
         self.voted_against.clear();
@@ -507,10 +524,12 @@ impl Membership {
             // Another node may have withdrawn first.
             self.advice = Advice::Wait;
         }
+
         out.push(Effect::Adopt {
             view: self.view.clone(),
             broadcast,
         });
+
         let end = self.view.member(&self.me.node).and_then(|mine| {
             if mine.replaces(&self.me) {
                 return Some(Effect::Replaced);
@@ -522,6 +541,7 @@ impl Membership {
             };
             is_out.then_some(Effect::Evicted)
         });
+
         if let Some(end) = end.or(was_removed.then_some(Effect::Evicted)) {
             self.end(end, out);
         }
@@ -547,9 +567,7 @@ impl Membership {
         let reached = |m: &Member| {
             m.incarnation == self.me.incarnation || self.suspicion.is_linked(m.incarnation)
         };
-        (
-            self.view.voters().filter(|m| reached(m)).count(),
-            self.view.voters().count(),
-        )
+        let linked = self.view.voters().filter(|m| reached(m)).count();
+        (linked, self.view.voters().count())
     }
 }

@@ -27,6 +27,7 @@ impl NodeId {
         if name.is_empty() || name.len() > Self::BYTES_MAX {
             return Err(NodeIdError::Length(name.len()));
         }
+
         match name
             .chars()
             .find(|c| !matches!(c, 'a'..='z' | '0'..='9' | '.' | '-'))

@@ -34,6 +34,7 @@ pub fn lower_priority() {
     if !matches!(done, Ok(Ok(()))) {
         tracing::debug!(?done, "the priority of this thread cannot be lowered");
     }
+
     // The library changes the nice value, too. The value that was set for the whole
     // process is restored.
     let _ = nice.and_then(|nice| setpriority_process(None, nice));

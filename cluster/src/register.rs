@@ -102,6 +102,7 @@ impl ViewRegister for MemoryRegister {
         if held.epoch != expected {
             return Ok(false);
         }
+
         held.epoch = epoch;
         held.view = Some(view);
         Ok(true)
@@ -121,6 +122,7 @@ impl ViewRegister for MemoryRegister {
         if held.epoch != epoch || is_taken {
             return Ok(false);
         }
+
         held.key = Some((holder, now + time));
         Ok(true)
     }

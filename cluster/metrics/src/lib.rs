@@ -106,6 +106,7 @@ pub fn register() {
                 metrics::describe_histogram!(metric.name, metric.unit(), metric.help)
             }
         }
+
         if metric.starts_at_zero {
             create_series(metric, Vec::new());
         }

@@ -9,12 +9,17 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// A service that fails and works in turn causes so many warnings in one [`PERIOD`].
+/// The most warnings in one [`PERIOD`] about a service that fails and recovers repeatedly.
 const WARNINGS_MAX: u32 = 3;
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// The kind of a service, and its name among those of that kind.
-type Service = (&'static str, String);
+/// Identifies a service that can fail.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Service {
+    kind: &'static str,
+    /// The name of the service among those of its kind.
+    name: String,
+}
 
 /// The services that fail, or have failed within the last period. A process has one
 /// log, and so one table.
@@ -47,7 +52,10 @@ impl Outage {
     /// An observer of the service with this kind and name. Neither appears in the log.
     pub fn of(kind: &'static str, name: impl Into<String>) -> Self {
         Self {
-            service: (kind, name.into()),
+            service: Service {
+                kind,
+                name: name.into(),
+            },
             is_failing: AtomicBool::new(false),
         }
     }
@@ -56,7 +64,7 @@ impl Outage {
     pub fn affects(kind: &str) -> bool {
         services()
             .iter()
-            .any(|(service, state)| service.0 == kind && state.failing > 0)
+            .any(|(service, state)| service.kind == kind && state.failing > 0)
     }
 
     /// Whether the last attempt of this observer has failed.
@@ -86,25 +94,39 @@ impl Outage {
             warnings: 0,
         };
         let state = services.entry(self.service.clone()).or_insert(new);
+
         if state.failing == 0 {
-            (state.since, state.is_logged) = (now, false);
+            state.since = now;
+            state.is_logged = false;
         }
         if state.period_end <= now {
-            (state.period_end, state.warnings) = (now + PERIOD, 0);
+            state.period_end = now + PERIOD;
+            state.warnings = 0;
         }
+
         state.failing += usize::from(!self.is_failing.swap(true, Ordering::Relaxed));
+
         let is_due = !state.is_logged && state.warnings < WARNINGS_MAX;
-        state.is_logged |= is_due;
-        state.warnings += u32::from(is_due);
+        if is_due {
+            state.is_logged = true;
+            state.warnings += 1;
+        }
         is_due
     }
 
     /// Records a success. Returns the seconds of the outage, if the caller must log its end. It
     /// locks only after a failure.
     pub fn ends(&self) -> Option<u64> {
-        let (mut services, now) = self.is_failing().then(|| (services(), Instant::now()))?;
+        if !self.is_failing() {
+            return None;
+        }
+
+        let mut services = services();
+        let now = Instant::now();
         let was_failing = self.is_failing.swap(false, Ordering::Relaxed);
+
         services.retain(|_, state| state.failing > 0 || state.period_end > now);
+
         let state = services.get_mut(&self.service).filter(|_| was_failing)?;
         state.failing -= 1;
         (state.failing == 0 && state.is_logged).then(|| now.duration_since(state.since).as_secs())

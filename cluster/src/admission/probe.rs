@@ -62,9 +62,11 @@ impl Record {
             #[serde(default)]
             probe: Probe,
         }
+
         let Some(bytes) = register.load().await? else {
             return Ok(None);
         };
+
         let Stored { probe } = serde_json::from_slice(&bytes).map_err(malformed)?;
         Ok(Some(Record {
             view: View::from_bytes(&bytes).map_err(malformed)?,
@@ -100,6 +102,7 @@ impl Record {
                 serde_json::to_value(identity).map_err(malformed)?,
             );
         }
+
         let epoch = self.view.epoch;
         register
             .compare_and_set(epoch, epoch, Value::Object(fields).to_string().into_bytes())
@@ -114,8 +117,8 @@ pub(super) struct ProbeResult {
     pub(super) alive: Vec<Member>,
 }
 
-/// Asks all members that are not down. Returns early when all have answered, or one for which
-/// `is_enough` holds.
+/// Asks all members that are not down whether they are alive. Returns early when all have answered,
+/// or when a member for which `is_enough` holds has answered.
 pub(super) async fn ask(
     register: &dyn ViewRegister,
     is_enough: impl Fn(&Member) -> bool,
@@ -123,15 +126,21 @@ pub(super) async fn ask(
     let mut epoch = None;
     let mut request = 0;
     let mut reads = 0;
+
     for _ in 0..READS_MAX {
         let Some(mut record) = Record::load(register).await? else {
             return Ok(ProbeResult::default());
         };
+
+        // The request is written at first, and again after a new view or another
+        // write has removed it.
         if epoch != Some(record.view.epoch) || record.probe.request < request {
             record.probe.request += 1;
-            (request, reads) = (record.probe.request, 0);
+            request = record.probe.request;
+            reads = 0;
             epoch = record.write(register).await?.then_some(record.view.epoch);
         }
+
         reads += 1;
         let members = record
             .view
@@ -147,6 +156,7 @@ pub(super) async fn ask(
                 alive,
             });
         }
+
         sleep(READ_EVERY).await;
     }
     Err(RegisterError("running nodes keep changing the view".into()))
@@ -162,6 +172,7 @@ pub(super) async fn listening(members: Vec<Member>) -> Vec<Member> {
             .ok()?;
         Some(member)
     };
+
     let attempts: JoinSet<_> = members.into_iter().map(connect).collect();
     let mut members: Vec<_> = attempts.join_all().await.into_iter().flatten().collect();
     members.sort_by(|a, b| a.node.cmp(&b.node));

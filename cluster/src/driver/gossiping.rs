@@ -43,6 +43,7 @@ pub(super) fn gossip(
     let advertise = bound.gossip_address;
     let socket = bound.gossip.clone();
     let cipher = bound.cipher.clone();
+
     async move {
         let setting = GossipConfig {
             me: &me,
@@ -59,6 +60,7 @@ pub(super) fn gossip(
                 return tracing::error!(%error, "gossip cannot start, so this node cannot discover other nodes");
             }
         };
+
         let greet = |address| {
             if address != advertise {
                 gossip.contact(address);
@@ -77,10 +79,12 @@ async fn exchange_reports(gossip: &Gossip, shared: &Shared, context: &LinkContex
     let mut ticks = ticker(GOSSIP_EVERY);
     loop {
         ticks.tick().await;
+
         let known = context.epoch();
         let load = *shared.load.lock();
         let missing = shared.missing.load(Ordering::Relaxed);
         let fitness = shared.meter.lock().fitness;
+
         gossip.set_members(context.remotes.load().len() + 1);
         gossip
             .publish(
@@ -91,6 +95,7 @@ async fn exchange_reports(gossip: &Gossip, shared: &Shared, context: &LinkContex
                 fitness,
             )
             .await;
+
         handle_received(gossip.reports().await, known, shared, context);
     }
 }
@@ -100,6 +105,7 @@ async fn contact_members(shared: &Shared, me: &Member, greet: impl Fn(SocketAddr
     let mut ticks = ticker(CONTACT_EVERY);
     loop {
         ticks.tick().await;
+
         let table = shared.table.load();
         let facts = shared.reports.load();
         let is_heard = |member: &Member| {
@@ -107,6 +113,7 @@ async fn contact_members(shared: &Shared, me: &Member, greet: impl Fn(SocketAddr
                 .get(&member.node)
                 .is_some_and(|f| f.alive && f.incarnation == member.incarnation)
         };
+
         let others = table
             .view()
             .members
@@ -116,8 +123,11 @@ async fn contact_members(shared: &Shared, me: &Member, greet: impl Fn(SocketAddr
             .filter(|m| !is_heard(m))
             .filter_map(|m| m.gossip)
             .collect();
+
         silent.sort_by_cached_key(|_| crate::simulation::random());
-        silent.into_iter().take(CONTACTS_MAX).for_each(&greet);
+        for address in silent.into_iter().take(CONTACTS_MAX) {
+            greet(address);
+        }
     }
 }
 
@@ -141,6 +151,7 @@ async fn contact_seeds(
         {
             continue;
         }
+
         for seed in seeds {
             match lookup_host(seed).await {
                 Ok(addresses) => addresses.for_each(&greet),
@@ -154,11 +165,12 @@ async fn contact_seeds(
     }
 }
 
-/// Evaluates the reports of other nodes.
+/// Stores the reports of other nodes, and tells the driver if one of them knows a newer view.
 fn handle_received(facts: NodeReports, known: Epoch, shared: &Shared, context: &LinkContext) {
     if let Some(highest) = facts.values().map(|f| f.epoch).max().filter(|e| *e > known) {
         context.report(Event::Epoch(highest));
     }
+
     metrics::muster_gossip_alive().set(facts.values().filter(|f| f.alive).count() as f64);
     shared.reports.store(Arc::new(facts));
 }
@@ -173,6 +185,7 @@ pub(super) async fn simulated_gossip(
     let mut ticks = ticker(GOSSIP_EVERY);
     loop {
         ticks.tick().await;
+
         let epoch = context.epoch();
         let load = *shared.load.lock();
         let incarnation = me.incarnation;
@@ -192,6 +205,7 @@ pub(super) async fn simulated_gossip(
             register,
             fitness,
         };
+
         handle_received(
             environment.gossip(mine).into_iter().collect(),
             epoch,

@@ -26,10 +26,12 @@ pub(super) async fn load(
         Ok(Err(error)) => return unavailable(&error),
         Err(_) => return unavailable(&RegisterError("no answer in time".into())),
     };
+
     record.new_identity = Identity::update(&config, me, &record.view);
     if !record.answer(me) && record.new_identity.is_none() {
         return Input::Loaded(Some(record.view));
     }
+
     let view = record.view.clone();
     tokio::task::spawn_local(async move {
         if let Ok(Err(error)) = timeout(REGISTER_TIME_MAX, record.write(&*register)).await {
@@ -39,6 +41,7 @@ pub(super) async fn load(
     Input::Loaded(Some(view))
 }
 
+/// Stores the view if the register still has the epoch `expected`.
 pub(super) async fn propose(register: &dyn ViewRegister, expected: Epoch, view: View) -> Input {
     let call = register.compare_and_set(expected, view.epoch, view.to_bytes());
     match timeout(REGISTER_TIME_MAX, call).await {
@@ -48,6 +51,8 @@ pub(super) async fn propose(register: &dyn ViewRegister, expected: Epoch, view: 
     }
 }
 
+/// Asks the store for the key that counts as one more vote for a lease. An error
+/// counts as a refusal.
 pub(super) async fn claim(
     register: &dyn ViewRegister,
     me: Incarnation,
@@ -62,6 +67,7 @@ pub(super) async fn claim(
         }
         Err(_) => false,
     };
+
     Input::Claimed {
         requested_at,
         granted,

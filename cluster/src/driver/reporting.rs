@@ -12,13 +12,16 @@ impl MembershipDriver<'_> {
     /// Updates the metrics of the lease and, less often, of the links.
     pub(super) fn update_metrics(&mut self) {
         self.report_lease();
+
         self.ticks = self.ticks.wrapping_add(1);
         if !self.ticks.is_multiple_of(TICKS_PER_REPORT) {
             return;
         }
+
         if self.ticks_without_lease >= TICKS_WITHOUT_LEASE {
             self.log_missing_majority();
         }
+
         for remote in self.context.remotes.load().values() {
             let node = remote.peer.node.to_string();
             metrics::muster_link_outbox_bytes(node.clone()).set(remote.outbox.bytes() as f64);
@@ -41,6 +44,7 @@ impl MembershipDriver<'_> {
         } else {
             self.ticks_without_lease.saturating_add(1)
         };
+
         if std::mem::replace(&mut self.had_lease, holds) && !holds {
             metrics::muster_cluster_fenced_total().increment(1);
             // The other nodes can learn first that this one has left.
@@ -55,6 +59,7 @@ impl MembershipDriver<'_> {
                 "this node has contact with the majority of nodes again"
             );
         }
+
         metrics::muster_cluster_lease_held().set(f64::from(u8::from(holds)));
     }
 
@@ -83,6 +88,8 @@ pub(super) fn log_changes(before: &View, view: &View, me: &NodeId) {
         let epoch = view.epoch.0;
         let is_same_run = old.is_some_and(|old| old.incarnation == new.incarnation);
         let was = old.map_or(State::Down, |old| old.state);
+
+        // First the end of the member's old state is logged, and then its new state.
         match was {
             _ if is_same_run && new.state != State::Down => {}
             State::Up => tracing::warn!(
@@ -93,6 +100,7 @@ pub(super) fn log_changes(before: &View, view: &View, me: &NodeId) {
             State::Joining | State::Draining => tracing::info!(member, epoch, "a node has left"),
             State::Down => {}
         }
+
         match new.state {
             state if is_same_run && state == was => {}
             State::Up => tracing::info!(member, epoch, "a node has joined"),
@@ -105,6 +113,7 @@ pub(super) fn log_changes(before: &View, view: &View, me: &NodeId) {
 /// Sets the gauges of a new table.
 pub(super) fn report(table: &RoutingTable, me: Incarnation) {
     metrics::muster_cluster_epoch().set(table.epoch().0 as f64);
+
     for (label, state) in [
         ("joining", State::Joining),
         ("up", State::Up),
@@ -119,6 +128,7 @@ pub(super) fn report(table: &RoutingTable, me: Incarnation) {
             .count();
         metrics::muster_cluster_members(label).set(count as f64);
     }
+
     for (label, role) in [("sessions", Role::Sessions), ("rooms", Role::Rooms)] {
         let share = table.share(role, me);
         metrics::muster_cluster_slots(label, "owner").set(f64::from(share.owned));

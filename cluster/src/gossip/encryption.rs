@@ -62,6 +62,7 @@ impl DatagramCipher {
         {
             return Err(StartError::KeyTooShort(short.0.len()));
         }
+
         let fresh = || -> Result<DatagramCipher, ErrorStack> {
             let mut salt = [0; SALT];
             rand_bytes(&mut salt)?;
@@ -91,10 +92,12 @@ impl DatagramCipher {
         Ok(())
     }
 
+    /// Encrypts a message into a datagram, with the primary key.
     fn seal(&mut self, plain: &[u8]) -> Result<Vec<u8>, ErrorStack> {
         self.follow_keyring()?;
         let mut nonce = [0; NONCE];
         rand_bytes(&mut nonce)?;
+
         let mut tag = [0; TAG];
         let cipher = encrypt_aead(
             Cipher::aes_256_gcm(),
@@ -107,6 +110,8 @@ impl DatagramCipher {
         Ok([&[VERSION][..], &self.salt, &nonce, &cipher, &tag].concat())
     }
 
+    /// Decrypts a datagram with any key of the keyring. The error is a label for the metric of
+    /// dropped datagrams.
     fn open(&mut self, datagram: &[u8]) -> Result<Vec<u8>, &'static str> {
         if datagram.len() < HEAD + TAG {
             return Err("short");
@@ -114,9 +119,11 @@ impl DatagramCipher {
         if datagram[0] != VERSION {
             return Err("version");
         }
+
         let (head, rest) = datagram.split_at(HEAD);
         let (salt, nonce) = head[1..].split_first_chunk::<SALT>().ok_or("short")?;
         let (cipher, tag) = rest.split_at(rest.len() - TAG);
+
         self.follow_keyring().map_err(|_| "decryption")?;
         let decrypt = |key: [u8; 32]| {
             let cluster = self.cluster.as_bytes();
@@ -133,6 +140,7 @@ impl DatagramCipher {
                 .ok()?,
             ))
         };
+
         // A known key fails after the sender has changed its primary key.
         let derived = self
             .secrets
@@ -146,6 +154,7 @@ impl DatagramCipher {
             .chain(derived)
             .find_map(decrypt)
             .ok_or("decryption")?;
+
         // The key is kept only after it has decrypted a datagram. So an attacker's
         // salts cost no memory.
         if self.keys.len() == KEYS_MAX {
@@ -156,6 +165,7 @@ impl DatagramCipher {
     }
 }
 
+/// Derives the key of the process with this salt from a cluster key.
 fn derive(secret: &Secret, salt: &[u8]) -> Result<[u8; 32], ErrorStack> {
     let key = PKey::hmac(&secret.0)?;
     let mut signer = Signer::new(MessageDigest::sha256(), &key)?;
@@ -216,6 +226,7 @@ impl Socket for EncryptedSocket {
         if matches!(message, ChitchatMessage::Syn { .. }) && !self.fanout.lock().admits() {
             return Ok(());
         }
+
         let mut plain = Vec::new();
         message.serialize(&mut plain);
         match self.cipher.seal(&plain) {
@@ -236,6 +247,7 @@ impl Socket for EncryptedSocket {
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             };
+
             let opened = self.cipher.open(&self.buffer[..length]);
             match opened.map(|plain| ChitchatMessage::deserialize(&mut &plain[..])) {
                 Ok(Ok(message)) => return Ok((from, message)),

@@ -33,6 +33,7 @@ impl Fanout {
     }
 }
 
+/// Counts one opportunity. Returns true for each n-th, where n grows with the number of members.
 fn is_due(skipped: &mut usize, members: usize) -> bool {
     *skipped = (*skipped + 1) % (members / NODES_PER_STEP).clamp(1, STEPS_MAX);
     *skipped == 0

@@ -391,7 +391,10 @@ fn a_node_with_headroom_returns_quickly_if_its_peers_are_overloaded() {
     for (peer_delay, share) in [(0, 26), (5_000, 100)] {
         let health = Health {
             slow_start: Some(SlowStart::FIRST),
-            last_return: (9 * BACKOFF_MIN, Duration::ZERO),
+            last_return: LastReturn {
+                hold: 9 * BACKOFF_MIN,
+                at: Duration::ZERO,
+            },
             ..Health::default()
         };
         let load_in_storm = Load {

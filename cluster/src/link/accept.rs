@@ -37,6 +37,7 @@ pub(crate) async fn listen(
 ) {
     let handshakes = PendingHandshakes::new(context.limits.handshakes_max);
     let mut connections = JoinSet::new();
+
     loop {
         let accepted = tokio::select! {
             biased;
@@ -55,6 +56,7 @@ pub(crate) async fn listen(
                 continue;
             }
         };
+
         let source = from.ip().to_canonical();
         match handshakes.acquire(source, is_member(&context, source), context.now()) {
             Some(permit) => drop(connections.spawn_local(serve_tcp(
@@ -73,6 +75,7 @@ pub(crate) async fn listen(
 pub(crate) async fn listen_simulated(context: Arc<LinkContext>, environment: Arc<dyn Environment>) {
     let handshakes = Arc::new(Semaphore::new(context.limits.handshakes_max));
     let mut connections = JoinSet::new();
+
     loop {
         let pipe = tokio::select! {
             biased;
@@ -82,6 +85,7 @@ pub(crate) async fn listen_simulated(context: Arc<LinkContext>, environment: Arc
         let Ok(permit) = handshakes.clone().try_acquire_owned() else {
             continue;
         };
+
         let context = context.clone();
         let from = environment.address();
         connections.spawn_local(async move {
@@ -102,6 +106,8 @@ fn is_member(context: &LinkContext, source: IpAddr) -> bool {
     source.is_loopback() || context.remotes.load().values().any(is_it)
 }
 
+/// Authenticates an accepted connection, and runs its link. A request for credentials is passed to
+/// `join_requests` instead.
 async fn serve_tcp(
     context: Arc<LinkContext>,
     tcp: TcpStream,
@@ -113,6 +119,7 @@ async fn serve_tcp(
         let mut first = [0];
         tcp.peek(&mut first).await?;
         permit.has_sent_data();
+
         if let Some(requests) = join_requests.filter(|_| JOIN_PREAMBLE.starts_with(&first)) {
             if let Err(error) = requests.try_send(tcp.into_std()?) {
                 context.refused(
@@ -123,8 +130,10 @@ async fn serve_tcp(
             }
             return Ok(None);
         }
+
         authenticate(&context, Stream::accept(&context, tcp).await?).await
     };
+
     let authenticated = tokio::select! {
         biased;
         () = permit.displaced() => Err(LinkError::Displaced),
@@ -132,6 +141,7 @@ async fn serve_tcp(
             authenticated.unwrap_or(Err(LinkError::Timeout))
         }
     };
+
     if !permit.is_member && authenticated.is_err() {
         // A handshake takes processor time on the thread that renews the lease.
         tokio::time::sleep(NON_MEMBER_PAUSE).await;
@@ -141,6 +151,8 @@ async fn serve_tcp(
     serve(&context, authenticated, from).await;
 }
 
+/// Welcomes an authenticated peer, waits for its lane, and runs the link until it ends. A failed
+/// authentication is counted and logged.
 async fn serve(
     context: &LinkContext,
     authenticated: Result<Option<AuthenticatedPeer>, LinkError>,
@@ -160,6 +172,7 @@ async fn serve(
         ) => return,
         Err(error) => return context.refused(error.label(), from, &error),
     };
+
     if remote.stays_closed() {
         return;
     }
@@ -173,6 +186,7 @@ async fn serve(
         remote.link_lock.clone().lock_owned(),
     );
     let Ok(turn) = turn.await else { return };
+
     let reset = remote.reset.notified();
     let welcoming = async {
         let welcome = Control::Welcome(Welcome {
@@ -180,6 +194,7 @@ async fn serve(
             received: remote.received.load(Ordering::Relaxed),
             epoch: context.epoch(),
         });
+
         let mut awaiting = context.expected_lanes.expect(&hello.node);
         let ask = Control::Lane { key: awaiting.key };
         connection::write_control(&mut control_stream.stream, &[welcome, ask]).await?;
@@ -193,6 +208,7 @@ async fn serve(
         () = reset => Err(LinkError::Reset),
         lane = timeout(context.limits.handshake_time_max, welcoming) => lane.unwrap_or(Err(LinkError::Timeout)),
     };
+
     match lane {
         Ok(lane) => {
             context.report(Event::Epoch(hello.epoch));
@@ -201,7 +217,8 @@ async fn serve(
                 &remote,
                 control_stream,
                 lane,
-                (hello.received, hello.epoch),
+                hello.received,
+                hello.epoch,
                 turn,
             )
             .await;
@@ -238,6 +255,7 @@ async fn authenticate(
         }
         _ => return Err(LinkError::UnexpectedFrame),
     };
+
     let remote = context
         .remotes
         .load()
@@ -253,6 +271,7 @@ async fn authenticate(
         Some(remote) if remote.version.is_none() => Err(Refusal::Version),
         _ => Ok(version),
     };
+
     let checked =
         handshake::check_hello(&own, &hello, named, |_| remote.is_some()).and_then(is_readable);
     match (checked, remote) {

@@ -131,6 +131,7 @@ pub(super) async fn fill(
     if buffer.capacity() - buffer.len() < at_once / 4 {
         buffer.reserve(at_once);
     }
+
     match reader.read_buf(buffer).await? {
         0 => Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into()),
         read => Ok(read as u64),
@@ -144,16 +145,21 @@ pub(super) async fn run(
     remote: &Arc<Remote>,
     control_stream: BufferedStream,
     lane: BufferedStream,
-    (peer_received, peer_epoch): (u64, Epoch),
+    peer_received: u64,
+    peer_epoch: Epoch,
     turn: OwnedMutexGuard<()>,
 ) {
+    // The task listens for a reset before it checks `gone`. Otherwise it could miss a removal
+    // between the two steps.
     let mut reset = pin!(remote.reset.notified());
     reset.as_mut().enable();
     if remote.gone.load(Ordering::Relaxed) {
         return;
     }
+
     remote.outbox.rewind(peer_received);
     remote.control_outbox.rewind(0);
+
     // The epoch goes first, because it determines the meaning of the following answers.
     let known = Control::Known {
         epoch: context.epoch(),
@@ -162,6 +168,7 @@ pub(super) async fn run(
     remote
         .control_outbox
         .push_control(&codec::control(&known).expect("a number fits into a frame"));
+
     let guard = LinkGuard::begin(context, remote, peer_epoch);
     heartbeat::begin(context, remote);
 
@@ -174,10 +181,13 @@ pub(super) async fn run(
         Some(end) = lane.join_next() => end.unwrap_or(Err(LinkError::Reset)),
         () = reset => Err(LinkError::Reset),
     };
+
+    // The lane may still hold the last messages of a peer that has ended.
     if !matches!(end, Err(LinkError::Reset)) {
         let _ = timeout(LAST_READ_MAX, lane.join_next()).await;
     }
     drop(guard);
+
     if let Err(error) = end {
         match error {
             LinkError::Frame(_) | LinkError::Codec(_) | LinkError::UnexpectedFrame => {
@@ -215,6 +225,7 @@ impl Drop for LinkGuard<'_> {
     }
 }
 
+/// Reads and handles control frames until the connection fails.
 async fn read(
     context: &LinkContext,
     remote: &Remote,
@@ -229,6 +240,7 @@ async fn read(
             }
             handle_received(context, remote, codec::decode(&payload)?)?;
         }
+
         bytes.increment(fill(&mut reader, &mut buffer, READ_BYTES).await?);
         heartbeat::record_activity(context, remote);
     }
@@ -287,6 +299,7 @@ pub(super) async fn write(
             writer.write_all(&writing.control).await?;
         }
         writer.write_all(&writing.messages).await?;
+
         messages.increment(writing.new_messages);
         bytes.increment((writing.control.len() + writing.messages.len()) as u64);
     }

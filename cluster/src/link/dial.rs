@@ -44,15 +44,18 @@ pub(super) const HANDSHAKE_BYTES_MAX: usize = 4096;
 pub(crate) async fn maintain(context: Arc<LinkContext>, remote: Arc<Remote>) {
     let dials = handshake::dials(&context.me.node, &remote.peer.node);
     let mut failures = 0_u32;
+
     if !dials {
         let _ = timeout(FIRST_PROBE_AFTER, remote.up.subscribe().wait_for(|up| *up)).await;
     }
+
     loop {
         if !dials {
             let mut up = remote.up.subscribe();
             // An error is impossible: the remote owns the sender, and this task holds the remote.
             let _ = up.wait_for(|up| !up).await;
         }
+
         match attempt(&context, &remote, dials).await {
             Ok(()) => failures = 0,
             Err(LinkError::Closed | LinkError::RefusedByPeer(Refusal::Incarnation)) => {
@@ -73,6 +76,7 @@ pub(crate) async fn maintain(context: Arc<LinkContext>, remote: Arc<Remote>) {
             }
             Err(error) => tracing::debug!(peer = %remote.peer.node, %error, "no link"),
         }
+
         let pause = REDIAL.pause(failures, simulation::random());
         tokio::select! {
             biased;
@@ -95,6 +99,7 @@ async fn attempt(
         None
     };
     let opened = open(context, remote).await?;
+
     let handshakes = async {
         let handshake = timeout(
             context.limits.handshake_time_max,
@@ -104,11 +109,13 @@ async fn attempt(
         let Some(turn) = turn else {
             return Err(LinkError::UnexpectedFrame);
         };
+
         context.report(Event::Epoch(welcome.epoch));
-        // The attempt has come this far, so that this node still notices the death of the peer.
+        // This check comes only after the hello, so that this node still notices the death of the peer.
         if remote.stays_closed() {
             return Err(LinkError::Reset);
         }
+
         let lane = timeout(
             context.limits.handshake_time_max,
             open_lane(context, remote, &mut control_stream),
@@ -116,8 +123,10 @@ async fn attempt(
         let lane = lane.await.map_err(|_| LinkError::Timeout)??;
         Ok((control_stream, lane, welcome, turn))
     };
+
     let (control_stream, lane, welcome, turn) =
         with_permit(&context.handshakes, handshakes).await?;
+
     connection::run(
         context,
         remote,
@@ -139,10 +148,12 @@ async fn with_permit<T>(
     let permit = timeout(PERMIT_WAIT_MAX, permits.acquire())
         .await
         .map_err(|_| LinkError::Timeout)?;
+
     let mut handshakes = pin!(handshakes);
     if let Ok(result) = timeout(PERMIT_HOLD_MAX, &mut handshakes).await {
         return result;
     }
+
     drop(permit);
     handshakes.await
 }
@@ -153,6 +164,7 @@ enum FreshConnection {
     Simulated(Box<dyn Pipe>),
 }
 
+/// Connects to the peer's link listener. [`LinkError::Closed`] means that no process listens there.
 async fn open(context: &LinkContext, remote: &Remote) -> Result<FreshConnection, LinkError> {
     let opening = async {
         match &context.environment {
@@ -165,6 +177,7 @@ async fn open(context: &LinkContext, remote: &Remote) -> Result<FreshConnection,
                 .map(FreshConnection::Simulated),
         }
     };
+
     match timeout(CONNECT_TIME_MAX, opening).await {
         Ok(Ok(opened)) => Ok(opened),
         Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
@@ -185,6 +198,7 @@ async fn verify_peer(
         FreshConnection::Tcp(tcp) => Stream::connect(context, tcp).await?,
         FreshConnection::Simulated(pipe) => Stream::Simulated(pipe),
     };
+
     if stream.peer_is(&remote.peer.node, &context.cluster) {
         Ok(BufferedStream {
             stream,
@@ -206,17 +220,20 @@ async fn open_lane(
     else {
         return Err(LinkError::UnexpectedFrame);
     };
+
     let mut lane = verify_peer(context, remote, open(context, remote).await?).await?;
     connection::write_control(&mut lane.stream, &[asked]).await?;
     connection::test_lane(context, remote, lane).await
 }
 
+/// Checks the peer's certificate, sends the hello, and reads the peer's welcome or refusal.
 async fn send_hello(
     context: &LinkContext,
     remote: &Remote,
     opened: FreshConnection,
 ) -> Result<(BufferedStream, Welcome), LinkError> {
     let mut control_stream = verify_peer(context, remote, opened).await?;
+
     let hello = Hello {
         version_min: VERSION_MIN,
         version_max: VERSION_MAX,
@@ -228,6 +245,7 @@ async fn send_hello(
         epoch: context.epoch(),
     };
     connection::write_control(&mut control_stream.stream, &[Control::Hello(hello)]).await?;
+
     match connection::read_control(&mut control_stream, HANDSHAKE_BYTES_MAX).await? {
         Control::Welcome(welcome) => {
             handshake::check_welcome(&welcome).map_err(LinkError::RefusedHere)?;

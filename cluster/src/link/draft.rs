@@ -75,6 +75,7 @@ impl DraftLink<'_> {
             codec::encode_with_body(self.buffer, self.version, (message, &()), usize::MAX);
         let is_sent =
             encoded.is_ok_and(|count| self.outbox.push_essential(self.buffer.as_slice(), count));
+
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_BYTES_MAX);
         is_sent
@@ -90,6 +91,7 @@ impl Remote {
         let mut state = self.draft.state.lock();
         let DraftState { draft, buffer } = &mut *state;
         let draft: &mut dyn Any = &mut **draft.get_or_insert_with(|| Box::new(D::default()));
+
         let mut link = self.draft_link(buffer)?;
         Some(edit(draft.downcast_mut()?, &mut link))
     }
@@ -107,6 +109,7 @@ impl Remote {
         let Some(mut link) = self.draft_link(buffer) else {
             return;
         };
+
         draft.flush(&mut link, is_forced);
     }
 

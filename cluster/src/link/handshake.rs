@@ -50,6 +50,7 @@ pub(crate) fn check_hello(
     if !dials(&hello.node, &own.me.node) {
         return Err(Refusal::WrongDirection);
     }
+
     Ok(version)
 }
 

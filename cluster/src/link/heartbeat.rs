@@ -10,10 +10,11 @@ use super::{LinkContext, Remote};
 use crate::wire::Control;
 use crate::{Epoch, reached, simulation};
 
-/// Interval between two pings, in microseconds.
-const PING_INTERVAL_MICROS: u64 = 250_000;
+/// Interval between two pings.
+const PING_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval with many peers.
-const LARGE_CLUSTER_PING_INTERVAL_MICROS: u64 = 500_000;
+const LARGE_CLUSTER_PING_INTERVAL: Duration = Duration::from_millis(500);
+/// A node with more peers than this is in a large cluster.
 pub(crate) const LARGE_CLUSTER_PEERS: usize = 16;
 /// A peer that leaves so many pings in a row unanswered counts as silent. This does not apply with
 /// many peers, whose answers may be late.
@@ -32,18 +33,25 @@ const STUCK_LANES_MAX: u32 = 3;
 /// at the same moments, so each process is woken once for all of them.
 pub(crate) async fn send_pings(context: Arc<LinkContext>) {
     loop {
-        let (every, stuck_time_max) = if is_large_cluster(&context) {
-            (
-                LARGE_CLUSTER_PING_INTERVAL_MICROS,
-                LARGE_CLUSTER_STUCK_TIME_MAX,
-            )
+        let is_large = is_large_cluster(&context);
+        let interval = if is_large {
+            LARGE_CLUSTER_PING_INTERVAL
         } else {
-            (PING_INTERVAL_MICROS, STUCK_TIME_MAX)
+            PING_INTERVAL
         };
-        tokio::time::sleep(Duration::from_micros(every - now(&context) % every)).await;
+        let stuck_time_max = if is_large {
+            LARGE_CLUSTER_STUCK_TIME_MAX
+        } else {
+            STUCK_TIME_MAX
+        };
+
+        let since_last_ping = Duration::from_micros(now(&context) % interval.as_micros() as u64);
+        tokio::time::sleep(interval - since_last_ping).await;
+
         for remote in context.remotes.load_full().values() {
             send_pong(&context, remote);
             ping(&context, remote);
+
             let answers = remote.is_up() && !ignores_pings(&context, remote);
             if remote.outbox.is_stuck(
                 answers,
@@ -56,6 +64,8 @@ pub(crate) async fn send_pings(context: Arc<LinkContext>) {
     }
 }
 
+/// Resets a link that carries only pings. If that happens repeatedly, the link stays closed.
+///
 /// Commits and handovers wait for a member without a time limit. So two nodes that exchange only
 /// pings must not both stay members.
 fn replace_stuck_link(context: &LinkContext, remote: &Remote) {
@@ -71,6 +81,7 @@ fn replace_stuck_link(context: &LinkContext, remote: &Remote) {
             "a node accepts no messages on new connections either; the link stays closed, so that one of both nodes leaves the cluster"
         );
     }
+
     remote.reset();
 }
 
@@ -96,6 +107,7 @@ pub(super) fn handle_ping(context: &LinkContext, remote: &Remote, sent: u64) {
     remote
         .pending_pong
         .store(now(context).wrapping_sub(sent).max(1), Ordering::Relaxed);
+
     if !is_large_cluster(context) {
         send_pong(context, remote);
     }
@@ -108,8 +120,12 @@ pub(super) fn handle_pong(context: &LinkContext, remote: &Remote, sent: u64) {
     if sent == NO_PROMISE {
         return;
     }
+
     let rtt = now(context).saturating_sub(sent);
     remote.rtt.store(rtt.max(1), Ordering::Relaxed);
+
+    // An answer extends the lease only if the peer knows no newer view, which
+    // might remove this node.
     if Epoch(remote.known_epoch.load(Ordering::Relaxed)) <= context.epoch() {
         remote.answered.fetch_max(sent, Ordering::Relaxed);
     }
@@ -126,6 +142,8 @@ fn ping(context: &LinkContext, remote: &Remote) {
     }
 }
 
+/// Answers the peer's last ping, unless it is answered already.
+///
 /// The time for which an answer was held back is added to the time of the ping. The sender cannot
 /// have sent the ping later than that, so neither the round trip nor the lease loses accuracy.
 fn send_pong(context: &LinkContext, remote: &Remote) {
@@ -133,6 +151,7 @@ fn send_pong(context: &LinkContext, remote: &Remote) {
     if behind == 0 {
         return;
     }
+
     let promises =
         !remote.withholds_promise.load(Ordering::Relaxed) && !ignores_pings(context, remote);
     let sent = if promises {
@@ -140,6 +159,7 @@ fn send_pong(context: &LinkContext, remote: &Remote) {
     } else {
         NO_PROMISE
     };
+
     remote.send_control(&Control::Pong {
         sent,
         received: remote.received.load(Ordering::Relaxed),
@@ -152,6 +172,7 @@ fn ignores_pings(context: &LinkContext, remote: &Remote) -> bool {
     remote.unanswered.load(Ordering::Relaxed) >= UNANSWERED_MAX && !is_large_cluster(context)
 }
 
+/// The time of this node's clock in microseconds, as pings carry it.
 fn now(context: &LinkContext) -> u64 {
     context.now().as_micros() as u64
 }

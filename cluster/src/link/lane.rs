@@ -60,6 +60,7 @@ impl Lanes {
         let writing = (self.runtimes.len() >= SPLIT_THREADS_MIN)
             .then(|| self.next_thread())
             .flatten();
+
         let body = async move { run(&context, &remote, lane, Arc::new(turn), writing).await };
         match reading {
             None => alone.spawn_local(body),
@@ -87,11 +88,13 @@ async fn run(
 ) -> Result<(), LinkError> {
     lane.stream.move_to_this_thread()?;
     let (reader, writer) = tokio::io::split(lane.stream);
+
     let written = async {
         let body = write(remote.clone(), writer, turn.clone());
         let Some(thread) = writing else {
             return body.await;
         };
+
         let mut alone = JoinSet::new();
         alone.spawn_on(body, &thread);
         alone
@@ -100,6 +103,7 @@ async fn run(
             .and_then(Result::ok)
             .unwrap_or(Err(LinkError::Reset))
     };
+
     tokio::select! {
         biased;
         end = read(context, remote, reader, lane.buffer) => end,
@@ -107,6 +111,8 @@ async fn run(
     }
 }
 
+/// Writes the peer's outbox and draft until the connection fails.
+///
 /// The writer holds the turn too, so it cannot take frames that belong to the next connection.
 async fn write(
     remote: Arc<Remote>,
@@ -120,6 +126,8 @@ async fn write(
     }
 }
 
+/// Reads frames and delivers their messages until the connection fails. Confirms them to
+/// the peer in batches.
 async fn read(
     context: &LinkContext,
     remote: &Remote,
@@ -128,8 +136,10 @@ async fn read(
 ) -> Result<(), LinkError> {
     let messages = metrics::muster_link_messages_total("in");
     let bytes = metrics::muster_link_bytes_total("in");
-    let mut unconfirmed = (0, 0);
+    let mut unconfirmed_messages = 0;
+    let mut unconfirmed_bytes = 0;
     let mut parts = PartialMessage::of(remote);
+
     loop {
         let mut count = 0;
         while let Some((kind, payload)) = frame::split(&mut buffer, PAYLOAD_MAX)? {
@@ -140,16 +150,21 @@ async fn read(
                 remote.outbox.confirm(received);
                 continue;
             }
+
             if remote.gone.load(Ordering::Relaxed) {
                 return Err(LinkError::Reset);
             }
+
             count += 1;
-            unconfirmed.1 += payload.len();
+            unconfirmed_bytes += payload.len();
+
+            // This frame completes a message that takes several frames.
             if let (Kind::Message(version), false) = (kind, parts.bytes.is_empty()) {
                 let decoded = parts.decode(context, version, payload).await?;
                 if remote.gone.load(Ordering::Relaxed) {
                     return Err(LinkError::Reset);
                 }
+
                 remote.received.fetch_add(1, Ordering::Relaxed);
                 match decoded {
                     Ok(deliver) => deliver(&remote.peer),
@@ -157,6 +172,7 @@ async fn read(
                 }
                 continue;
             }
+
             // The message is counted before it is delivered. If the connection breaks here, the
             // peer must not send it again.
             remote.received.fetch_add(1, Ordering::Relaxed);
@@ -165,15 +181,18 @@ async fn read(
                 Kind::Part(_) | Kind::Control => parts.add(&payload)?,
             }
         }
+
         messages.increment(count);
-        unconfirmed.0 += count;
-        if unconfirmed.0 >= CONFIRM_MESSAGES || unconfirmed.1 >= CONFIRM_BYTES {
-            unconfirmed = (0, 0);
+        unconfirmed_messages += count;
+        if unconfirmed_messages >= CONFIRM_MESSAGES || unconfirmed_bytes >= CONFIRM_BYTES {
+            unconfirmed_messages = 0;
+            unconfirmed_bytes = 0;
             let received = remote.received.load(Ordering::Relaxed);
             remote
                 .outbox
                 .push_control(&codec::control(&Control::Ack { received })?);
         }
+
         bytes.increment(connection::fill(&mut reader, &mut buffer, READ_BYTES).await?);
     }
 }
@@ -187,6 +206,7 @@ fn deliver_message(context: &LinkContext, remote: &Remote, version: u8, payload:
     else {
         return;
     };
+
     metrics::muster_link_unreadable_total(kind).increment(1);
     if let Some(times) = context.log_throttle.due(kind) {
         let peer = &remote.peer.node;
@@ -242,11 +262,13 @@ impl<'a> PartialMessage<'a> {
             let whole = [&first[..], &last[..]].concat();
             sink.decode(version, &whole).ok_or(whole)
         };
+
         let decoded = if simulation::is_active() {
             work()
         } else {
             spawn_blocking(work).await.map_err(|_| LinkError::Reset)?
         };
+
         self.bytes = Arc::default();
         Ok(decoded)
     }
@@ -275,6 +297,7 @@ pub(super) struct ExpectedLaneGuard<'a> {
 }
 
 impl ExpectedLanes {
+    /// Expects a lane from that node, under a new random key.
     pub(super) fn expect(&self, from: &NodeId) -> ExpectedLaneGuard<'_> {
         let (sender, lane) = oneshot::channel();
         let key = simulation::random();
@@ -302,6 +325,7 @@ impl ExpectedLanes {
         if !lane.stream.peer_is(&node, cluster) {
             return Err(LinkError::Name);
         }
+
         sender.send(lane).map_err(|_| LinkError::UnexpectedLane)
     }
 

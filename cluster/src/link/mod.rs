@@ -166,10 +166,13 @@ pub(crate) struct Remote {
     pub(crate) control_outbox: Outbox,
     draft: draft::DraftCell,
     up: watch::Sender<bool>,
+    /// The number of message frames that this node has received from the peer.
     received: AtomicU64,
     /// The received part of a message that takes several frames.
     parts: parking_lot::Mutex<Arc<Vec<u8>>>,
+    /// See [`Remote::heard`]. In microseconds.
     heard: AtomicU64,
+    /// The last round trip, in microseconds. Zero: none yet.
     rtt: AtomicU64,
     /// The difference between this node's clock and the peer's last unanswered ping. Zero:
     /// every ping is answered.
@@ -183,11 +186,15 @@ pub(crate) struct Remote {
     known_epoch: AtomicU64,
     /// Answers to the peer's pings promise nothing.
     withholds_promise: AtomicBool,
+    /// The incarnation is no longer a member.
     gone: AtomicBool,
     closure: Arc<parking_lot::Mutex<Closure>>,
     failed_tests: parking_lot::Mutex<connection::FailedTests>,
+    /// Ends the current connections.
     reset: Notify,
+    /// Ends the pause before the next attempt to connect.
     dial_now: Notify,
+    /// Allows only one link to the peer at a time. Its guard is called the turn.
     link_lock: Arc<Mutex<()>>,
 }
 
@@ -279,6 +286,7 @@ impl Remote {
         if !self.is_up() {
             return;
         }
+
         match codec::control(control) {
             Ok(frame) => self.control_outbox.push_control(&frame),
             Err(error) => {

@@ -116,11 +116,13 @@ impl Outbox {
         inner.bytes > 0 || inner.has_draft
     }
 
+    /// Queues the frames, unless they would fill more than so many quarters of the queue.
     fn push_within(&self, frames: &[u8], count: u64, quarters: usize) -> bool {
         let mut inner = self.inner.lock();
         if self.is_full(&inner, frames.len(), quarters) {
             return false;
         }
+
         inner.pending.extend_from_slice(frames);
         inner.last += count;
         inner.bytes += frames.len();
@@ -149,9 +151,11 @@ impl Outbox {
             if has_draft {
                 flush_draft();
             }
+
             if let Some(writing) = self.try_take() {
                 return writing;
             }
+
             self.wake.notified().await;
             // Control frames alone do not wait, and a simulation has no system calls to save.
             if self.has_messages() && !simulation::is_active() {
@@ -162,11 +166,14 @@ impl Outbox {
         }
     }
 
+    /// Returns the next frames to write. If there are none, marks the connection as idle, so that
+    /// the next frame wakes it.
     fn try_take(&self) -> Option<NextFrames> {
         let mut inner = self.inner.lock();
         let control = std::mem::take(&mut inner.control);
         let batched = inner.batched;
         let messages = inner.next_batch();
+
         if control.is_empty() && messages.is_empty() {
             inner.idle = true;
             if inner.has_draft {
@@ -174,6 +181,7 @@ impl Outbox {
             }
             return None;
         }
+
         inner.idle = false;
         Some(NextFrames {
             control,
@@ -195,11 +203,14 @@ impl Outbox {
         inner.confirm(number);
         inner.control.clear();
         inner.batches_taken = 0;
+
+        // The peer may have received only a part of the oldest batch. Those frames are cut off.
         let skip = number.saturating_sub(inner.confirmed);
         inner.confirmed += skip;
         let Some(batch) = inner.sent.front_mut() else {
             return;
         };
+
         let mut skipped = 0;
         for _ in 0..skip {
             skipped += frame::length(&batch.bytes[skipped..]);
@@ -217,14 +228,16 @@ impl Outbox {
     /// caller asks repeatedly.
     pub(crate) fn is_stuck(&self, is_up: bool, now: Duration, time_max: Duration) -> bool {
         let mut inner = self.inner.lock();
-        let named = inner.highest;
-        let waits = is_up && inner.bytes > 0;
-        match inner.last_progress {
-            Some((before, since)) if waits && before == named => {
-                now.saturating_sub(since) >= time_max
-            }
-            _ => {
-                inner.last_progress = Some((named, now));
+let highest = inner.highest;
+let waits = is_up && inner.bytes > 0;
+
+match inner.last_progress {
+Some((before, since)) if waits && before == highest => {
+now.saturating_sub(since) >= time_max
+}
+_ => {
+inner.last_progress = Some((highest, now));
+false
                 false
             }
         }
@@ -251,6 +264,7 @@ impl Outbox {
         inner.bytes + more > of(self.bytes_max) || waiting >= of(self.messages_max)
     }
 
+    /// Releases the lock, and wakes the connection if it waits for frames.
     fn wake(&self, mut inner: MutexGuard<'_, Inner>) {
         if std::mem::take(&mut inner.idle) {
             drop(inner);
@@ -260,6 +274,8 @@ impl Outbox {
 }
 
 impl Inner {
+    /// The next batch for the current connection. Unconfirmed batches of an earlier connection come
+    /// before new messages.
     fn next_batch(&mut self) -> Bytes {
         if let Some(batch) = self.sent.get(self.batches_taken) {
             self.batches_taken += 1;
@@ -268,6 +284,7 @@ impl Inner {
         if self.pending.is_empty() {
             return Bytes::new();
         }
+
         let bytes = self.pending.split().freeze();
         self.batched = self.last;
         self.sent.push_back(Batch {

@@ -68,6 +68,7 @@ impl PendingHandshakes {
         } else if pending.len() >= self.pending_max {
             displace_one(&mut pending, now, |_| true)?;
         }
+
         let displaced = Arc::<Notify>::default();
         pending.push(PendingHandshake {
             source,
@@ -105,6 +106,7 @@ fn displace_one(
             .iter()
             .position(|handshake| may(handshake) && is_late(handshake))
     })?;
+
     pending.remove(index).displaced.notify_one();
     Some(())
 }

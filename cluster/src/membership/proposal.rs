@@ -15,6 +15,7 @@ impl Membership {
     /// Requests the store's key, reads the register, or proposes a view, whichever is due.
     pub(super) fn act(&mut self, now: Duration, out: &mut Vec<Effect>) {
         self.claim(false, now, out);
+
         match &self.register_call {
             Some(_) if now.saturating_sub(self.register_called_at) >= LATE_AFTER => {
                 self.is_register_up = false
@@ -25,6 +26,7 @@ impl Membership {
             }
             _ => {}
         }
+
         if self.is_evicted || self.left {
             return;
         }
@@ -34,6 +36,7 @@ impl Membership {
         if self.register_call.is_some() || !self.loaded {
             return;
         }
+
         let follows = |view: &View| view.epoch == self.view.epoch.next();
         let of_peer = self.forwarded_proposal.take().filter(follows);
         if let Some(next) = of_peer.or_else(|| self.next(now, out)) {
@@ -63,6 +66,7 @@ impl Membership {
         let Some(to) = self.suspicion.writer() else {
             return;
         };
+
         if let Some(view) = self.next(now, out) {
             self.forward_at = now + RETRY_AFTER;
             self.revoke_promises(&view, now);
@@ -86,12 +90,15 @@ impl Membership {
             .filter(is_out)
             .map(|m| m.incarnation)
             .collect();
+
         if out.contains(&self.me.incarnation) {
             self.resigned.get_or_insert(now);
         }
         self.voted_against.extend(out);
     }
 
+    /// Asks the store for its key if that is due. `needs` says that a removal lacks
+    /// only the store's vote.
     fn claim(&mut self, needs: bool, now: Duration, out: &mut Vec<Effect>) {
         if !self.is_evicted && !self.left && self.lease.should_claim(needs, now) {
             out.push(Effect::Claim {
@@ -102,6 +109,9 @@ impl Membership {
     }
 
     /// The next view that this node wants, if it wants a change.
+    ///
+    /// A change of the node's own entry comes first. Then follow the operator's removal of a
+    /// member, and last the removal of members that a majority has lost.
     fn next(&mut self, now: Duration, out: &mut Vec<Effect>) -> Option<View> {
         let me = self.me.incarnation;
         let share = if let Advice::Serve(share) = self.advice {
@@ -117,12 +127,14 @@ impl Membership {
                 share.map(|_| self.view_with_self())
             };
         };
+
         if self.must_resign {
             return self.view.with_state(me, State::Down);
         }
         if let (DesiredState::Up, Advice::Withdraw(state)) = (self.desired_state, self.advice) {
             return self.view.with_state(me, state);
         }
+
         let takes_slots = |share: &u8| match mine.state {
             State::Joining => self.may_go_up(),
             State::Up => *share != mine.share_percent,
@@ -137,6 +149,7 @@ impl Membership {
                 ..mine.clone().in_state(State::Up)
             }));
         }
+
         match (self.desired_state, mine.state) {
             (DesiredState::GoneUnlessLast, _) if self.view.is_last_owner(me) => {}
             (
@@ -162,18 +175,21 @@ impl Membership {
             }
             _ => {}
         }
+
         if let Some(next) = self.forget.take().and_then(|node| self.view_without(&node)) {
             return Some(next);
         }
         if self.is_stand_alone {
             return None;
         }
+
         let is_back = |peer: &Incarnation| *peer == me || self.suspicion.is_heard(*peer, now);
         if self.voted_against.iter().any(is_back) {
             // The member is reachable after all. A new epoch invalidates the vote against it, which
             // another node may still count.
             return Some(self.view.next(self.view.members.clone()));
         }
+
         let key = self.lease.has_key(now);
         let verdict = self.suspicion.verdict(&self.view, me, key, now, out);
         self.claim(verdict.needs_key, now, out);
@@ -188,6 +204,7 @@ impl Membership {
         let reached = |m: &Member| {
             self.suspicion.is_linked(m.incarnation) || m.incarnation == self.me.incarnation
         };
+
         let mut up = self.view.members.iter().filter(|m| m.state == State::Up);
         let is_heard = self.reaches_majority() && up.all(reached) && self.lease.is_settled();
         self.is_register_up && (self.is_stand_alone || is_first || is_heard)
@@ -209,6 +226,7 @@ impl Membership {
         if now.saturating_sub(self.view_received_at) < missed_after {
             return false;
         }
+
         let missing = self.missing(now);
         let leaves = state == State::Draining;
         let loses_to = |(peer, theirs): (&Member, super::GossipEntry)| {
@@ -219,6 +237,7 @@ impl Membership {
             // A peer that reports no missing link may be about to fail itself.
             theirs.missing > 0 && peer.state == State::Up && (leaves || mine > its)
         };
+
         let acting = self.view.members.iter().filter(|m| m.is_active()).count();
         acting > 2
             && self
@@ -243,6 +262,7 @@ impl Membership {
         }
     }
 
+    /// The view without that node, if an operator may remove it.
     fn view_without(&self, node: &NodeId) -> Option<View> {
         let member = self.view.member(node)?;
         member

@@ -123,12 +123,14 @@ impl Suspicion {
         let live = |m: &crate::Member| m.state != State::Down && m.incarnation != me;
         self.peers
             .retain(|peer, _| view.member_of(*peer).is_some_and(live));
+
         let voters: Vec<_> = view.voters().map(|m| m.incarnation).collect();
         if voters != self.voters && !self.voters.is_empty() {
             self.changed = Some(now);
         }
         self.voters = voters;
         self.first_majority_at = None;
+
         for member in view.members.iter().filter(|m| live(m)) {
             let state = self
                 .peers
@@ -147,6 +149,7 @@ impl Suspicion {
                 });
             state.is_new = member.state == State::Joining && !member.voter;
         }
+
         // Votes of another view are invalid.
         for state in self.peers.values_mut() {
             state.agreed.clear();
@@ -154,18 +157,21 @@ impl Suspicion {
         }
     }
 
+    /// The link to the peer was established, so all votes against the peer are void.
     pub(super) fn up(&mut self, peer: Incarnation, now: Duration) {
         if let Some(state) = self.peers.get_mut(&peer) {
             state.link = Link::Up { heard: now };
             state.asked = None;
             state.agreed.clear();
         }
+
         // A voter that was unreachable may have changed its vote.
         for state in self.peers.values_mut() {
             state.agreed.remove(&peer);
         }
     }
 
+    /// The link to the peer broke. Records since when the peer counts as lost.
     pub(super) fn lost(&mut self, peer: Incarnation, now: Duration) {
         let are_many = self.is_large_cluster();
         let silence_max = self.silence_max();
@@ -195,6 +201,8 @@ impl Suspicion {
         }
     }
 
+    /// Records when the peer was last heard, and its entry in gossip. Asks for a new link if the
+    /// present one is silent.
     pub(super) fn update_peer(
         &mut self,
         peer: Incarnation,
@@ -207,15 +215,19 @@ impl Suspicion {
         let Some(state) = self.peers.get_mut(&peer) else {
             return;
         };
+
         state.gossiped = gossiped;
         let (Link::Up { heard } | Link::Lost { heard, .. }) = &mut state.link;
         *heard = (*heard).max(last);
         let silent = now.saturating_sub(*heard) >= silence_max;
+
         if silent && matches!(state.link, Link::Up { .. }) {
             out.push(Effect::Reset(peer));
         }
     }
 
+    /// Records the vote of `by` on a suspect. A vote for the suspect withdraws an
+    /// earlier vote against it.
     pub(super) fn voted(
         &mut self,
         by: Incarnation,
@@ -242,9 +254,11 @@ impl Suspicion {
         } else {
             self.grace.saturating_sub(gap)
         };
+
         if gap < STALL || self.peers.is_empty() {
             return;
         }
+
         crate::metrics::muster_cluster_stalls_total().increment(1);
         let postpone = |time: &mut Duration| *time = now.min(*time + (gap - STALL));
         for state in self.peers.values_mut() {
@@ -253,10 +267,12 @@ impl Suspicion {
                 Link::Lost {
                     since, heard, gone, ..
                 } => {
-                    [since, heard].into_iter().for_each(postpone);
+                    postpone(since);
+                    postpone(heard);
                     *gone = false;
                 }
             }
+
             state.agreed.clear();
         }
     }
@@ -381,6 +397,7 @@ impl Suspicion {
         if !view.member_of(me).is_some_and(|m| m.voter) {
             return verdict;
         }
+
         let is_suspect =
             |c: &PeerState| c.is_suspect(self.silence_max(), now) && self.has_no_promise(c, now);
         let mut suspects: Vec<Incarnation> = self
@@ -390,6 +407,7 @@ impl Suspicion {
             .map(|(i, _)| *i)
             .collect();
         suspects.sort();
+
         let mut lost = HashSet::default();
         for suspect in suspects {
             let state = self.peers.get(&suspect).expect("suspects are contacts");
@@ -399,17 +417,21 @@ impl Suspicion {
                     .map(|m| m.incarnation)
                     .filter(|voter| *voter != suspect)
             };
+
             let voters = view.voters().count();
             let agreed = others().filter(|v| agrees(*v)).count();
             // The store decides between two halves that cannot reach each other. It does not vote
             // against a member that a voter still hears.
             let is_tie = 2 * agreed == voters && others().all(|v| agrees(v) || !self.is_linked(v));
+
             if 2 * agreed > voters || (is_tie && has_key) {
                 lost.insert(suspect);
             } else {
                 verdict.needs_key |= is_tie;
             }
-            // Only the holder of the key can decide a tie.
+
+            // Voters ask in groups, in the order of the view. The holder of the key asks first, because only
+            // it can decide a tie.
             let earlier = view
                 .voters()
                 .map(|m| m.incarnation)
@@ -418,12 +440,14 @@ impl Suspicion {
                 earlier.filter(|voter| self.is_heard(*voter, now)).count() / VOTERS_PER_GROUP;
             self.request_votes(suspect, VOTE_VALID_FOR * group as u32, now, out);
         }
+
         if !lost.is_empty() && !self.waits_for_more_votes(view, me, &lost, has_key, now) {
             verdict.next = Some(view.with_down(|member| lost.contains(&member)));
         }
         verdict
     }
 
+    /// Asks the other voters about a suspect, first after `delay` and then repeatedly.
     fn request_votes(
         &mut self,
         suspect: Incarnation,
@@ -441,6 +465,7 @@ impl Suspicion {
             crate::metrics::muster_cluster_suspicions_total().increment(1);
             now
         });
+
         if now.saturating_sub(since) >= wait {
             state.asked = Some(now);
             out.push(Effect::RequestVotes { suspect });
@@ -462,10 +487,12 @@ impl Suspicion {
             let state = self.peers.get(peer).filter(|_| !lost.contains(peer));
             state.is_some_and(|c| c.may_be_lost(self.silence_max(), self.changed, now))
         };
+
         let is_heard =
             |peer: Incarnation| peer == me || (self.is_linked(peer) && !may_follow(&peer));
         let heard = view.voters().filter(|m| is_heard(m.incarnation)).count();
         let voters = view.voters().count();
+
         let decide = 2 * heard > voters || (2 * heard == voters && has_key);
         decide && now.saturating_sub(since) < GATHER_TIME_MAX && self.peers.keys().any(may_follow)
     }
@@ -491,6 +518,7 @@ impl PeerState {
         !self.is_new && (is_near || broke)
     }
 
+    /// Whether the peer's process is dead, or its link has been lost for too long.
     fn is_suspect(&self, silence_max: Duration, now: Duration) -> bool {
         match self.link {
             Link::Up { .. } => false,
