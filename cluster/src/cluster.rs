@@ -363,7 +363,7 @@ impl<M: Message> Cluster<M> {
 
         let mut frames = Vec::new();
         let bytes_max = self.shared.message_bytes_max;
-        match codec::encode_with_body(&mut frames, version, (&message, body), bytes_max) {
+        match codec::encode_with_body(&mut frames, version, &message, body, bytes_max) {
             Ok(count) => Ok(Encoded {
                 version,
                 frames,
@@ -434,7 +434,7 @@ impl<M: Message> Cluster<M> {
             frame.clear();
             frame.shrink_to(FRAME_BUFFER_BYTES_MAX);
             let bytes_max = self.shared.message_bytes_max;
-            let count = match codec::encode_with_body(frame, version, (&message, body), bytes_max) {
+            let count = match codec::encode_with_body(frame, version, &message, body, bytes_max) {
                 Ok(count) => count,
                 Err(CodecError::Oversized(_)) => return Err(SendError::TooLarge(message)),
                 Err(_) => return Err(SendError::Unknown(message)),

@@ -44,11 +44,27 @@ pub struct Share {
     pub backed: u16,
 }
 
-/// Owners and backups by slot. Members are indexes into the view.
+/// The owner and the backup node of one slot, as indexes into the view, or [`NO_MEMBER`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Pair {
+    owner: u16,
+    backup: u16,
+}
+
+impl Pair {
+    fn without_backup(owner: u16) -> Pair {
+        Pair {
+            owner,
+            backup: NO_MEMBER,
+        }
+    }
+}
+
+/// The owners and backup nodes of all slots in one role.
 #[derive(Debug)]
 struct Owners {
     seeds: Vec<MemberSeed>,
-    pairs: Box<[(u16, u16)]>,
+    pairs: Box<[Pair]>,
 }
 
 impl RoutingTable {
@@ -69,8 +85,10 @@ impl RoutingTable {
             .enumerate()
             .map(|(i, m)| (m.incarnation, i as u16))
             .collect();
+
         let sessions = Owners::build(&view, Role::Sessions, before, None);
         let rooms = Owners::build(&view, Role::Rooms, before, Some(&sessions));
+
         RoutingTable {
             view,
             by_incarnation,
@@ -84,7 +102,7 @@ impl RoutingTable {
     pub fn owner(&self, role: Role, slot: Slot) -> Option<&Member> {
         self.view
             .members
-            .get(usize::from(self.owners(role).pairs[slot.index()].0))
+            .get(usize::from(self.owners(role).pairs[slot.index()].owner))
     }
 
     /// The backup of a slot, which owns it if its owner dies: the second member on its
@@ -92,7 +110,7 @@ impl RoutingTable {
     pub fn backup(&self, role: Role, slot: Slot) -> Option<&Member> {
         self.view
             .members
-            .get(usize::from(self.owners(role).pairs[slot.index()].1))
+            .get(usize::from(self.owners(role).pairs[slot.index()].backup))
     }
 
     /// All members with the role, including those that are down, in the order in which they
@@ -130,10 +148,11 @@ impl RoutingTable {
         let Some(me) = self.by_incarnation.get(&incarnation) else {
             return Share::default();
         };
+
         let pairs = &self.owners(role).pairs;
         Share {
-            owned: pairs.iter().filter(|p| p.0 == *me).count() as u16,
-            backed: pairs.iter().filter(|p| p.1 == *me).count() as u16,
+            owned: pairs.iter().filter(|pair| pair.owner == *me).count() as u16,
+            backed: pairs.iter().filter(|pair| pair.backup == *me).count() as u16,
         }
     }
 
@@ -161,25 +180,30 @@ impl Owners {
         Owners { seeds, pairs }
     }
 
+    /// Computes the pair of each slot, by the fastest method that fits these members.
     fn pairs(
         view: &View,
         role: Role,
         before: Option<&RoutingTable>,
         seeds: &[MemberSeed],
-    ) -> Box<[(u16, u16)]> {
+    ) -> Box<[Pair]> {
         // Nobody owns a slot while all members are joining.
         if !view
             .members
             .iter()
             .any(|member| matches!(member.state, State::Up | State::Draining))
         {
-            return Slot::all().map(|_| (NO_MEMBER, NO_MEMBER)).collect();
+            return Slot::all()
+                .map(|_| Pair::without_backup(NO_MEMBER))
+                .collect();
         }
+
         if !MemberSeed::are_uniform(seeds) {
             return Slot::all()
                 .map(|slot| Owners::pick(view, seeds, slot))
                 .collect();
         }
+
         match before.and_then(|before| ViewDiff::between(before, role, view, seeds)) {
             Some(step) => Slot::all().map(|slot| step.pick(slot)).collect(),
             None => Slot::all()
@@ -188,37 +212,42 @@ impl Owners {
         }
     }
 
-    fn pick(view: &View, seeds: &[MemberSeed], slot: Slot) -> (u16, u16) {
+    /// The first two members of the slot's preference list that are up. If none is up, a draining
+    /// member keeps the slot, without a backup node.
+    fn pick(view: &View, seeds: &[MemberSeed], slot: Slot) -> Pair {
         let state = |i: u16| view.members[usize::from(i)].state;
         // A member that drains before it has been up has no vote. Alone, it would get no lease.
         let is_last_resort =
             |i: &u16| state(*i) == State::Draining && view.members[usize::from(*i)].voter;
+
         let mut up = PreferenceIter::new(seeds, slot).filter(|i| state(*i) == State::Up);
         match up.next() {
-            Some(owner) => (owner, up.next().unwrap_or(NO_MEMBER)),
-            None => (
-                PreferenceIter::new(seeds, slot)
-                    .find(is_last_resort)
-                    .unwrap_or(NO_MEMBER),
-                NO_MEMBER,
-            ),
+            Some(owner) => Pair {
+                owner,
+                backup: up.next().unwrap_or(NO_MEMBER),
+            },
+            None => {
+                let draining = PreferenceIter::new(seeds, slot).find(is_last_resort);
+                Pair::without_backup(draining.unwrap_or(NO_MEMBER))
+            }
         }
     }
 
     /// A faster version for members with the same weight and zone. With fifty members the general
     /// version takes a tenth of a second for each new view.
-    fn pick_uniform(view: &View, seeds: &[MemberSeed], slot: Slot) -> (u16, u16) {
+    fn pick_uniform(view: &View, seeds: &[MemberSeed], slot: Slot) -> Pair {
         let up = seeds.iter().filter(|d| d.is_up(view));
         Owners::highest(up, slot).unwrap_or_else(|| Owners::pick(view, seeds, slot))
     }
 
     /// The two members with the highest hashes. None if there are no members, or if their hashes
     /// are too close to decide without the general version.
-    fn highest<'a>(seeds: impl Iterator<Item = &'a MemberSeed>, slot: Slot) -> Option<(u16, u16)> {
+    fn highest<'a>(seeds: impl Iterator<Item = &'a MemberSeed>, slot: Slot) -> Option<Pair> {
         // Each entry is a hash with its member in the lowest bits. So the sorting needs no
         // branches, which random hashes make slow.
         let mut best = [0_u64; 3];
         let mut count = 0;
+
         for seed in seeds {
             let mut entry = seed.hash(slot) & !u64::from(u16::MAX) | u64::from(seed.member);
             for place in &mut best {
@@ -233,8 +262,11 @@ impl Owners {
         let is_near = |place: usize| (best[place] - best[place + 1]) >> 21 == 0;
         match count {
             0 => None,
-            1 => Some((best[0] as u16, NO_MEMBER)),
-            _ => (!is_near(0) && !is_near(1)).then_some((best[0] as u16, best[1] as u16)),
+            1 => Some(Pair::without_backup(best[0] as u16)),
+            _ => (!is_near(0) && !is_near(1)).then_some(Pair {
+                owner: best[0] as u16,
+                backup: best[1] as u16,
+            }),
         }
     }
 }
@@ -253,6 +285,7 @@ struct MemberSeed {
 }
 
 impl MemberSeed {
+    /// The seeds of all members that can own slots of this role, whatever their state.
     fn all(view: &View, role: Role) -> Vec<MemberSeed> {
         let mut zones: HashMap<&str, u16> = HashMap::default();
         let members = view.members.iter().enumerate().take(usize::from(NO_MEMBER));
@@ -270,10 +303,12 @@ impl MemberSeed {
                 }
             })
             .collect();
+
         let mut zone_weights = vec![0.0_f64; zones.len()];
         for seed in seeds.iter() {
             zone_weights[usize::from(seed.zone)] += seed.weight;
         }
+
         let total: f64 = zone_weights.iter().sum();
         for seed in &mut seeds {
             let weight = if zones.len() > 1 {
@@ -283,6 +318,7 @@ impl MemberSeed {
             };
             seed.correction = 1.0 / (1.0 - 2.0 * weight / total).max(DIVISOR_MIN);
         }
+
         seeds
     }
 
@@ -320,6 +356,7 @@ impl MemberSeed {
 fn minus_ln(n: u64) -> f64 {
     let n = n.saturating_add(1);
     let zeros = n.leading_zeros();
+
     // n = m · 2^(63 − zeros) with m in [1, 2); ln m = 2 · atanh((m − 1) / (m + 1)).
     let m = ((n << zeros) >> 11) as f64 / (1u64 << 52) as f64;
     let s = (m - 1.0) / (m + 1.0);
@@ -328,37 +365,52 @@ fn minus_ln(n: u64) -> f64 {
     for k in (0..14).rev() {
         sum = sum * square + 1.0 / f64::from(2 * k + 1);
     }
+
     f64::from(zeros + 1) * std::f64::consts::LN_2 - 2.0 * s * sum
 }
 
 /// Iterates over a slot's preference list: always the lowest remaining score, from another zone
 /// than the previous member if possible.
 struct PreferenceIter {
-    left: Vec<(f64, u16, u16)>,
+    left: Vec<Candidate>,
+    /// The zone of the previous member.
     zone: Option<u16>,
+}
+
+/// A member that a [`PreferenceIter`] has not returned yet.
+struct Candidate {
+    score: f64,
+    member: u16,
+    zone: u16,
 }
 
 impl PreferenceIter {
     fn new(seeds: &[MemberSeed], slot: Slot) -> PreferenceIter {
         let mut left: Vec<_> = seeds
             .iter()
-            .map(|d| (d.score(slot), d.member, d.zone))
+            .map(|seed| Candidate {
+                score: seed.score(slot),
+                member: seed.member,
+                zone: seed.zone,
+            })
             .collect();
         let first = left
             .iter()
-            .map(|entry| entry.0)
+            .map(|candidate| candidate.score)
             .zip(seeds)
-            .min_by(|a, b| a.0.total_cmp(&b.0));
+            .min_by(|(a, _), (b, _)| a.total_cmp(b));
+
         if let Some((lowest, first)) = first {
             // The excess over the lowest score has the same exponential distribution
             // as the score itself.
-            for (entry, seed) in left.iter_mut().zip(seeds) {
-                entry.0 = (entry.0 - lowest) / (first.correction + seed.correction);
+            for (candidate, seed) in left.iter_mut().zip(seeds) {
+                candidate.score = (candidate.score - lowest) / (first.correction + seed.correction);
                 if slot.0 % u16::from(Member::SHARE_FULL) >= u16::from(seed.share_percent) {
-                    entry.0 = f64::INFINITY;
+                    candidate.score = f64::INFINITY;
                 }
             }
         }
+
         PreferenceIter { left, zone: None }
     }
 }
@@ -373,13 +425,13 @@ impl Iterator for PreferenceIter {
                 .left
                 .iter()
                 .enumerate()
-                .filter(move |(_, d)| !other_zone || Some(d.2) != last);
-            left.min_by(|(_, a), (_, b)| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)))
+                .filter(move |(_, it)| !other_zone || Some(it.zone) != last);
+            left.min_by(|(_, a), (_, b)| a.score.total_cmp(&b.score).then(a.member.cmp(&b.member)))
                 .map(|(i, _)| i)
         };
-        let (_, member, zone) = self
-            .left
-            .swap_remove(lowest(true).or_else(|| lowest(false))?);
+        let index = lowest(true).or_else(|| lowest(false))?;
+
+        let Candidate { member, zone, .. } = self.left.swap_remove(index);
         self.zone = Some(zone);
         Some(member)
     }

@@ -60,16 +60,19 @@ impl ShareSteps {
         if self.share.is_none_or(|(before, _)| before != share) {
             self.share = Some((share, now));
         }
+
         let Some(own) = own else { return 0 };
         // A slow node gives up its slots at once.
         if wanted < share || (wanted == share && !self.is_leaving) || !own.can_own() {
             return wanted;
         }
+
         let status = status();
         let step = match self.step(&status) {
             None if share == 0 && self.age(share, now) < GOSSIP_WAIT_MAX => return 0,
             step => step.unwrap_or(Member::SHARE_FULL),
         };
+
         match self.is_leaving {
             _ if !status.register || !self.is_due(share, step, &status, now) => share,
             true if share > step => share - step,
@@ -87,6 +90,7 @@ impl ShareSteps {
             .map_or(0, |seen| seen.member.share_percent);
         let step = self.step(status).unwrap_or(Member::SHARE_FULL);
         let is_last = share <= step && self.is_due(share, step, status, now);
+
         if is_last || !status.register {
             0
         } else {
@@ -101,6 +105,7 @@ impl ShareSteps {
             .iter()
             .partition(|seen| seen.member.incarnation == status.incarnation);
         let others = Vec::from_iter(others.into_iter().filter(|seen| is_owner(seen)));
+
         // Nodes that all leave at once would only pass their slots around.
         let takes_slots = |seen: &&MemberStatus| {
             !self.is_leaving || seen.member.share_percent >= Member::SHARE_FULL
@@ -109,6 +114,7 @@ impl ShareSteps {
             return Some(Member::SHARE_FULL);
         }
         others.iter().find_map(|seen| seen.load())?;
+
         let weight = |members: &[&MemberStatus]| {
             members
                 .iter()
@@ -120,6 +126,7 @@ impl ShareSteps {
             sum.saturating_add(load.sessions).saturating_add(load.rooms)
         });
         let entities = all.saturating_mul(weight(&own)) / (weight(&own) + weight(&others));
+
         let steps = entities.div_ceil(self.step_entities).clamp(1, STEPS_MAX);
         u8::try_from(u64::from(Member::SHARE_FULL).div_ceil(steps)).ok()
     }
@@ -129,6 +136,7 @@ impl ShareSteps {
         if share == 0 || share >= Member::SHARE_FULL || step >= Member::SHARE_FULL {
             return true;
         }
+
         let all = |holds: &dyn Fn(Load) -> bool| {
             owners(status).all(|seen| seen.load().is_some_and(holds))
         };

@@ -65,6 +65,7 @@ impl Shared {
             .transpose()?;
         let incarnation = config.incarnation.unwrap_or_else(incarnation_now);
         let nothing = Arc::new(RoutingTable::default());
+
         Ok(Shared {
             node: config.node.clone(),
             incarnation: AtomicU64::new(incarnation.0),
@@ -112,6 +113,7 @@ impl Shared {
         until == u64::MAX || clock::now().as_micros() < u128::from(until)
     }
 
+    /// Publishes the end of the lease. A node with a valid lease may also use the cluster time.
     pub(crate) fn set_lease(&self, until: Duration) {
         if until > clock::now() {
             self.time.confirm();
@@ -125,6 +127,7 @@ impl Shared {
         let remotes = self.remotes.load();
         let facts = self.reports.load();
         let incarnation = self.incarnation();
+
         let members = table.view().members.iter().map(|member| {
             let remote = remotes.get(&member.incarnation);
             MemberStatus {
@@ -141,6 +144,7 @@ impl Shared {
                 gossip: facts.get(&member.node).cloned(),
             }
         });
+
         Status {
             epoch: table.epoch(),
             me: self.node.clone(),

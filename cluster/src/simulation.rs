@@ -68,6 +68,7 @@ pub trait Environment: Send + Sync + 'static {
     fn sequence_step(&self) -> u32 {
         1
     }
+
     /// The value that replaces a time limit: see [`time_limit`].
     fn time_limit(&self, limit: Duration) -> Duration {
         limit

@@ -144,6 +144,7 @@ impl Status {
             .filter(|seen| seen.is_missing())
             .map(|seen| seen.member.node.clone())
             .collect();
+
         if 2 * missing.len() > voters().count() {
             missing
         } else {

@@ -34,6 +34,7 @@ pub(crate) async fn start(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
+
     let body = move || {
         // The thread has little work, but a node with late pings is considered dead.
         priority::raise_priority();
@@ -45,11 +46,13 @@ pub(crate) async fn start(
                 Ok(bound) => bound,
                 Err(error) => return drop(started.send(Err(error))),
             };
+
             let addresses = bound.as_ref().map(|b| Addresses {
                 gossip: b.gossip_address,
                 link: b.link_address,
             });
             let _ = started.send(Ok(addresses));
+
             let log_throttle = Arc::new(LogThrottle::default());
             let resources = NodeResources {
                 config,
@@ -67,6 +70,7 @@ pub(crate) async fn start(
         // A name that is being resolved must not delay the shutdown.
         runtime.shutdown_background();
     };
+
     std::thread::Builder::new()
         .name("muster-cluster".into())
         .spawn(body)?;
@@ -94,6 +98,7 @@ pub(crate) fn simulate(
         environment: Some(environment),
         log_throttle,
     };
+
     tokio::task::spawn_local(async move {
         let _end = StopGuard(shared);
         run_incarnations(&resources, &mut commands).await;
@@ -111,6 +116,7 @@ impl Drop for StopGuard {
     }
 }
 
+/// Runs one incarnation after the other. Each request to rejoin begins a higher one.
 async fn run_incarnations(
     resources: &NodeResources,
     commands: &mut mpsc::UnboundedReceiver<Command>,
@@ -130,6 +136,7 @@ async fn run_incarnations(
                     .member(&resources.config.node)
                     .map_or(own, |member| member.incarnation);
                 let next = incarnation_after(own.max(known));
+
                 resources
                     .shared
                     .incarnation
@@ -142,10 +149,12 @@ async fn run_incarnations(
     }
 }
 
+/// Binds the sockets of links and gossip. `None`: the node has no network.
 async fn bind(config: &Config) -> Result<Option<BoundSockets>, StartError> {
     let Some(network) = &config.network else {
         return Ok(None);
     };
+
     let cipher = DatagramCipher::new(&network.keys, &network.cluster_id)?;
     let Network { link, gossip, .. } = network;
     let links = TcpListener::bind(link.bind)
@@ -154,6 +163,7 @@ async fn bind(config: &Config) -> Result<Option<BoundSockets>, StartError> {
     let socket = UdpSocket::bind(gossip.bind)
         .await
         .map_err(|error| refused("gossip", gossip.bind, error))?;
+
     Ok(Some(BoundSockets {
         link_address: advertised("links", link, links.local_addr()?)?,
         gossip_address: advertised("gossip", gossip, socket.local_addr()?)?,
@@ -171,6 +181,7 @@ fn refused(purpose: &'static str, address: SocketAddr, error: std::io::Error) ->
     }
 }
 
+/// The address that other nodes use for this endpoint. Fails if they could not connect to it.
 fn advertised(
     purpose: &'static str,
     endpoint: &Endpoint,

@@ -50,6 +50,7 @@ impl Tls {
                 cluster.to_owned(),
             ));
         }
+
         let authorities = certificates("certificate authority", &material.ca)?;
         let key = PKey::private_key_from_pem(&material.key.0).map_err(tls_error("private key"))?;
 
@@ -59,6 +60,7 @@ impl Tls {
                 .add_cert(authority)
                 .map_err(tls_error("certificate authority"))?;
         }
+
         let mut builder = link_context_builder().map_err(tls_error("settings"))?;
         builder.set_cert_store(store.build());
         builder
@@ -69,12 +71,14 @@ impl Tls {
                 .add_extra_chain_cert(issuer.clone())
                 .map_err(tls_error("certificate chain"))?;
         }
+
         builder
             .set_private_key(&key)
             .map_err(tls_error("private key"))?;
         builder
             .check_private_key()
             .map_err(tls_error("private key does not fit the certificate"))?;
+
         Ok(Tls {
             context: builder.build(),
         })
@@ -134,6 +138,7 @@ impl TlsReader {
             ready!(stream.get_ref().poll_read_ready(cx))?;
         }
         let read = Pin::new(&mut *stream).poll_read(cx, buffer);
+
         // During a handshake a write can read records, too. Before version 1.3 a write can also
         // begin a renegotiation.
         let ssl = stream.ssl();

@@ -143,6 +143,7 @@ impl Member {
             State::Down => false,
             State::Joining | State::Draining => self.voter,
         };
+
         Member {
             state,
             voter,
@@ -226,29 +227,20 @@ impl View {
 
     /// The next view, in which these incarnations are down.
     pub fn with_down(&self, lost: impl Fn(Incarnation) -> bool) -> View {
-        let members = self.members.iter().cloned();
-        self.next(
-            members
-                .map(|m| {
-                    if lost(m.incarnation) {
-                        m.in_state(State::Down)
-                    } else {
-                        m
-                    }
-                })
-                .collect(),
-        )
+        let update = |member: Member| {
+            if lost(member.incarnation) {
+                member.in_state(State::Down)
+            } else {
+                member
+            }
+        };
+        self.next(self.members.iter().cloned().map(update).collect())
     }
 
     /// The next view, without that node.
     pub fn without(&self, node: &NodeId) -> View {
-        self.next(
-            self.members
-                .iter()
-                .filter(|m| m.node != *node)
-                .cloned()
-                .collect(),
-        )
+        let others = self.members.iter().filter(|m| m.node != *node);
+        self.next(others.cloned().collect())
     }
 
     /// The member that has no network and is not down.
@@ -266,6 +258,7 @@ impl View {
         else {
             return false;
         };
+
         Role::ALL.into_iter().any(|role| {
             let can_own = |it: &Member| it.can_own() && it.roles.contains(role.flag());
             let is_successor =

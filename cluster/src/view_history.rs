@@ -30,6 +30,7 @@ impl View {
             .filter(is_new)
             .map(|m| m.node.clone())
             .collect();
+
         let before = self.trail.iter().take(HISTORY_MAX - 1).cloned();
         let trail = std::iter::once(ViewChange { was, came })
             .chain(before)
@@ -48,6 +49,7 @@ impl View {
             .trail
             .split_first()
             .filter(|_| self.epoch > Epoch::ZERO)?;
+
         let is_same =
             |m: &&Member| !step.came.contains(&m.node) && step.was.iter().all(|w| w.node != m.node);
         let mut members: Vec<Member> = self
@@ -58,6 +60,7 @@ impl View {
             .cloned()
             .collect();
         members.sort_by(|a, b| a.node.cmp(&b.node));
+
         Some(View {
             epoch: self.epoch.previous(),
             members,

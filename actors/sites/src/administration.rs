@@ -42,6 +42,7 @@ impl Request for Announce {
     async fn answer(self, local: Arc<LocalSite>, _: SiteId) -> Result<usize, String> {
         let message =
             Stanza::parse(self.xml.as_bytes()).map_err(|_| "The announcement is not a stanza.")?;
+
         Ok(local
             .cluster
             .broadcast(NodeBroadcast::Announce(self.domain, message))
@@ -87,11 +88,8 @@ impl Request for IsNamedHome {
                 .await
                 .map_err(|it| it.reason.to_string())?
             {
-                return Ok(local
-                    .options
-                    .sites
-                    .table()
-                    .is_some_and(|table| table.name(table.me) == name));
+                let table = local.options.sites.table();
+                return Ok(table.is_some_and(|table| table.name(table.me) == name));
             }
         }
         Ok(false)
@@ -124,6 +122,7 @@ impl Request for CallApi {
                 .get()
                 .map(|queue| queue.try_send((from, self.0, sender))),
         );
+
         result
             .await
             .map_err(|_| "The other site is starting or busy. Please try again.")?
@@ -147,7 +146,9 @@ impl LocalSite {
                 .map(|unconfirmed| (unconfirmed == Ok(0)).then_some(()))
                 .boxed_local()
         };
-        self.links.ask_peers(ANNOUNCE_TIME_MAX, ask).await.1.len()
+
+        let (_, unconfirmed) = self.links.ask_peers(ANNOUNCE_TIME_MAX, ask).await;
+        unconfirmed.len()
     }
 
     /// The online users of a domain at each other site, and the names of the sites that have
@@ -185,20 +186,15 @@ impl LocalSite {
         site: SiteId,
     ) -> Result<(), SiteError> {
         // Otherwise two sites whose servers differ would pass the account back and forth.
-        if !self
-            .sites
-            .ask(
-                site,
-                IsNamedHome {
-                    account: account.clone(),
-                },
-            )
-            .await?
-        {
+        let question = IsNamedHome {
+            account: account.clone(),
+        };
+        if !self.sites.ask(site, question).await? {
             return Err(SiteError::Failed(
                 "The directory of that site does not name it as the home yet.".into(),
             ));
         }
+
         self.homes.move_address(account, site).await.map(drop)
     }
 }

@@ -89,6 +89,8 @@ struct Keeper {
 }
 
 impl Keeper {
+    /// This node as the keeper. `None`: another node owns the task's name, or this
+    /// node has no lease.
     fn of(copy: &Arc<PrimaryCopy>) -> Option<Self> {
         let table = copy.membership.table();
         let is_owner = copy.membership.owner_of_name(TASK)? == copy.membership.me();
@@ -98,6 +100,7 @@ impl Keeper {
         })
     }
 
+    /// Copies the domains, the settings of the named domains, the groups and the rules.
     async fn pass(&self, settings: BTreeSet<String>) -> Result<(), StoreError> {
         copy::domains(self).await?;
         copy::settings(self, &Vec::from_iter(settings)).await?;
@@ -116,6 +119,7 @@ impl Store for Keeper {
         Self::of(&self.copy)
             .filter(|now| now.epoch == self.epoch)
             .ok_or(StoreError::Stale)?;
+
         self.copy
             .storage
             .write(Batch::fenced(slot_of_name(TASK).1, self.epoch, writes))
@@ -173,7 +177,9 @@ impl PrimaryCopy {
                 .map(|copied| (copied == Ok(true)).then_some(()))
                 .boxed_local()
         };
-        self.links.ask_peers(COPY_TIME_MAX, ask).await.1.len()
+
+        let (_, behind) = self.links.ask_peers(COPY_TIME_MAX, ask).await;
+        behind.len()
     }
 
     /// Reports a change of the groups to the other sites, without waiting for them.
@@ -186,6 +192,7 @@ impl PrimaryCopy {
         else {
             return;
         };
+
         let copy = self.clone();
         // The caller can be on any thread.
         self.executors[0].run(move || {
@@ -222,11 +229,14 @@ impl Request for GroupsChanged {
     }
 }
 
+/// Starts the task that runs the passes while this node is the keeper. Each periodic pass also
+/// compares the settings of the next [`DOMAINS_PER_POLL`] domains.
 fn follow_primary(node: &Arc<PrimaryCopy>) {
     let copy = node.clone();
     let mut last_compared = String::new();
     // The generation of the groups before the first of the passes that have failed.
     let mut behind_since = None;
+
     let owner = node.clone();
     let task = node.tasks.on_owner(move |_| Keeper::of(&owner).is_some());
     task.follow(
@@ -235,6 +245,7 @@ fn follow_primary(node: &Arc<PrimaryCopy>) {
         &node.refresher,
         async move |Changes { keys, is_all }| {
             let keeper = Keeper::of(&copy).ok_or(StoreError::Stale)?;
+
             let named = keys
                 .into_iter()
                 .map(String::from)
@@ -244,9 +255,11 @@ fn follow_primary(node: &Arc<PrimaryCopy>) {
             } else {
                 vec![]
             };
+
             let generation = copy.options.groups.generation();
             let copied = keeper.pass(named.chain(polled.clone()).collect()).await;
             copied.inspect_err(|_| _ = behind_since.get_or_insert(generation))?;
+
             if behind_since
                 .take()
                 .is_some_and(|before| before != copy.options.groups.generation())
@@ -255,6 +268,7 @@ fn follow_primary(node: &Arc<PrimaryCopy>) {
                 // its presence again.
                 copy.repairs.report_lost_state();
             }
+
             if is_all {
                 last_compared = polled
                     .into_iter()

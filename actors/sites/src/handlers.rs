@@ -37,6 +37,7 @@ pub fn register_requests(local: &Arc<LocalSite>) {
         homes,
         ..
     } = &**local;
+
     requests.register::<crate::homes::claims::Claim>(homes);
     requests.register::<crate::homes::records::NewRecord>(homes);
     requests.register::<crate::homes::upkeep::ForgetRecord>(homes);
@@ -112,6 +113,8 @@ impl LocalSite {
     }
 }
 
+/// The name and the handler of a type of notice. The handler checks the sender before
+/// it applies a notice.
 const fn notice<N: SiteNotice>() -> (&'static str, NoticeHandler) {
     let handler = NoticeHandler {
         apply: |local, from, partition, fence, notice| {

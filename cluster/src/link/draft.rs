@@ -72,7 +72,7 @@ impl DraftLink<'_> {
     /// error. False: the message cannot be encoded.
     pub fn send<M: Message>(&mut self, message: &M) -> bool {
         let encoded =
-            codec::encode_with_body(self.buffer, self.version, (message, &()), usize::MAX);
+            codec::encode_with_body(self.buffer, self.version, message, &(), usize::MAX);
         let is_sent =
             encoded.is_ok_and(|count| self.outbox.push_essential(self.buffer.as_slice(), count));
 

@@ -228,16 +228,15 @@ impl Outbox {
     /// caller asks repeatedly.
     pub(crate) fn is_stuck(&self, is_up: bool, now: Duration, time_max: Duration) -> bool {
         let mut inner = self.inner.lock();
-let highest = inner.highest;
-let waits = is_up && inner.bytes > 0;
+        let highest = inner.highest;
+        let waits = is_up && inner.bytes > 0;
 
-match inner.last_progress {
-Some((before, since)) if waits && before == highest => {
-now.saturating_sub(since) >= time_max
-}
-_ => {
-inner.last_progress = Some((highest, now));
-false
+        match inner.last_progress {
+            Some((before, since)) if waits && before == highest => {
+                now.saturating_sub(since) >= time_max
+            }
+            _ => {
+                inner.last_progress = Some((highest, now));
                 false
             }
         }

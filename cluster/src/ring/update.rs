@@ -2,7 +2,7 @@
 //! backup of each slot. Slots of a lost member are assigned again. With fifty members this takes a
 //! tenth of the time of a complete computation.
 
-use super::{MemberSeed, NO_MEMBER, Owners, RoutingTable};
+use super::{MemberSeed, NO_MEMBER, Owners, Pair, RoutingTable};
 use crate::{Role, Slot, View};
 
 /// With more new members than this, a complete computation is faster.
@@ -12,7 +12,7 @@ const ADDED_MAX: usize = 4;
 pub(super) struct ViewDiff<'a> {
     view: &'a View,
     seeds: &'a [MemberSeed],
-    before: &'a [(u16, u16)],
+    before: &'a [Pair],
     /// The seeds of the previous members that are still up.
     remaining: Vec<Option<&'a MemberSeed>>,
     added: Vec<&'a MemberSeed>,
@@ -30,15 +30,18 @@ impl<'a> ViewDiff<'a> {
         if !MemberSeed::are_uniform(&owners.seeds) {
             return None;
         }
+
         let mut added: Vec<&MemberSeed> = seeds.iter().filter(|d| d.is_up(view)).collect();
         let mut remaining = vec![None; before.view.members.len()];
         for seed in owners.seeds.iter().filter(|d| d.is_up(&before.view)) {
             let now = added.iter().position(|d| d.seed == seed.seed);
             remaining[usize::from(seed.member)] = now.map(|at| added.swap_remove(at));
         }
+
         if added.len() > ADDED_MAX {
             return None;
         }
+
         Some(ViewDiff {
             view,
             seeds,
@@ -49,8 +52,8 @@ impl<'a> ViewDiff<'a> {
     }
 
     /// The slot's owner and backup.
-    pub(super) fn pick(&self, slot: Slot) -> (u16, u16) {
-        let (owner, backup) = self.before[slot.index()];
+    pub(super) fn pick(&self, slot: Slot) -> Pair {
+        let Pair { owner, backup } = self.before[slot.index()];
         let stays = |member: u16| {
             if member == NO_MEMBER {
                 None
@@ -58,6 +61,7 @@ impl<'a> ViewDiff<'a> {
                 self.remaining[usize::from(member)]
             }
         };
+
         match (stays(owner), stays(backup)) {
             (Some(owner), Some(backup)) => {
                 let best = [owner, backup]

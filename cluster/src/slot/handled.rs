@@ -115,6 +115,7 @@ impl HandledNumbers {
                 self.backlog = None;
             }
         }
+
         true
     }
 
@@ -129,6 +130,7 @@ impl HandledNumbers {
         self.highest = number;
     }
 
+    /// Begins a backlog at this watermark, with the numbers that the window has now.
     fn begin_backlog(&mut self, watermark: u32) {
         // An account has hundreds of backlogs after a storm of logins, and most of them never
         // get a second block.
@@ -136,6 +138,7 @@ impl HandledNumbers {
             watermark,
             blocks: VecDeque::with_capacity(1),
         });
+
         let numbers = (0..=WINDOW)
             .rev()
             .map(|distance| self.highest.wrapping_sub(distance));
@@ -179,6 +182,7 @@ impl Backlog {
         }
     }
 
+    /// Raises the watermark, and drops the blocks that lie completely below it.
     fn raise(&mut self, watermark: u32) {
         if precedes(self.watermark, watermark) {
             self.watermark = watermark;

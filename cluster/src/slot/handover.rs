@@ -291,6 +291,7 @@ impl Handover {
             && conditions.acknowledged_epoch >= first.barrier
     }
 
+    /// The next action of the first move, which is due. `None`: that move needs no further action.
     fn remaining_action(&self, conditions: Conditions) -> Option<Action> {
         let first = self.moves.front()?;
         let following = self.moves.get(1);
@@ -410,14 +411,13 @@ impl Handover {
                 } => (&unanswered[..], source.dead_owner()),
                 Direction::Departure { .. } => (&[][..], None),
             };
+
             nodes.iter().map(move |node| {
-                (
-                    *node,
-                    Transfer {
-                        epoch: it.epoch,
-                        replicas_of,
-                    },
-                )
+                let transfer = Transfer {
+                    epoch: it.epoch,
+                    replicas_of,
+                };
+                (*node, transfer)
             })
         })
     }

@@ -210,6 +210,8 @@ impl ReplicaSet {
         }
     }
 
+    /// Returns the former holders that were not asked yet to drop their replicas, and
+    /// marks them as asked.
     fn revoke(&mut self) -> Vec<Incarnation> {
         let mut nodes = Vec::new();
         for holder in self.former.iter_mut().filter(|holder| !holder.is_asked) {
@@ -219,6 +221,7 @@ impl ReplicaSet {
         nodes
     }
 
+    /// Commits the changes that the quorum has, unless a former holder may still have a replica.
     fn commit(&mut self) {
         if let Quorum::Alone(lsn) | Quorum::Backup { confirmed: lsn, .. } = self.quorum
             && self.former.is_empty()

@@ -85,6 +85,7 @@ fn write<T: Serialize>(
         Ok(_) => return Ok(start),
         Err(error) => error.into(),
     };
+
     out.truncate(start);
     Err(error)
 }
@@ -110,7 +111,8 @@ pub(crate) fn encode_message<T: Serialize>(
 pub(crate) fn encode_with_body<M: Message>(
     out: &mut Vec<u8>,
     version: u8,
-    (message, body): (&M, &impl Serialize),
+    message: &M,
+    body: &impl Serialize,
     bytes_max: usize,
 ) -> Result<u64, CodecError> {
     M::with_version(version, || {
@@ -122,6 +124,7 @@ pub(crate) fn encode_with_body<M: Message>(
 fn finish_frames(out: &mut Vec<u8>, mut start: usize, version: u8) -> u64 {
     let length = out.len() - start - HEADER;
     let count = length.div_ceil(PAYLOAD_MAX).max(1);
+
     // Each part gets a header. The last part moves first, so no second buffer is needed: a
     // snapshot can be large.
     out.resize(out.len() + (count - 1) * HEADER, 0);
@@ -130,6 +133,7 @@ fn finish_frames(out: &mut Vec<u8>, mut start: usize, version: u8) -> u64 {
         let bytes = PAYLOAD_MAX.min(length - part * PAYLOAD_MAX);
         out.copy_within(from..from + bytes, from + part * HEADER);
     }
+
     for _ in 1..count {
         let end = start + HEADER + PAYLOAD_MAX;
         frame::finish(&mut out[..end], start, Kind::Part(version));
@@ -177,6 +181,7 @@ pub(crate) fn decode_prefix<T: DeserializeOwned>(payload: &[u8]) -> Result<(T, u
     if payload.len() <= PAYLOAD_MAX {
         return Ok(bincode::serde::decode_from_slice(payload, configuration())?);
     }
+
     let large: Bounded<LARGE_CLAIM_MAX> =
         bincode::config::standard().with_limit::<LARGE_CLAIM_MAX>();
     Ok(bincode::serde::decode_from_slice(payload, large)?)

@@ -79,6 +79,7 @@ pub(crate) fn split(
     let Some(header) = buffer.first_chunk::<HEADER>() else {
         return Ok(None);
     };
+
     let [l0, l1, l2, l3, kind, version, c0, c1, c2, c3] = *header;
     let length = u32::from_be_bytes([l0, l1, l2, l3]) as usize;
     let known = match (kind, version) {
@@ -88,6 +89,7 @@ pub(crate) fn split(
         (PART, version) => Kind::Part(version),
         (other, _) => return Err(FrameError::Kind(other)),
     };
+
     if length > payload_max {
         return Err(FrameError::Oversized(length));
     }
@@ -95,6 +97,7 @@ pub(crate) fn split(
         buffer.reserve(HEADER + length - buffer.len());
         return Ok(None);
     }
+
     let mut frame = buffer.split_to(HEADER + length);
     frame.advance(HEADER);
     if checksum(&[kind, version], &frame) != u32::from_be_bytes([c0, c1, c2, c3]) {

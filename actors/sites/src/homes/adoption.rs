@@ -32,21 +32,24 @@ const ADOPTED: HomeRecord = HomeRecord {
 };
 
 impl Homes {
+    /// Writes a record for each running room, and for each stored account,
+    /// reservation, removal and room.
     pub(super) async fn adopt_addresses(self: &Arc<Self>) -> Result<(), HomeError> {
         // A node that answers claims the names of its later accounts and rooms itself.
         let epoch = self.membership.epoch();
         for answer in self.requests.ask_all(&ListRooms).await {
-            let (_, rooms) = (answer
+            let (_, rooms) = answer
                 .ok()
                 .flatten()
-                .filter(|(their_epoch, _)| *their_epoch == epoch))
-            .ok_or_else(|| {
-                HomeError::busy("A node does not know yet that its cluster is a site.")
-            })?;
+                .filter(|(their_epoch, _)| *their_epoch == epoch)
+                .ok_or_else(|| {
+                    HomeError::busy("A node does not know yet that its cluster is a site.")
+                })?;
             for rooms in rooms.chunks(NAMES_PER_PAGE) {
                 self.adopt(rooms.to_vec(), true, true).await?;
             }
         }
+
         let domains = self
             .options
             .domains
@@ -61,6 +64,7 @@ impl Homes {
                 self.adopt(accounts, false, false).await?;
                 report_progress();
             }
+
             for (table, owner) in [
                 (RESERVATIONS.table, &name),
                 (REMOVALS.table, &name),
@@ -74,6 +78,7 @@ impl Homes {
                 }
             }
         }
+
         tracing::info!("all accounts and rooms of this site are registered for the other sites");
         Ok(())
     }
@@ -86,6 +91,7 @@ impl Homes {
         if !self.options.sites.is_enabled() || self.handovers.arriving_count() > 0 {
             return None;
         }
+
         self.kinds.of::<Room>().call_each(|address| {
             rooms.push(address.clone());
             None
@@ -105,16 +111,13 @@ impl Homes {
         if addresses.is_empty() {
             return Ok(());
         }
+
         if is_temporary {
             let due = Timestamp(now().0 + muster_proto::site::homes::decisions::GRACE);
-            self.write_unfenced(
-                addresses
-                    .iter()
-                    .map(|address| stored::check(address, due))
-                    .collect(),
-            )
-            .await?;
+            let checks = addresses.iter().map(|address| stored::check(address, due));
+            self.write_unfenced(checks.collect()).await?;
         }
+
         let entries = addresses.into_iter().map(|address| HomeEntry {
             address,
             is_room,

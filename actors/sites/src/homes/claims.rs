@@ -74,6 +74,7 @@ impl Request for Claim {
                 homes.refuse_site(from, Self::NAME)
             ));
         }
+
         Ok(homes.answer_claim(self, from).await?)
     }
 }
@@ -97,6 +98,7 @@ impl Homes {
                 .await?;
             return Err(AccountError::NotPurged);
         }
+
         // A name that was released has had the same confirmation.
         let is_kept = found
             .record()
@@ -108,6 +110,7 @@ impl Homes {
         {
             self.await_forgotten(address).await?;
         }
+
         self.become_home(address, false).await
     }
 
@@ -130,6 +133,7 @@ impl Homes {
         }
     }
 
+    /// Claims the name, and fails unless this site is then its active home.
     async fn become_home(self: &Arc<Self>, address: &BareJid, is_room: bool) -> Outcome {
         match self.claim(address, is_room, true).await? {
             Some(record) if record.home != self.options.sites.me() => {
@@ -150,7 +154,8 @@ impl Homes {
         Ok(self.recorded_residence(room).unwrap_or(Residence::Unknown))
     }
 
-    /// Reads the stored record of an entity that is about to be loaded.
+    /// Decides whether this site may load the entity of an address, by its stored record. A
+    /// recovered site first waits until it knows which addresses have moved.
     pub(crate) async fn residence(
         self: &Arc<Self>,
         address: &BareJid,
@@ -163,8 +168,10 @@ impl Homes {
             }
             sleep(RECOVERY_CHECK.pause_after(since.elapsed(), simulation::random())).await;
         }
+
         let found = self.decide(address, |_| None).await?;
         self.check_copied(&found)?;
+
         // The stanzas that the home has accepted before it began to hold them
         // must still be handled.
         let is_stopping = found
@@ -175,9 +182,11 @@ impl Homes {
         if is_stopping && found.decision.record == self.record_in_use(address) {
             return Ok(Residence::Here);
         }
+
         self.check_cleaned(address, &found)?;
         let is_adopting = self.options.sites.homes().is_adopting();
         let residence = self.recorded_residence(address);
+
         if is_room
             && (matches!(residence, Some(Residence::Here)) || residence.is_none() && is_adopting)
         {
@@ -187,6 +196,7 @@ impl Homes {
             // The name of a temporary room can be released at this moment.
             self.renew_name(address, true).await?;
         }
+
         let table = self.table_of_sites()?;
         Ok(match self.recorded_residence(address) {
             Some(residence) => residence,
@@ -197,6 +207,7 @@ impl Homes {
         })
     }
 
+    /// Whether the record in memory places the address at this site. `None`: no site has the name.
     fn recorded_residence(&self, address: &BareJid) -> Option<Residence> {
         let record = self.record_in_use(address)?;
         let is_here = record.home == self.options.sites.me() && record.state != HomeState::Copying;
@@ -223,7 +234,8 @@ impl Homes {
         Ok(ROOM.raw().get(room).read(&*self.storage).await?.is_some())
     }
 
-    /// The record of a name. Only a name without a record needs its registrar.
+    /// Returns the record of a name. If this site has none in use, the name's registrar is asked.
+    /// With `creates`, the registrar grants a free name to this site.
     async fn claim(
         self: &Arc<Self>,
         address: &BareJid,
@@ -237,6 +249,7 @@ impl Homes {
         if known.is_some_and(|known| known.is_in_use(&table)) {
             return Ok(known);
         }
+
         let registrar = if sabotage::is_on(sabotage::SITE_GRANTS_TWICE) {
             table.me
         } else {
@@ -251,39 +264,36 @@ impl Homes {
         if registrar == table.me {
             return self.answer_claim(claim, registrar).await;
         }
+
         if !creates && !self.lookups.lock().take(1, &LOOKUP_RATE, clock::now()) {
             return Err(HomeError::busy(
                 "Too many requests name rooms that this site does not know.",
             ));
         }
+
         let answer = self.sites.ask(registrar, claim).await;
         let Some(record) = answer.map_err(|error| unanswered(&table, registrar, creates, error))?
         else {
             return Ok(None);
         };
+
         // This site has asked about a free name, so the registrar decides.
-        self.keep_records(
-            table.me,
-            vec![HomeEntry {
-                address: address.clone(),
-                is_room,
-                record,
-            }],
-        )
-        .await?;
-        match self
-            .renew_name(address, is_room)
-            .await?
-            .record()
-            .filter(|it| it.is_in_use(&table))
-        {
+        let entry = HomeEntry {
+            address: address.clone(),
+            is_room,
+            record,
+        };
+        self.keep_records(table.me, vec![entry]).await?;
+
+        let renewed = self.renew_name(address, is_room).await?;
+        match renewed.record().filter(|it| it.is_in_use(&table)) {
             None => Err(HomeError::busy("This name has just been released.")),
             record => Ok(record),
         }
     }
 
-    /// Notes that a name of this site is needed now, and puts its record in front
-    /// of its next stanzas.
+    /// If this site is the active home of the name, stores that the name is needed now. The record
+    /// is then sent to the other sites, so it arrives there before the next stanzas of the address.
     async fn renew_name(
         self: &Arc<Self>,
         address: &BareJid,
@@ -303,6 +313,7 @@ impl Homes {
                 ..found.decision.clone()
             })
         };
+
         let found = self.decide(address, renew).await?;
         if let Some(record) = own(&found) {
             self.announce_record(&HomeEntry {
@@ -315,6 +326,9 @@ impl Homes {
         Ok(found)
     }
 
+    /// Answers a claim as the registrar of the name. A free name is granted to the site `from`.
+    ///
+    /// A name that was removed recently is granted only after all sites have confirmed the removal.
     async fn answer_claim(
         self: &Arc<Self>,
         claim: Claim,
@@ -331,11 +345,14 @@ impl Homes {
             is_room,
             record,
         };
+
         if let Some(known) = known.filter(|_| from != self.options.sites.me()) {
             self.keep_records(from, vec![entry(known)]).await?;
         }
+
         let table = self.table_as_registrar(&address, from).await?;
         let mut confirmed = None;
+        // After a grant or a confirmation, the next round reads the stored result.
         for _ in 0..3 {
             let answer = |found: &StoredHome| {
                 decisions::grant(found.record(), confirmed, from, &table, now())
@@ -349,6 +366,7 @@ impl Homes {
                 }),
                 _ => None,
             };
+
             match answer(&self.decide(&address, grant).await?) {
                 Grant::InUse(record) => return Ok(Some(record)),
                 _ if !creates => return Ok(None),
@@ -362,6 +380,7 @@ impl Homes {
                 }
             }
         }
+
         Err(HomeError::busy(
             "Another change of this name is in progress.",
         ))
@@ -383,6 +402,7 @@ impl Homes {
                 "The sites do not agree yet which of them grants this name.",
             ));
         }
+
         let until = Instant::now() + COMPLETION_TIME_MAX;
         let me = table.name(table.me);
         loop {
@@ -392,12 +412,14 @@ impl Homes {
             if sources.is_empty() && (from == table.me || !progress.is_adopting(&table)) {
                 return Ok(table);
             }
+
             if let Some(site) = sources.iter().find(is_down).map(|site| table.name(*site)) {
                 let text = format!(
                     "The site {me} grants no names until it has read the homes of the site {site}."
                 );
                 return Err(HomeError::busy(&text));
             }
+
             if Instant::now() > until {
                 return Err(HomeError::busy(&format!(
                     "The site {me} is still preparing its home registry."
@@ -416,6 +438,7 @@ fn unanswered(table: &SiteTable, registrar: SiteId, creates: bool, error: SiteEr
     } else {
         String::new()
     };
+
     match error {
         SiteError::Unreachable(_) => HomeError::Unreachable(format!(
             "The site {}, which grants this name, cannot be reached now.{advice}",

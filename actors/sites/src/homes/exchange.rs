@@ -87,11 +87,13 @@ pub(super) fn start(homes: Arc<Homes>) {
     // The sites whose records were fetched, with the generation of this site at that time.
     let mut merged = vec![];
     let mut next_round = Instant::now();
+
     let node = homes.clone();
     let owner = homes.clone();
     let owns = move |name: &str| {
         owner.is_loaded.load(Ordering::Acquire) && owner.holds_slot(slot_of_name(name))
     };
+
     node.tasks
         .on_owner(owns)
         .follow(TASK, RETRY, &node.exchange_due, async move |_| {
@@ -101,11 +103,13 @@ pub(super) fn start(homes: Arc<Homes>) {
                     homes.mark_outdated(site);
                 }
             }
+
             let failure = homes.exchange_records(&mut merged).await?;
             Ok(failure.map_or(Next::Interval, |failure| Next::Retry(RETRY, failure)))
         });
 }
 
+/// The bit of a site in the set of outdated sites.
 fn bit(site: SiteId) -> u64 {
     1_u64.checked_shl(site.0.into()).unwrap_or(0)
 }
@@ -129,19 +133,23 @@ impl Homes {
     ) -> Result<Option<String>, HomeError> {
         let table = self.table_of_sites()?;
         let mut progress = *self.progress.lock();
+
         if progress.is_adopting(&table) {
             self.adopt_addresses().await?;
             progress.is_adopted = true;
             self.store_progress(progress).await?;
         }
+
         let generation = Progress::generation(&table);
         let outdated = self.outdated.swap(0, Ordering::AcqRel);
         let mut missing = progress.sources(&table);
         missing.retain(|site| !merged.contains(&(*site, generation)));
+
         let is_wanted = |site: &SiteId| outdated & bit(*site) != 0 || missing.contains(site);
         let mut sites = self.other_sites();
         // A site is marked again when its link comes back.
         sites.retain(|site| is_wanted(site) && !self.options.sites.is_down(*site));
+
         let results = join_all(sites.iter().map(|site| self.fetch_records(*site))).await;
         let mut failure = None;
         for (site, result) in sites.into_iter().zip(results) {
@@ -158,11 +166,14 @@ impl Homes {
                 }
             }
         }
+
         missing.retain(|site| !merged.contains(&(*site, generation)));
         self.note_merged(&table, progress, &missing).await?;
         Ok(failure)
     }
 
+    /// Stores the progress of a new or recovered site. `missing` lists the sites whose records it
+    /// has not fetched yet. The site may serve when all of those are down.
     async fn note_merged(
         self: &Arc<Self>,
         table: &SiteTable,
@@ -177,6 +188,7 @@ impl Homes {
         if missing.is_empty() {
             progress.merged = Some(generation);
         }
+
         if progress == before {
             Ok(())
         } else {
@@ -187,6 +199,7 @@ impl Homes {
     async fn store_progress(self: &Arc<Self>, progress: Progress) -> Result<(), HomeError> {
         self.write_unfenced(vec![progress.write()]).await?;
         self.set_progress(progress);
+
         let changes = HomeChanges {
             progress: Some(progress),
             ..HomeChanges::default()
@@ -194,12 +207,14 @@ impl Homes {
         self.tell_nodes(changes).await
     }
 
+    /// Compares the digests with those of another site, and fetches the buckets that differ.
     async fn fetch_records(self: &Arc<Self>, site: SiteId) -> Result<(), HomeError> {
         let registry = self.options.sites.homes();
         let theirs = self.sites.ask(site, ReadDigests {}).await?;
         let digests = (0..=u8::MAX).zip(registry.digests().into_iter().zip(theirs));
         let differing = digests.filter(|(_, (ours, theirs))| ours != theirs);
         let buckets = stream::iter(differing.map(|(bucket, _)| bucket)).map(Ok);
+
         let fetched = buckets
             .try_for_each_concurrent(BUCKETS_AT_ONCE, |bucket| self.fetch_bucket(site, bucket));
         timeout(FETCH_TIME_MAX, fetched)
@@ -207,13 +222,16 @@ impl Homes {
             .map_err(|_| HomeError::busy("The site sends its records too slowly."))?
     }
 
+    /// Reads one bucket of another site page by page, and keeps the records that are newer.
     async fn fetch_bucket(self: &Arc<Self>, site: SiteId, bucket: u8) -> Result<(), HomeError> {
         let registry = self.options.sites.homes();
         let mut next = Some(String::new());
+
         for _ in 0..PAGES_MAX {
             let Some(after) = next.take() else { break };
             let (mut entries, after) = self.sites.ask(site, ReadRecords { bucket, after }).await?;
             next = after;
+
             // This site may have forgotten a removal that the other site still keeps.
             entries.retain(|entry| match registry.get(entry.address.as_str()) {
                 Some(known) => known < entry.record,
@@ -223,6 +241,7 @@ impl Homes {
                 self.keep_records(site, entries).await?;
             }
         }
+
         if next.is_none() {
             Ok(())
         } else {

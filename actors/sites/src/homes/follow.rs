@@ -69,17 +69,20 @@ impl Homes {
         Ok(())
     }
 
+    /// Applies the new entries of all logs. Reads the whole index instead if this node has no
+    /// cursors, or is too far behind a log.
     async fn follow_homes(
         self: &Arc<Self>,
         cursors: &mut Option<Cursors>,
     ) -> Result<(), StoreError> {
-        // The records that the progress describes were written before it.
+        // The progress is read first, because the records that it describes were written before it.
         let progress = HOME_PROGRESS
             .get(CLUSTER)
             .read(&*self.storage)
             .await?
             .unwrap_or_default();
         let ends = BTreeMap::from_iter(HOME_WRITERS.all(CLUSTER).read(&*self.storage).await?);
+
         let has_gap = |cursors: &Cursors| {
             let missed = |(writer, end): (_, &LogEnd)| {
                 end.records
@@ -89,6 +92,7 @@ impl Homes {
                 .map(missed)
                 .any(|missed| missed > HomeChanges::KEPT_MAX / 2)
         };
+
         match cursors.as_mut().filter(|cursors| !has_gap(cursors)) {
             Some(cursors) => {
                 cursors.retain(|writer, _| ends.contains_key(writer));
@@ -106,6 +110,7 @@ impl Homes {
                 );
             }
         }
+
         self.set_progress(progress);
         Ok(())
     }
@@ -118,6 +123,7 @@ impl Homes {
             merged: known.merged.max(new.merged),
             served: known.served.max(new.served),
         };
+
         let is_adopting = self
             .options
             .sites
@@ -126,6 +132,8 @@ impl Homes {
         self.options.sites.homes().set_adopting(is_adopting);
     }
 
+    /// Applies the entries of one writer's log after `cursor`, and removes the log if it
+    /// has long been idle.
     async fn follow_log(
         self: &Arc<Self>,
         writer: &str,
@@ -147,15 +155,14 @@ impl Homes {
             if entries.is_empty() {
                 break;
             }
+
             for (id, json) in entries {
-                self.apply_home_changes(
-                    &HOME_CHANGES
-                        .decode_value(&owner, &id, json)?
-                        .unwrap_or_default(),
-                );
+                let changes = HOME_CHANGES.decode_value(&owner, &id, json)?;
+                self.apply_home_changes(&changes.unwrap_or_default());
                 *cursor = id;
             }
         }
+
         if now().0 > end.at.0 + LOG_IDLE_MAX {
             self.write_unfenced(vec![
                 HOME_CHANGES.clear(owner),
@@ -166,6 +173,7 @@ impl Homes {
         Ok(())
     }
 
+    /// Reads all records of the index into the memory of this node.
     async fn read_index(self: &Arc<Self>) -> Result<(), StoreError> {
         let registry = self.options.sites.homes();
         registry.begin_pass();
@@ -178,6 +186,7 @@ impl Homes {
             }
             Ok::<_, StoreError>(())
         };
+
         stream::iter(0..=u8::MAX)
             .map(Ok)
             .try_for_each_concurrent(BUCKETS_AT_ONCE, &read_bucket)

@@ -92,6 +92,7 @@ impl SiteNotice for ForgetAccount {
             removed_at,
             version,
         } = self;
+
         let service = local.accounts.service();
         let forgotten =
             accounts::forget_removed(&service, &account, removed_at, version, Some(fence)).await;
@@ -142,13 +143,15 @@ impl Homes {
                 && references::is_local(&account, &self.options)
             {
                 for site in self.possible_homes(&account) {
+                    let is_member = matches!(write, Write::SetField(..));
                     by_site
                         .entry(site)
                         .or_default()
-                        .push((account.clone(), matches!(write, Write::SetField(..))));
+                        .push((account.clone(), is_member));
                 }
             }
         }
+
         for (site, accounts) in by_site {
             for some in accounts.chunks(MEMBERSHIPS_PER_NOTICE_MAX) {
                 let notice = Memberships {
@@ -185,6 +188,7 @@ impl Homes {
             .homes()
             .get(account.as_str())
             .map_or(1, |record| record.version);
+
         let partition = partition_of(&account);
         let notice = &ForgetAccount {
             account,
@@ -197,6 +201,7 @@ impl Homes {
                     .notify_site(site, partition, notice, DeliveryContext::new(done, None))
             })
         };
+
         join_all(table.peers().map(tell))
             .await
             .iter()
@@ -226,16 +231,14 @@ impl Homes {
                 )
                 .await;
                 logged.map_err(|_| SiteError::Unreachable(name.to_owned()))??;
-                self.sites
-                    .ask(
-                        site,
-                        ConfirmForgotten {
-                            account: account.clone(),
-                            lost: None,
-                        },
-                    )
-                    .await
+
+                let question = ConfirmForgotten {
+                    account: account.clone(),
+                    lost: None,
+                };
+                self.sites.ask(site, question).await
             };
+
             confirmed.await.map_err(|error| {
                 HomeError::Busy(format!(
                     "The site {name} must first confirm the removal of the previous account of this name. {error}"

@@ -36,13 +36,9 @@ impl Request for ReadInvitation {
         let Some(token) = Token::from_path(&self.0) else {
             return Ok(None);
         };
-        match accounts::invitation(
-            &homes.accounts.service(),
-            &token,
-            Timestamp(now().0.saturating_sub(GRACE)),
-        )
-        .await
-        {
+
+        let valid_at = Timestamp(now().0.saturating_sub(GRACE));
+        match accounts::invitation(&homes.accounts.service(), &token, valid_at).await {
             Ok(invitation) => Ok(Some(invitation)),
             Err(AccountError::NoInvitation) => Ok(None),
             Err(error) => Err(error.to_string()),
@@ -69,9 +65,11 @@ impl Request for RegisterInvited {
     async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<Self::Response, String> {
         let token = Token::parse(&self.token, self.account.domain().as_str())
             .ok_or("The invitation cannot be read.")?;
+
         if !homes.options.load().trusts(from) && homes.options.load().is_reserved(&self.account) {
             return Err(homes.refuse_site(from, Self::NAME));
         }
+
         if let Err(error) = homes
             .accounts
             .check_reservation(&self.account, Some(&token))
@@ -79,6 +77,7 @@ impl Request for RegisterInvited {
         {
             return Ok(Some(error));
         }
+
         let created = homes
             .register_invited(&self.account, self.credentials, &token)
             .await;
@@ -113,6 +112,7 @@ impl Request for RegisterReserved {
         } = self.registration;
         let token = Token::parse(&token, account.domain().as_str())
             .ok_or("The invitation cannot be read.")?;
+
         if let Err(error) = homes
             .accounts
             .check_reservation(&account, Some(&token))
@@ -120,6 +120,7 @@ impl Request for RegisterReserved {
         {
             return Ok(Err(error));
         }
+
         // Only the reservation shows that the invitation exists. It names no groups.
         let reserved = homes.accounts.check_reservation(&account, None).await;
         if !homes.options.load().trusts(from) {
@@ -130,14 +131,13 @@ impl Request for RegisterReserved {
             }
             self.invitation.groups.clear();
         }
+
         let end = RESERVATIONS.remove(account.domain().as_str(), account.as_str());
         let host = homes.accounts.service();
         let invitation = (&token, &self.invitation);
-        Ok(
-            accounts::create_invited(&host, &account, &credentials, invitation, vec![end])
-                .await
-                .map_err(Into::into),
-        )
+        let created =
+            accounts::create_invited(&host, &account, &credentials, invitation, vec![end]).await;
+        Ok(created.map_err(Into::into))
     }
 }
 
@@ -152,6 +152,7 @@ impl Homes {
     ) -> Result<bool, StanzaError> {
         let host = self.accounts.service();
         let me = self.options.sites.me();
+        // If another site has reserved the name for this invitation, that site creates the account.
         if let Some(record) = self
             .record_in_use(account)
             .filter(|record| record.home != me)
@@ -165,16 +166,12 @@ impl Homes {
                     credentials,
                     token: token.to_string(),
                 };
-                let is_contact = self
-                    .sites
-                    .ask(
-                        record.home,
-                        RegisterReserved {
-                            registration,
-                            invitation,
-                        },
-                    )
-                    .await??;
+                let request = RegisterReserved {
+                    registration,
+                    invitation,
+                };
+                let is_contact = self.sites.ask(record.home, request).await??;
+
                 // The invitation can create no second account, because its only name is taken.
                 if let Err(error) = Operation::Redeem(token.clone()).run(&host, account).await {
                     tracing::warn!(%error, "an invitation was not marked as used");
@@ -182,6 +179,7 @@ impl Homes {
                 return Ok(is_contact);
             }
         }
+
         Ok(accounts::register(&host, account, &credentials, token).await?)
     }
 
@@ -199,12 +197,14 @@ impl Homes {
         if let Some(invitation) = self.sites.ask(home, read()).await? {
             return Ok((home, invitation));
         }
+
         let sites = if token.owner.node().is_none() {
             self.other_sites()
         } else {
             vec![]
         };
         let answers = join_all(sites.iter().map(|site| self.sites.ask(*site, read()))).await;
+
         let mut error = AccountError::NoInvitation.into();
         for (site, answer) in sites.into_iter().zip(answers) {
             match answer {

@@ -54,16 +54,19 @@ impl Request for ConfirmForgotten {
             }
             homes.forget_lost(&self.account, record).await?;
         }
+
         let is_open = accounts::is_being_forgotten(&homes.accounts.service(), &self.account).await;
         if is_open.map_err(HomeError::from)? {
             return Err(
                 "The rights of the previous account of this name are still being removed.".into(),
             );
         }
+
         let domain = self.account.domain().as_str();
         if !homes.options.sites.is_primary() && !homes.copy.copy_now(domain.into()).await {
             return Err("The groups and roles of the primary site are not copied yet.".into());
         }
+
         Ok(homes.ask_all_nodes(&NodeRequest::FlushTo(from)).await?)
     }
 }
@@ -80,11 +83,13 @@ pub(super) fn start(homes: Arc<Homes>) {
             let Some(table) = homes.options.sites.table() else {
                 return outcome;
             };
+
             // A recovered site can have the record of an account that has left the removed site.
             let is_complete = homes.progress.lock().is_complete(&table);
             if !is_complete || !homes.is_loaded.load(Ordering::Acquire) {
                 return outcome;
             }
+
             for (id, site) in (0..=u8::MAX)
                 .zip(table.sites.iter())
                 .map(|(id, site)| (SiteId(id), site))
@@ -119,6 +124,7 @@ impl Homes {
             (it.home, it.state) == (table.me, HomeState::Active) && it.version < recovered_at
         };
         let domain = self.options.domain(address.domain().as_str());
+
         Ok(!found.is_room()
             && found.record().is_some_and(is_older)
             && domain.is_some_and(|domain| !domain.provider.is_read_only)
@@ -135,6 +141,7 @@ impl Homes {
                 "This site is still preparing its home registry.",
             ));
         }
+
         let removed = Box::pin(accounts::remove_lost(&self.accounts.service(), address)).await;
         removed.map_err(|error| HomeError::Busy(error.to_string()))?;
         tracing::warn!(jid = %self.accounts.redacted(address), "the recovered store lacks an account, so its rights are removed");
@@ -155,6 +162,7 @@ impl Homes {
             };
             // The other sites copy the groups and roles that the primary site removes.
             self.sites.ask(SiteId::PRIMARY, request()).await?;
+
             let sites = self
                 .other_sites()
                 .into_iter()
@@ -171,6 +179,7 @@ impl Homes {
         let is_lost = |it: &HomeEntry| {
             !it.is_room && (it.record.home, it.record.state) == (site, HomeState::Active)
         };
+
         for bucket in 0..=u8::MAX {
             let mut pages = stored::pages(bucket, RECORDS_PER_PAGE);
             while let Some(entries) = pages.next_names(&*self.storage).await? {
@@ -199,6 +208,7 @@ impl Homes {
         {
             return Ok(());
         }
+
         let begun = Box::pin(accounts::forget_lost(
             &self.accounts.service(),
             account,
@@ -206,6 +216,7 @@ impl Homes {
         ))
         .await;
         begun.map_err(|error| HomeError::Busy(error.to_string()))?;
+
         let note = |found: &StoredHome| {
             Some(Decision {
                 forgotten_version: version,

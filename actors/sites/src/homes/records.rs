@@ -183,7 +183,9 @@ impl Homes {
     ) -> Result<StoredHome, HomeError> {
         let mut found = self.read_home(address).await?;
         let mut nonce = None;
+
         for _ in 0..ATTEMPTS_MAX {
+            // If the stored decision has the nonce of this call, the last write has succeeded.
             let wanted = if nonce == Some(found.decision.nonce) {
                 None
             } else {
@@ -192,6 +194,7 @@ impl Homes {
             let Some(decision) = wanted else {
                 return self.publish(address, found).await;
             };
+
             if found
                 .decision
                 .removing_until
@@ -209,8 +212,10 @@ impl Homes {
                 self.write_unfenced(condition.iter().cloned().chain(writes).collect())
                     .await?;
             }
+
             found = self.read_home(address).await?;
         }
+
         Err(HomeError::busy(
             "Another change of this name is in progress.",
         ))
@@ -226,6 +231,7 @@ impl Homes {
         for entry in found.listed.iter() {
             self.learn_record(entry);
         }
+
         if let Some(record) = found.unpublished() {
             let entry = HomeEntry {
                 address: address.clone(),
@@ -304,6 +310,7 @@ impl Homes {
                 || (self.is_recovering() && self.options.load().accepts_lost_record(entry))
         });
         let are_all = kept.len() == count;
+
         for HomeEntry {
             address, record, ..
         } in &mut kept
@@ -314,10 +321,12 @@ impl Homes {
             else {
                 continue;
             };
+
             // This site must first deliver what it has held.
             if known.state != HomeState::Active && record.state == HomeState::Active {
                 record.state = HomeState::Releasing;
             }
+
             let has_arrived =
                 known.home != me && record.home == me && record.state != HomeState::Removed;
             if has_arrived
@@ -327,6 +336,7 @@ impl Homes {
             {
                 record.state = HomeState::Releasing;
             }
+
             // A recovered site still has the data of an address that was moved or
             // removed meanwhile.
             if known.home == me && (record.home != me || record.state == HomeState::Removed) {
@@ -350,6 +360,7 @@ impl Homes {
                 self.decide(address, clean).await?;
             }
         }
+
         self.store_records(kept).await.map(|()| are_all)
     }
 
@@ -360,15 +371,14 @@ impl Homes {
         address: &BareJid,
         old: HomeRecord,
     ) -> Result<bool, HomeError> {
-        let until = Timestamp(
-            now().0.saturating_add(
-                self.options
-                    .load()
-                    .links
-                    .replay_seconds
-                    .saturating_mul(1_000),
-            ),
-        );
+        let replay_millis = self
+            .options
+            .load()
+            .links
+            .replay_seconds
+            .saturating_mul(1_000);
+        let until = Timestamp(now().0.saturating_add(replay_millis));
+
         let expect = |found: &StoredHome| {
             // Another node of this site can have stored the new record already.
             let is_new = found
@@ -379,12 +389,9 @@ impl Homes {
                 ..found.decision.clone()
             })
         };
-        Ok(self
-            .decide(address, expect)
-            .await?
-            .decision
-            .awaits_copy_until
-            != Timestamp::default())
+
+        let found = self.decide(address, expect).await?;
+        Ok(found.decision.awaits_copy_until != Timestamp::default())
     }
 
     /// Adds records to the index, unless it has newer ones. Returns when the nodes of
@@ -416,14 +423,12 @@ impl Homes {
                 }
             }
         }
-        self.write_changes(
-            HomeChanges {
-                kept,
-                ..HomeChanges::default()
-            },
-            writes,
-        )
-        .await
+
+        let changes = HomeChanges {
+            kept,
+            ..HomeChanges::default()
+        };
+        self.write_changes(changes, writes).await
     }
 
     /// Stores changes of the index together with an entry of this node's log, and
@@ -434,13 +439,14 @@ impl Homes {
         writes: Vec<Write>,
     ) -> Result<(), HomeError> {
         if !writes.is_empty() {
-            // The store gets the entries in the order of their ids.
+            // The write begins under the lock, so the store gets the entries in the order of their ids.
             let written = {
                 let (writer, end) = &mut *self.log.lock();
                 if writer.is_empty() || now().0 > end.at.0 + super::follow::LOG_IDLE_MAX / 2 {
-                    (*writer, *end) =
-                        (format!("{:016x}", simulation::random()), Default::default());
+                    *writer = format!("{:016x}", simulation::random());
+                    *end = Default::default();
                 }
+
                 let appended = changes.append(writer, end, now());
                 let mut writes = Vec::from_iter(appended.into_iter().chain(writes));
                 writes.sort_by_key(|write| !write.is_condition());
@@ -448,6 +454,7 @@ impl Homes {
             };
             written.await?;
         }
+
         self.apply_home_changes(&changes);
         self.tell_nodes(changes).await
     }
@@ -459,6 +466,7 @@ impl Homes {
         confirmed.map_err(|_| HomeError::busy("A node of this site has not confirmed the change."))
     }
 
+    /// Applies stored changes to the registry in the memory of this node.
     pub(super) fn apply_home_changes(self: &Arc<Self>, changes: &HomeChanges) {
         let registry = self.options.sites.homes();
         for entry in changes.kept.iter() {
@@ -467,6 +475,7 @@ impl Homes {
         for entry in changes.forgotten.iter() {
             registry.forget(entry);
         }
+
         if let Some(progress) = changes.progress {
             self.set_progress(progress);
         }

@@ -69,12 +69,14 @@ impl Homes {
                 }
             }
         }
+
         let receivers_max = if sabotage::is_on(sabotage::SITE_CROSSES_TWICE) {
             1
         } else {
             RECEIVERS_MAX
         };
         let receivers_max = (FANOUT_BYTES_MAX / stanza.bytes()).clamp(1, receivers_max);
+
         for (site, mut to) in elsewhere {
             // The last presence of a client goes to its contacts and to its rooms at once.
             // Only the latter wait.
@@ -87,6 +89,7 @@ impl Homes {
                     usize::from(to.len() < count),
                 );
             }
+
             for (part, to) in (0..).zip(to.chunks(receivers_max)) {
                 let content = Content::Fanout {
                     stanza: stanza.clone(),

@@ -43,6 +43,7 @@ pub(super) fn start(homes: Arc<Homes>) {
             if !homes.is_loaded.load(Ordering::Acquire) || !homes.knows_homes() {
                 return Ok(Next::Interval);
             }
+
             for (site, peer) in table.peers() {
                 let generations = [Progress::generation(&table), peer.generation];
                 if generations != done.get(&site).copied().unwrap_or_default()
@@ -65,6 +66,7 @@ impl Homes {
     ) -> Result<bool, HomeError> {
         let compared = BTreeMap::from_iter(SITE_COMPARED.all(CLUSTER).read(&*self.storage).await?);
         let mut is_complete = true;
+
         for bucket in 0..=u8::MAX {
             let name = format!("{}-{bucket}", site.0);
             if compared.get(name.as_str()) == Some(&generations) {
@@ -76,6 +78,7 @@ impl Homes {
                 is_complete = false;
                 continue;
             }
+
             let mut pages = stored::pages(bucket, RECORDS_PER_PAGE);
             while let Some(entries) = pages.next_names(&*self.storage).await? {
                 for entry in entries
@@ -86,6 +89,7 @@ impl Homes {
                     report_progress();
                 }
             }
+
             self.write_unfenced(vec![SITE_COMPARED.set(
                 CLUSTER,
                 name.as_str(),
@@ -113,9 +117,11 @@ impl Homes {
         for contact in REQUESTS.all_names(account).read(&*self.storage).await? {
             states.entry(contact).or_default().pending_in = true;
         }
+
         states.retain(|contact, _| {
             is_local(contact, &self.options) && self.options.load().home(contact) == site
         });
+
         for (contact, state) in states {
             let stanza = comparison(account, &contact, state, None);
             let sent = self

@@ -30,6 +30,7 @@ impl Homes {
             // A node without its records would regard every name as free.
             self.homes_loaded().await;
         }
+
         self.options
             .load()
             .is_among(from, senders)
@@ -74,6 +75,7 @@ impl Homes {
         if fits && options.accepts_content(from, content, self.is_replaying()) {
             return Ok(true);
         }
+
         if fits
             && let Some(account) = content.forgotten_account()
             && (options.foreign_home(&account).is_some()
@@ -81,12 +83,14 @@ impl Homes {
         {
             return Ok(true);
         }
+
         let name = if content.stanza().is_some() {
             "stanza"
         } else {
             "order"
         };
         self.refuse_site(from, if fits { name } else { "oversized stanza" });
+
         let text = format!(
             "This was not delivered: the site {} may not send it.",
             options.site_name(from)
@@ -99,6 +103,7 @@ impl Homes {
         } else {
             Refusal::Oversized.error(options.sites.me(), options)
         };
+
         if let Some(error) = content
             .error(content.class(options), error)
             .filter(|_| !delivery.is_replay())
@@ -122,6 +127,7 @@ impl Homes {
         if matches!(request, Err(RequestError::Unknown(_))) {
             return None;
         }
+
         Some(Box::pin(async move {
             let request = request.map_err(|error| {
                 homes.refuse_site(from, &name);

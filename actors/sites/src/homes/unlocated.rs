@@ -48,6 +48,7 @@ impl Homes {
         let Some(address) = stanza.to.as_ref().and_then(|to| self.account_or_room(to)) else {
             return self.router.route_again(stanza, delivery);
         };
+
         // The record is read first. If it arrives between both reads, the location follows it.
         let has_record = self.record_in_use(&address).is_some();
         let location = self.options.load().location(&address);
@@ -62,11 +63,13 @@ impl Homes {
             }
             return self.router.route_here(stanza, delivery);
         }
+
         let mut addresses = self.unlocated.lock();
         let Some(unlocated) = addresses.get_mut(&address).filter(|it| it.has_stanzas()) else {
             drop(addresses);
             return self.router.route_to(location, stanza, delivery);
         };
+
         if unlocated.later.is_none() {
             let homes = self.clone();
             let earlier = unlocated.earlier.clone();
@@ -76,6 +79,7 @@ impl Homes {
         if later.len() < LATER_MAX {
             return later.push((stanza, delivery));
         }
+
         drop(addresses);
         self.refuse_later(
             &stanza,
@@ -105,6 +109,7 @@ impl Homes {
         if addresses.len() == addresses.capacity() {
             addresses.retain(|_, it| it.has_stanzas());
         }
+
         let new = || UnlocatedAddress {
             earlier: watch::Sender::new(()),
             later: None,
@@ -127,6 +132,7 @@ impl Homes {
                 );
             }
         }
+
         loop {
             let mut addresses = self.unlocated.lock();
             let later = addresses
@@ -137,6 +143,7 @@ impl Homes {
                 addresses.remove(&address);
                 return;
             };
+
             drop(addresses);
             for (stanza, delivery) in later {
                 self.router.route_again(stanza, delivery);

@@ -56,12 +56,14 @@ impl Request for ForgetRecord {
         homes.homes_loaded().await;
         let options = &homes.options.load();
         let address = &self.0.address;
+
         // Without its record, an administrator of a branch would count as one of the primary site.
         if !options.trusts(from)
             && (options.home_record(address).is_some() || options.has_role(address))
         {
             return Ok(());
         }
+
         Ok(homes.forget_record(self.0).await?)
     }
 }
@@ -83,6 +85,7 @@ pub(super) fn start(homes: Arc<Homes>) {
                     ));
                 }
             }
+
             Ok(match &last_failure {
                 Some((at, error)) if at.elapsed() < FAILURE_TIME => {
                     Next::Retry(INTERVAL, error.clone())
@@ -93,11 +96,13 @@ pub(super) fn start(homes: Arc<Homes>) {
 }
 
 impl Homes {
-    /// Returns the error of the last check that has failed.
+    /// Runs the due checks of the addresses whose slots this node owns. Returns the error of the
+    /// last check that has failed.
     async fn run_due_checks(self: &Arc<Self>) -> Result<Option<HomeError>, HomeError> {
         let start = now();
         let mut pages = HOME_CHECKS.pages(CLUSTER, CHECKS_PER_PAGE);
         let mut failure = None;
+
         while let Some(checks) = pages.next_names(&*self.storage).await? {
             let own = checks
                 .iter()
@@ -109,6 +114,7 @@ impl Homes {
                 failure = result.err().or(failure);
                 report_progress();
             }
+
             if checks.last().is_some_and(|Check(due, _)| *due > start) {
                 break;
             }
@@ -126,6 +132,7 @@ impl Homes {
             tracing::debug!(jid = %self.accounts.redacted(address), %error, "the check of a name will be repeated");
             Some(Timestamp(now().0 + RETRY))
         });
+
         let done = HOME_CHECKS.remove(CLUSTER, check);
         let writes = [done]
             .into_iter()
@@ -135,13 +142,15 @@ impl Homes {
         checked.map(drop)
     }
 
-    /// Returns the time of the next check, unless a decision has written one.
+    /// Does the upkeep of one name: continues its move, renews or releases it, or forgets its
+    /// removal. Returns the time of the next check, unless a decision has written one.
     async fn check_name(
         self: &Arc<Self>,
         address: &BareJid,
     ) -> Result<Option<Timestamp>, HomeError> {
         let found = self.decide(address, |_| None).await?;
         let me = self.options.sites.me();
+
         if self.has_move_work(address, &found).await? {
             self.wake_move(address);
             return Ok(Some(Timestamp(now().0 + RETRY)));
@@ -153,6 +162,7 @@ impl Homes {
             self.remove_lost(address).await?;
             return Ok(Some(Timestamp(now().0 + RETRY)));
         }
+
         let usage = self
             .usage_with_maintenance(address, found.is_room())
             .await?;
@@ -161,6 +171,7 @@ impl Homes {
             is_room: found.is_room(),
             record,
         };
+
         match decisions::upkeep(&found, usage, me, self.is_cut(), now()) {
             Upkeep::Done => {}
             Upkeep::Wait(until) => return Ok(Some(until)),
@@ -195,6 +206,7 @@ impl Homes {
         }
     }
 
+    /// Whether the account or room is stored, is needed only for the moment, or is unused.
     pub(super) async fn usage_of(
         self: &Arc<Self>,
         address: &BareJid,
@@ -208,11 +220,10 @@ impl Homes {
         if is_stored {
             return Ok(Usage::Stored);
         }
+
         let is_needed = if is_room {
-            let is_running = self
-                .kinds
-                .of::<Room>()
-                .is_running(self.router.slot_of(address).1, address);
+            let (_, slot) = self.router.slot_of(address);
+            let is_running = self.kinds.of::<Room>().is_running(slot, address);
             is_running || !self.holds_address(address)
         } else {
             let reservation = RESERVATIONS.get(address.domain().as_str(), address.as_str());
@@ -261,6 +272,7 @@ impl Homes {
         if !seen.is_room() && record.is_some_and(|record| record.state == HomeState::Removed) {
             self.await_forgotten(address).await?;
         }
+
         let replace = |found: &StoredHome| {
             let is_same = found.decision == seen.decision && found.record() == seen.record();
             is_same.then(|| Decision {
@@ -289,10 +301,12 @@ impl Homes {
         let Some(removed) = own.map(|record| record.with_state(HomeState::Removed)) else {
             return Ok(());
         };
+
         if self.is_cut() || self.usage_with_maintenance(address, false).await? != Usage::Unused {
             return Ok(());
         }
         self.release_unused(address, &found, removed).await?;
+
         if self.read_home(address).await?.record() == Some(removed) {
             self.confirm_record(&HomeEntry {
                 address: address.clone(),

@@ -80,12 +80,12 @@ impl Request for ReadCopySizes {
             .read_home(&self.0.address)
             .await
             .map_err(HomeError::from)?;
-        if found.decision.incoming
-            == (IncomingCopy {
-                version: self.0.record.version,
-                is_complete: true,
-            })
-        {
+        let complete = IncomingCopy {
+            version: self.0.record.version,
+            is_complete: true,
+        };
+
+        if found.decision.incoming == complete {
             Ok(Some(homes.sizes_of(&self.0.address).await?))
         } else {
             Ok(None)
@@ -107,25 +107,25 @@ impl Homes {
         if position.is_end {
             return Ok(None);
         }
+
         // Each attempt during a cut would add the same data to the log.
         if self.options.sites.is_down(to) {
             return Err(SiteError::Unreachable(self.table_of_sites()?.name(to).into()).into());
         }
+
         let send = async |rows, is_last| {
-            self.notify_sites(
-                &[to],
-                partition,
-                &CopiedRows {
-                    entry: entry.clone(),
-                    rows,
-                    is_last,
-                },
-            )
-            .await
+            let notice = CopiedRows {
+                entry: entry.clone(),
+                rows,
+                is_last,
+            };
+            self.notify_sites(&[to], partition, &notice).await
         };
+
         let mut batch = vec![];
         let mut batch_bytes = 0;
         let mut sent_bytes = 0;
+
         let known = parts
             .iter()
             .position(|part| part.table.name == position.table);
@@ -133,10 +133,17 @@ impl Homes {
             position = Position::default();
         }
         let mut at = known.unwrap_or(0);
+
         while let Some(part) = parts.get(at).filter(|_| sent_bytes < ROUND_BYTES) {
             let (rows, last) = part.rows(&*self.storage, &position.after).await?;
             position.rows += rows.len() as u64;
-            (at, position.after) = last.map_or((at + 1, String::new()), |last| (at, last));
+            if let Some(last) = last {
+                position.after = last;
+            } else {
+                at += 1;
+                position.after = String::new();
+            }
+
             for row in rows {
                 if row.bytes() > CONTENT_BYTES_MAX - 2 * NOTICE_BYTES {
                     return Err(HomeError::Busy(format!(
@@ -144,7 +151,8 @@ impl Homes {
                         row.collection
                     )));
                 }
-                (batch_bytes, sent_bytes) = (batch_bytes + row.bytes(), sent_bytes + row.bytes());
+                batch_bytes += row.bytes();
+                sent_bytes += row.bytes();
                 batch.push(row);
                 if batch_bytes >= NOTICE_BYTES {
                     batch_bytes = 0;
@@ -152,8 +160,10 @@ impl Homes {
                 }
             }
         }
+
         position.table = parts.get(at).map_or("", |part| part.table.name).to_owned();
         position.is_end = at == parts.len();
+
         send(batch, position.is_end).await?;
         self.logs.await_confirmed(to, partition).await?;
         Ok(Some(position))
@@ -175,6 +185,11 @@ impl Homes {
             .await
     }
 
+    /// Stores one notice of a copy at the new home, unless the copy is outdated or the
+    /// sender may not send it.
+    ///
+    /// The first notice removes the data of earlier copies. The last one writes the indexes, and
+    /// marks the copy as complete.
     async fn receive_rows(
         self: &Arc<Self>,
         from: SiteId,
@@ -192,6 +207,7 @@ impl Homes {
             version,
             is_complete: false,
         };
+
         // A replayed log can bring a copy after a later change of the record. The copy is needed
         // only if this site is the home.
         let is_home = found
@@ -207,6 +223,7 @@ impl Homes {
         if found.decision.incoming > begun || is_needless {
             return Ok(());
         }
+
         let is_permitted = found.record().is_some_and(|record| {
             if is_home {
                 version < record.version && (self.is_replaying() || found.awaits_copy(record.home))
@@ -221,6 +238,7 @@ impl Homes {
             self.refuse_site(from, CopiedRows::NAME);
             return Ok(());
         }
+
         if found.decision.incoming < begun {
             let condition = self
                 .require_incoming(address, found.decision.incoming)
@@ -228,6 +246,7 @@ impl Homes {
             self.erase_copy(&entry, condition).await?;
             self.set_incoming(&entry, begun).await?;
         }
+
         self.store_rows(from, address, begun, rows).await?;
         if is_last {
             let room = self.read_moved_room(address).await?;
@@ -238,11 +257,13 @@ impl Homes {
                 &self.options.load_full(),
             )
             .await?;
+
             let condition = self.require_incoming(address, begun).await?;
             for some in index.chunks(INDEX_WRITES_MAX) {
                 self.write_unfenced(condition.iter().chain(some).cloned().collect())
                     .await?;
             }
+
             let external = mirror::read(&self.accounts.service(), address)
                 .await?
                 .and_then(|found| found.external);
@@ -250,15 +271,13 @@ impl Homes {
                 self.write_unfenced(condition.into_iter().chain([notice]).collect())
                     .await?;
             }
+
             self.forget_loaded(&entry).await?;
-            self.set_incoming(
-                &entry,
-                IncomingCopy {
-                    version,
-                    is_complete: true,
-                },
-            )
-            .await?;
+            let complete = IncomingCopy {
+                version,
+                is_complete: true,
+            };
+            self.set_incoming(&entry, complete).await?;
         }
         Ok(())
     }
@@ -275,18 +294,13 @@ impl Homes {
         let is_trusted = self.options.load().trusts(from);
         let bytes: usize = rows.iter().map(Row::state_bytes).sum();
         let count = |found: &StoredHome| {
-            let incoming_bytes = Some(
-                found
-                    .decision
-                    .incoming_bytes
-                    .unwrap_or(0)
-                    .saturating_add(bytes),
-            );
+            let before = found.decision.incoming_bytes.unwrap_or(0);
             Some(Decision {
-                incoming_bytes,
+                incoming_bytes: Some(before.saturating_add(bytes)),
                 ..found.decision.clone()
             })
         };
+
         if !is_trusted
             && bytes > 0
             && self.decide(address, count).await?.decision.incoming_bytes > Some(STATE_BYTES_MAX)
@@ -294,6 +308,7 @@ impl Homes {
             self.refuse_site(from, "oversized move");
             return Ok(());
         }
+
         if sabotage::is_on(sabotage::SITE_MOVE_LOSES_TOKENS) {
             rows.retain(|row| row.collection != TOKENS.name);
         }
@@ -307,6 +322,7 @@ impl Homes {
         if writes.len() < rows.len() {
             self.refuse_site(from, "moved row");
         }
+
         if !writes.is_empty() {
             let condition = self.require_incoming(address, incoming).await?;
             self.write_unfenced(condition.into_iter().chain(writes).collect())
@@ -338,6 +354,7 @@ impl Homes {
         Ok(found.condition(address))
     }
 
+    /// Stores how far the copy has come. The stored state never goes back.
     async fn set_incoming(
         self: &Arc<Self>,
         entry: &HomeEntry,
@@ -420,6 +437,7 @@ impl Homes {
             let name = part.table.name.to_owned();
             Some(part.size()?.map(|size| (name, size)).read(&*self.storage))
         });
+
         Ok(try_join_all(sizes)
             .await?
             .into_iter()
@@ -441,7 +459,7 @@ impl Homes {
         self.forget_loaded(entry).await
     }
 
-    /// No node keeps an entity or credentials that it has read before.
+    /// Makes all nodes of this site drop the entity and the cached credentials of the address.
     async fn forget_loaded(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
         self.ask_all_nodes(&NodeRequest::Evict(entry.clone())).await
     }
@@ -456,6 +474,7 @@ impl Homes {
         let chunks = (1..)
             .zip(json.chunks(ROOM_CHUNK_BYTES))
             .map(|(id, chunk)| MOVED_ROOM.append(address, id, &chunk.to_vec()));
+
         let writes = seen
             .condition(address)
             .into_iter()
@@ -479,6 +498,8 @@ impl Homes {
         self.read_moved_room(address).await
     }
 
+    /// Reads the room that [`Homes::store_moved_room`] has stored. A damaged room is reported, and
+    /// counts as missing.
     async fn read_moved_room(&self, address: &BareJid) -> Result<Option<Box<Room>>, HomeError> {
         let all = MOVED_ROOM.page(
             address,
@@ -489,12 +510,15 @@ impl Homes {
         );
         let chunks = all.read(&*self.storage).await?;
         let json: Vec<u8> = chunks.into_iter().flat_map(|(_, chunk)| chunk).collect();
-        let read = (!json.is_empty())
-            .then(|| Room::read_moved(address, &json).ok_or(()))
-            .transpose();
-        Ok(read
-            .map_err(|()| MOVED_ROOM.report_damage(address.as_str(), ""))
-            .unwrap_or_default())
+        if json.is_empty() {
+            return Ok(None);
+        }
+
+        let room = Room::read_moved(address, &json);
+        if room.is_none() {
+            MOVED_ROOM.report_damage(address.as_str(), "");
+        }
+        Ok(room)
     }
 
     pub(super) async fn remove_moved_room(&self, address: &BareJid) -> Result<(), HomeError> {

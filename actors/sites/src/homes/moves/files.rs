@@ -41,6 +41,7 @@ impl Request for ReadFileDays {
             .read(&*homes.storage)
             .await;
         let left = left.map_err(|error| error.to_string())?;
+
         let Some(upload) = homes
             .options
             .load()
@@ -50,6 +51,7 @@ impl Request for ReadFileDays {
         else {
             return Ok(0);
         };
+
         let expiry = (day(Timestamp(left.last / 1_000)) + 1).saturating_add(upload.days_max);
         Ok(expiry.saturating_sub(day(now())))
     }
@@ -62,6 +64,7 @@ impl Homes {
         if uploads.entries == 0 {
             return Ok(());
         }
+
         let id = uploads.last;
         self.write_unfenced(vec![
             LEFT_UPLOADS.trim(CLUSTER, id),

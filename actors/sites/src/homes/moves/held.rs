@@ -128,6 +128,7 @@ impl SiteNotice for HeldEntries {
         {
             local.homes.keep_records(from, vec![entry]).await?;
         }
+
         for mut held in std::mem::take(&mut self.entries) {
             if held.is_replay {
                 held.content.restrict_to_replay(&local.options.load());
@@ -142,6 +143,7 @@ impl SiteNotice for HeldEntries {
                 self.entries.push(held);
             }
         }
+
         local
             .homes
             .deliver_held(self, from, partition, Some(fence))
@@ -182,6 +184,7 @@ impl Homes {
             drop(gates);
             return self.pass_content(location, content, delivery);
         }
+
         let gate = gates.entry(address.clone()).or_default();
         self.cancel_missed_pause(address, gate);
         if gate.paused_until.is_none() {
@@ -189,6 +192,7 @@ impl Homes {
             drop(gates);
             return self.append_held(address, content, delivery, writing);
         }
+
         match content {
             Content::Stanza(stanza) if gate.paused.len() >= PAUSED_MAX => {
                 drop(gates);
@@ -223,6 +227,8 @@ impl Homes {
         self.spawn_home_task(move || homes.expire_pause(address, until));
     }
 
+    /// Passes a stanza or an order to the entity that stores the held stanzas of the address.
+    /// `writing` is dropped when the input is safe, which a pause waits for.
     fn append_held(
         self: &Arc<Self>,
         address: &BareJid,
@@ -235,15 +241,18 @@ impl Homes {
             Content::Order { order, .. } => Input::Order(order),
             _ => return delivery.completion.settle(),
         };
+
         let completion = std::mem::take(&mut delivery.completion);
         delivery.completion = Completion::new(move || {
             drop(writing);
             completion.settle();
         });
+
         self.router
             .call(HeldStanzas::ID, address, Call::Input(input, delivery));
     }
 
+    /// Delivers a stanza or an order at this site, or routes it to its other location.
     fn pass_content(
         self: &Arc<Self>,
         location: Location,
@@ -283,7 +292,10 @@ impl Homes {
             }
             return;
         }
+
         let mut is_opener = false;
+        // The paused stanzas are sent without the lock, and more can arrive meanwhile. The record
+        // is merged only when none is left, so no new stanza overtakes them.
         loop {
             let mut gates = self.gates.lock();
             let Some(gate) = gates.get_mut(address) else {
@@ -294,14 +306,18 @@ impl Homes {
                 drop(gates);
                 return self.learn_later(entry);
             }
+
             if gate.paused.is_empty() {
                 gates.remove(address);
                 registry.merge_entry(entry);
                 return;
             }
-            (gate.is_opening, is_opener) = (true, true);
+
+            gate.is_opening = true;
+            is_opener = true;
             let paused = std::mem::take(&mut gate.paused);
             drop(gates);
+
             for (content, delivery) in paused {
                 self.pass_content(self.location_at(record.home), content, delivery);
             }
@@ -387,23 +403,29 @@ impl Homes {
             let Some(gate) = gates.get_mut(address).filter(is_due) else {
                 return;
             };
+
             if gate.paused.is_empty() {
-                (gate.paused_until, gate.is_opening) = (None, false);
+                gate.paused_until = None;
+                gate.is_opening = false;
                 if self.options.load().location(address) != Location::Moving {
                     gates.remove(address);
                 }
                 return;
             }
-            (gate.is_opening, is_opener) = (true, true);
+
+            gate.is_opening = true;
+            is_opener = true;
             let paused = std::mem::take(&mut gate.paused);
             let writing = gate.writing.clone();
             drop(gates);
+
             for (content, delivery) in paused {
                 self.append_held(address, content, delivery, writing.clone());
             }
         }
     }
 
+    /// Whether the log of held stanzas has entries for the address.
     pub(super) async fn has_held(&self, address: &BareJid) -> Result<bool, HomeError> {
         let first = MOVE_HELD.raw().page(
             address,
@@ -437,17 +459,19 @@ impl Homes {
             until_safe(load)
                 .await
                 .map_err(|_| HomeError::busy("The account or room could not be loaded."))?;
+
             // A refused stanza also counts as safe.
-            let is_running = self
-                .kinds
-                .of::<Room>()
-                .is_running(self.router.slot_of(address).1, address);
+            let (_, slot) = self.router.slot_of(address);
+            let is_running = self.kinds.of::<Room>().is_running(slot, address);
             if !is_running && self.moved_room(address).await?.is_some() {
                 return Err(HomeError::busy("The room could not be loaded."));
             }
+
             self.repairs.check_occupants(address);
             self.remove_moved_room(address).await?;
         }
+
+        // Most of the log is delivered before the pause, so that the pause is short.
         while self.release_page(address, &entry).await? >= ENTRIES_PER_PAGE {}
         let Some(releasing) = releasing else {
             return Ok(());
@@ -469,6 +493,7 @@ impl Homes {
                 "A node has joined, which can hold further stanzas.",
             ));
         }
+
         self.activate(releasing, condition).await
     }
 
@@ -508,6 +533,7 @@ impl Homes {
             },
         );
         let page = first.read(&*self.storage).await?;
+
         let mut groups = BTreeMap::<Partition, Vec<HeldEntry>>::new();
         let mut bytes = 0;
         let mut last = None;
@@ -515,7 +541,8 @@ impl Homes {
             if bytes > 0 && bytes + json.len() > PAGE_BYTES {
                 break;
             }
-            (bytes, last) = (bytes + json.len(), Some(*id));
+            bytes += json.len();
+            last = Some(*id);
             match MOVE_HELD.decode_value(address.as_str(), id, json.clone())? {
                 Some(held) => {
                     let sender = held
@@ -527,6 +554,7 @@ impl Homes {
                 None => count_dropped("held_stanza"),
             }
         }
+
         let Some(last) = last else { return Ok(0) };
         let is_current = entry.as_ref().is_none_or(|it| {
             self.record_in_use(address)
@@ -537,6 +565,7 @@ impl Homes {
                 "The address has another home or another owner now.",
             ));
         }
+
         let me = self.options.sites.me();
         let home = self.options.load().home(address);
         let pass = async |(partition, entries)| {
@@ -552,7 +581,10 @@ impl Homes {
                 self.notify_sites(&[home], partition, &notice).await
             }
         };
+
         try_join_all(groups.into_iter().map(pass)).await?;
+        // The entries are removed only after they are safe at their receiver or in
+        // the log for its home.
         self.write_unfenced(vec![MOVE_HELD.trim(address, last)])
             .await?;
         Ok(page.len())
@@ -575,12 +607,12 @@ impl Homes {
         } = notice;
         let producer = entry.map_or(0, |it| it.record.version);
         let partition = Partition(PARTITIONS + partition.0 % PARTITIONS);
-        let (Some(first), Some(last)) = (
-            entries.first().map(|it| it.id),
-            entries.last().map(|it| it.id),
-        ) else {
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return Ok(());
         };
+        let first = first.id;
+        let last = last.id;
+
         let queries = receipts::queries(address.as_str(), site, partition)
             .map(|query| query.read(&*self.storage));
         let stored: Vec<_> = try_join_all(queries).await?.into_iter().flatten().collect();
@@ -588,54 +620,39 @@ impl Homes {
             .read_home(&address)
             .await?
             .awaits_copy(self.options.sites.me());
+
         let source = hash64(format!("held {address} {}", site.0).as_bytes());
         let delivered = until_safe(|completion| {
-            for (
-                number,
-                HeldEntry {
-                    id,
-                    at,
-                    content,
-                    is_replay,
-                },
-            ) in (2..).zip(entries)
-            {
+            for (number, held) in (2..).zip(entries) {
                 let cursor = Cursor {
                     producer,
-                    number: id,
+                    number: held.id,
                 };
-                if !stored.iter().any(|stored| stored.covers(cursor)) {
-                    let age = sent_at.0.saturating_sub(at.0);
-                    let written_at = Timestamp(now().0.saturating_sub(age));
-                    let is_backlog = Duration::from_millis(age) >= BACKLOG_AGE_MIN;
-                    let delivery = DeliveryContext::new(
-                        completion.clone(),
-                        Some(IdempotencyKey::new(
-                            KeySource::HeldStanzas { log: source, first },
-                            number,
-                            0,
-                        )),
-                    );
-                    self.deliver_entry(
-                        (&address, awaits_copy),
-                        content,
-                        Arrival {
-                            site,
-                            partition,
-                            cursor,
-                            written_at,
-                            is_backlog,
-                            is_replay,
-                        },
-                        delivery,
-                    );
+                if stored.iter().any(|stored| stored.covers(cursor)) {
+                    continue;
                 }
+
+                let age = sent_at.0.saturating_sub(held.at.0);
+                let arrival = Arrival {
+                    site,
+                    partition,
+                    cursor,
+                    written_at: Timestamp(now().0.saturating_sub(age)),
+                    is_backlog: Duration::from_millis(age) >= BACKLOG_AGE_MIN,
+                    is_replay: held.is_replay,
+                };
+                let key =
+                    IdempotencyKey::new(KeySource::HeldStanzas { log: source, first }, number, 0);
+                let delivery = DeliveryContext::new(completion.clone(), Some(key));
+                self.deliver_entry(&address, awaits_copy, held.content, arrival, delivery);
             }
             completion.settle();
         });
+
         delivered
             .await
             .map_err(|_| HomeError::busy("The receiver has not confirmed its held stanzas."))?;
+
         let cursor = Cursor {
             producer,
             number: last,
@@ -650,9 +667,12 @@ impl Homes {
             .await?)
     }
 
+    /// Delivers one held entry, or routes it on if the address is not at this site. A request that
+    /// has waited too long gets an error instead.
     fn deliver_entry(
         self: &Arc<Self>,
-        (address, awaits_copy): (&BareJid, bool),
+        address: &BareJid,
+        awaits_copy: bool,
         mut content: Content,
         arrival: Arrival,
         mut delivery: DeliveryContext,
@@ -669,9 +689,11 @@ impl Homes {
             );
             return delivery.completion.settle();
         }
+
         if arrival.is_backlog {
             content.stamp(arrival.written_at, &self.options.load());
         }
+
         let me = self.options.sites.me();
         let location = match self.record_in_use(address) {
             Some(record)

@@ -64,6 +64,7 @@ impl Request for ControlMove {
         let mut found = homes.decide(address, |_| None).await?;
         let record = found.record().filter(|record| record.is_in_use(&table));
         let record = record.ok_or_else(|| format!("{address} is no account and no room."))?;
+
         match self.command {
             MoveCommand::Start(to) if record.home == me => {
                 found = homes.start_move(from, address, to).await?
@@ -71,10 +72,12 @@ impl Request for ControlMove {
             MoveCommand::Cancel if record.home == me => found = homes.stop_move(address).await?,
             _ => {}
         }
+
         Ok(status(&found, found.record().unwrap_or(record)))
     }
 }
 
+/// The status of a move as administrators see it, from the stored decision and the record.
 fn status(found: &StoredHome, record: HomeRecord) -> MoveStatus {
     let home = record.home;
     let moving = found.decision.moving.as_ref();
@@ -90,17 +93,19 @@ fn status(found: &StoredHome, record: HomeRecord) -> MoveStatus {
         (None, HomeState::Active | HomeState::Removed) => (None, None),
         (None, _) => (Some(home), Some(MoveStep::Releasing)),
     };
-    let (rows, problem) = moving.map_or((0, None), |it| (it.position.rows, it.problem.clone()));
+
     MoveStatus {
         home,
         to,
         step,
-        rows,
-        problem,
+        rows: moving.map_or(0, |it| it.position.rows),
+        problem: moving.and_then(|it| it.problem.clone()),
     }
 }
 
 impl Homes {
+    /// Sends a command to the home of an address. If that site names another home, the command
+    /// goes there once more.
     async fn control_move(
         &self,
         address: &BareJid,
@@ -115,6 +120,7 @@ impl Homes {
                 },
             )
         };
+
         let asked = self.options.load().home(address);
         let first = ask(asked).await?;
         // The old home reports the move until it has removed its data.
@@ -123,6 +129,7 @@ impl Homes {
         if is_answered {
             return Ok(first);
         }
+
         let second = ask(first.home).await?;
         if second.home == first.home || matches!(command, MoveCommand::Status) {
             Ok(second)
@@ -133,6 +140,8 @@ impl Homes {
         }
     }
 
+    /// Stores the beginning of a move to the site `to`. The call first waits briefly for the end of
+    /// a previous move. It changes nothing if the same move has begun already.
     async fn start_move(
         self: &Arc<Self>,
         from: SiteId,
@@ -156,6 +165,7 @@ impl Homes {
         };
         let other_move =
             || format!("Another move of {address} is in progress. Wait for its end, or cancel it.");
+
         let found = loop {
             let found = self.read_home(address).await.map_err(HomeError::from)?;
             match is_at_rest(&found) {
@@ -166,12 +176,14 @@ impl Homes {
                 false => sleep(POLL).await,
             }
         };
+
         self.check_sites_for_move(to)?;
         if me != SiteId::PRIMARY && self.options.load().has_role(address) {
             return Err(format!(
                 "{address} has an administrative role, so it cannot leave a branch. Remove the role first."
             ));
         }
+
         let begin = |found: &StoredHome| {
             is_at_rest(found).then(|| Decision {
                 record: found
@@ -187,6 +199,7 @@ impl Homes {
                 ..found.decision.clone()
             })
         };
+
         // The lock excludes the creation and the removal of the account.
         let begun = accounts::with_lock(
             &self.accounts.service(),
@@ -207,9 +220,11 @@ impl Homes {
         )
         .await;
         let found = begun.map_err(|error| error.to_string())??;
+
         let moved = self.accounts.redacted(address);
         let home = self.options.site_name(to);
         audit!(self.options, from, audit::SITE_CERTIFICATE, address = %moved, to = home, "a move has begun");
+
         if is_begun(&found) || found.record().is_some_and(|it| it.home == to) {
             Ok(found)
         } else {
@@ -217,11 +232,14 @@ impl Homes {
         }
     }
 
+    /// Fails unless `to` is another site, all sites are reachable with the same version, and this
+    /// site's registry is complete.
     fn check_sites_for_move(&self, to: SiteId) -> Result<(), String> {
         let table = self.table_of_sites()?;
         if !table.peers().any(|(id, _)| id == to) {
             return Err("This site does not exist, or was removed.".into());
         }
+
         for (id, site) in table.peers() {
             let name = &site.name;
             match self
@@ -243,6 +261,7 @@ impl Homes {
                 Some(_) => {}
             }
         }
+
         if self.progress.lock().is_complete(&table) {
             Ok(())
         } else {
@@ -272,6 +291,7 @@ impl Homes {
                 ..found.decision.clone()
             })
         };
+
         self.decide(address, cancel).await
     }
 

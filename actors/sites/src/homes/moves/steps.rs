@@ -49,16 +49,14 @@ impl Request for DrainLogs {
     type Response = ();
 
     async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<(), String> {
-        if homes
+        let found = homes
             .read_home(&self.0.address)
             .await
-            .map_err(HomeError::from)?
-            .decision
-            .moving
-            .is_some()
-        {
+            .map_err(HomeError::from)?;
+        if found.decision.moving.is_some() {
             return Err("The previous home has not finished the previous move.".into());
         }
+
         if !homes.keep_records(from, vec![self.0.clone()]).await? {
             return Err(homes.refuse_site(from, Self::NAME));
         }
@@ -74,6 +72,7 @@ impl Homes {
         {
             return;
         }
+
         let node = Arc::downgrade(self);
         let address = address.clone();
         let work = async move || {
@@ -88,10 +87,12 @@ impl Homes {
                         return;
                     }
                 }
+
                 let advanced = homes.advance_move(&address).await;
                 if advanced != Ok(false) {
                     homes.moves.lock().insert(address.clone(), true);
                 }
+
                 if let Err(error) = advanced {
                     homes.note_problem(&address, error).await;
                     sleep(RETRY.pause(failures, simulation::random())).await;
@@ -101,6 +102,7 @@ impl Homes {
                 }
             }
         };
+
         let tasks = self.tasks.clone();
         self.executors[0].run(move || tasks.serve("site-move", work));
     }
@@ -140,6 +142,7 @@ impl Homes {
             is_room: found.is_room(),
             record,
         });
+
         if let Some(entry) = entry.as_ref().filter(|_| found.awaits_copy(table.me)) {
             return self.abandon_copy(entry, &found).await.map(|()| true);
         }
@@ -150,18 +153,21 @@ impl Homes {
         if state == Some(HomeState::Releasing) || !is_held && self.has_held(address).await? {
             return self.release_held(address, in_use).await.map(|()| true);
         }
+
         let is_home = in_use
             .as_ref()
             .is_some_and(|entry| entry.record.home == table.me);
-        let (Some(entry), true) = (entry, found.decision.moving.is_some() || is_held && is_home)
-        else {
+        let has_move = found.decision.moving.is_some() || is_held && is_home;
+        let Some(entry) = entry.filter(|_| has_move) else {
             return Ok(false);
         };
+
         if !self.progress.lock().is_complete(&table) {
             return Err(HomeError::busy(
                 "This site has not read the homes of all other sites since its recovery.",
             ));
         }
+
         let is_current = found.decision.record == Some(entry.record);
         match found.decision.moving.clone() {
             Some(Move {
@@ -202,6 +208,10 @@ impl Homes {
         Ok(true)
     }
 
+    /// Does the work of the move's current step at the old home, and stores the next step.
+    ///
+    /// The step of copying sends one round of data in each call. When all data is confirmed, it
+    /// commits the move: the record then names the new home.
     async fn perform_step(
         self: &Arc<Self>,
         entry: &HomeEntry,
@@ -217,6 +227,7 @@ impl Homes {
                 ..moving.clone()
             })
         };
+
         let (record, moving) = match moving.step {
             MoveStep::Draining => {
                 self.drain_sites(entry).await?;
@@ -247,24 +258,24 @@ impl Homes {
                         "A node can still have the account or room in memory.",
                     ));
                 }
+
                 if let Some(position) = self
                     .send_rows(entry, moving.to, moving.position.clone())
                     .await?
                 {
-                    (
-                        None,
-                        Some(Move {
-                            position,
-                            problem: None,
-                            ..moving
-                        }),
-                    )
+                    let advanced = Move {
+                        position,
+                        problem: None,
+                        ..moving
+                    };
+                    (None, Some(advanced))
                 } else {
                     // The last stanzas from the old home must precede the first ones
                     // from the new home.
                     self.refresh_sites().await?;
                     let confirmed = |site| self.logs.await_confirmed(site, partition_of(address));
                     try_join_all(self.other_sites().into_iter().map(confirmed)).await?;
+
                     // A mark can follow the start of the move. At the new home, no
                     // command would remove it.
                     if self.is_in_maintenance(address).await? {
@@ -274,6 +285,7 @@ impl Homes {
                         tracing::error!(jid = %self.accounts.redacted(address), "a move is cancelled, because the copy differs from the data");
                         return self.stop_move(address).await.map(drop);
                     }
+
                     self.note_left_files(address).await?;
                     let committed = HomeRecord {
                         home: moving.to,
@@ -283,6 +295,7 @@ impl Homes {
                 }
             }
         };
+
         self.set_move(address, found, record, moving).await
     }
 
@@ -310,6 +323,7 @@ impl Homes {
         self.decide(address, replace).await.map(drop)
     }
 
+    /// Stores why a step has failed, so that the status of the move shows it.
     async fn note_problem(self: &Arc<Self>, address: &BareJid, error: HomeError) {
         let problem = Some(error.to_string());
         let note = |found: &StoredHome| {
@@ -326,6 +340,7 @@ impl Homes {
                 ..found.decision.clone()
             })
         };
+
         let is_noted = self.decide(address, note).await.is_ok();
         tracing::debug!(jid = %self.accounts.redacted(address), %error, is_noted, "a step of a move will be repeated");
     }
@@ -340,10 +355,13 @@ impl Homes {
         Ok(())
     }
 
+    /// Drains the logs of the other sites. Fails while a change of the account's
+    /// access is unconfirmed.
     async fn drain_sites(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
         if !sabotage::is_on(sabotage::SITE_MOVE_NO_MARKERS) {
             self.drain_logs(entry).await?;
         }
+
         // A session confirms a revocation or a change of state in the store of its own site.
         if has_access_order(&entry.address)
             .read(&*self.storage)
@@ -384,18 +402,16 @@ impl Homes {
         loop {
             let (answer, mut answered) = mpsc::channel(1);
             let inspect: Inspector = Arc::new(move |machine| {
-                _ = answer.try_send(
-                    machine
-                        .downcast_ref()
-                        .map(Session::ack_requests)
-                        .unwrap_or_default(),
-                );
+                let requests = machine.downcast_ref().map(Session::ack_requests);
+                _ = answer.try_send(requests.unwrap_or_default());
             });
+
             registry.call_if_running(slot, &entry.address, Call::Inspect(inspect));
             let requests = answered.recv().await.unwrap_or_default();
             if requests.is_empty() {
                 return;
             }
+
             for (socket, request) in requests {
                 self.router.send_to_socket(socket, request);
             }
@@ -412,11 +428,13 @@ impl Homes {
         let (registry, slot) = self.registry_of(entry);
         let address = &entry.address;
         let until = Instant::now() + REST_TIME_MAX;
+
         while self.holds_address(address) && Instant::now() < until {
             if !registry.is_running(slot, address) {
                 registry.forget_sleeping(slot, address);
                 return Ok(None);
             }
+
             if !entry.is_room {
                 let order = muster_proto::machine::Input::Order(Order::Relocate);
                 registry.call_if_running(
@@ -425,6 +443,7 @@ impl Homes {
                     Call::Input(order, DeliveryContext::default()),
                 );
             }
+
             let (answer, answered) = oneshot::channel();
             registry.call_if_running(slot, address, Call::ReportRest(answer));
             if let Ok(Ok(json)) = timeout(REST_TIME_MAX, answered).await {
@@ -434,6 +453,7 @@ impl Homes {
             }
             sleep(POLL).await;
         }
+
         Err(HomeError::busy(
             "The account or room has not finished its work.",
         ))
@@ -444,9 +464,8 @@ impl Homes {
     pub(in crate::homes) async fn evict(&self, entry: &HomeEntry) -> bool {
         let (registry, slot) = self.registry_of(entry);
         // An arriving slot can still bring the entity.
-        let is_arriving = self
-            .handovers
-            .awaits(self.router.slot_of(&entry.address).0, slot);
+        let (role, _) = self.router.slot_of(&entry.address);
+        let is_arriving = self.handovers.awaits(role, slot);
 
         let (answer, ended) = oneshot::channel();
         registry.call_if_running(slot, &entry.address, Call::Evict);
