@@ -539,6 +539,9 @@ impl<M: Message> Cluster<M> {
 
     /// As [`Cluster::leave`], unless this node is or becomes [the last owner](View::is_last_owner)
     /// of its slots. Then the result is `None`, and the node drains.
+    ///
+    /// # Errors
+    /// As [`Cluster::leave`], or the cluster was stopped.
     pub async fn leave_unless_last(&self) -> Option<Result<(), TransitionError>> {
         tokio::select! {
             biased;

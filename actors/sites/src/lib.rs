@@ -1,8 +1,17 @@
-//! The traffic between sites. [`muster_proto::site`] has the decisions.
+//! Connects several clusters, called sites, that serve the same domains. Each account and room has
+//! one home site. This crate carries stanzas to that home, keeps the registry of homes, and moves
+//! addresses between sites. The decisions without I/O are in [`muster_proto::site`].
 //!
-//! Each part holds only earlier ones: [`Links`], [`Logs`], the repairs, [`PrimaryCopy`] and
-//! [`Homes`]. [`LocalSite`] owns them, handles the events of the links, and implements
-//! [`muster_actors::other_sites::OtherSites`].
+//! Begin with [`LocalSite`]. It implements [`muster_actors::other_sites::OtherSites`], through
+//! which the rest of the node reaches other sites. It owns these parts, each of which uses only
+//! earlier ones:
+//!
+//! - [`Links`]: the table of sites, connections, and requests to other sites.
+//! - [`Logs`]: the stored, ordered logs that carry stanzas and notices to another site. The module
+//!   `inbox` is their receiving end.
+//! - The module `repair`: restores presence and rooms after a link was down.
+//! - [`PrimaryCopy`]: this site's copy of the primary site's domains, settings and groups.
+//! - [`Homes`]: the registry of homes, and moves.
 
 mod administration;
 mod copy;

@@ -95,6 +95,7 @@ impl LocalSite {
             ));
             Self::new(context, links, logs, repairs, copy, homes)
         });
+
         crate::handlers::register_requests(&site);
         context.sites.attach(Arc::<Self>::downgrade(&site));
         site
@@ -158,11 +159,9 @@ impl OtherSites for LocalSite {
         if !matches!(found, Residence::Here) || lookup == Lookup::Account {
             return Ok(found);
         }
-        Ok(self
-            .homes
-            .moved_room(address)
-            .await?
-            .map_or(found, |room| Residence::Moved(room)))
+
+        let moved = self.homes.moved_room(address).await?;
+        Ok(moved.map_or(found, |room| Residence::Moved(room)))
     }
 
     async fn change_name(&self, account: &BareJid, change: NameChange) -> Outcome {
@@ -208,7 +207,8 @@ impl OtherSites for LocalSite {
     }
 
     async fn invitation(&self, token: &Token) -> Result<Invitation, StanzaError> {
-        Ok(self.homes.find_invitation(token).await?.1)
+        let (_, invitation) = self.homes.find_invitation(token).await?;
+        Ok(invitation)
     }
 
     async fn register(

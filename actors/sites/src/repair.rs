@@ -208,16 +208,11 @@ impl SiteNotice for Resync {
 
         // A client may have left a room without effect. Only the checks of all rooms
         // find such an occupant.
-        local
-            .repairs
-            .request_repair_everywhere(
-                from,
-                RepairWork {
-                    refresh: Partitions::ALL,
-                    ..work
-                },
-            )
-            .await?;
+        let work = RepairWork {
+            refresh: Partitions::ALL,
+            ..work
+        };
+        local.repairs.request_repair_everywhere(from, work).await?;
         local
             .repairs
             .leave_rooms_everywhere(from, LostRooms::InSlots(self.lost_senders))
@@ -239,16 +234,11 @@ impl SiteNotice for Refresh {
         _: Partition,
         _: Write,
     ) -> Result<(), HomeError> {
-        local
-            .repairs
-            .request_repair_everywhere(
-                from,
-                RepairWork {
-                    refresh: self.partitions,
-                    ..RepairWork::default()
-                },
-            )
-            .await
+        let work = RepairWork {
+            refresh: self.partitions,
+            ..RepairWork::default()
+        };
+        local.repairs.request_repair_everywhere(from, work).await
     }
 }
 
@@ -270,11 +260,13 @@ impl Repairs {
         let Some(table) = self.options.sites.table() else {
             return;
         };
+
         let generations: BTreeMap<_, _> = table
             .peers()
             .map(|(id, site)| (id, site.generation))
             .collect();
         let before = std::mem::replace(&mut self.state.lock().generations, generations.clone());
+
         for (site, old) in before {
             match generations.get(&site) {
                 None => self.add_repair(
@@ -295,8 +287,10 @@ impl Repairs {
 
     /// Tells all other sites that sessions and rooms of this site were lost.
     pub(crate) fn report_lost_state(self: &Arc<Self>) {
-        let table = self.options.sites.table();
-        for (site, _) in table.iter().flat_map(|table| table.peers()) {
+        let Some(table) = self.options.sites.table() else {
+            return;
+        };
+        for (site, _) in table.peers() {
             self.add_repair(site, NodeWork::both_ways());
         }
     }
@@ -318,6 +312,7 @@ impl Repairs {
         }
     }
 
+    /// Begins the work on this node, and waits until the other nodes of this site have accepted it.
     async fn request_repair_everywhere(
         self: &Arc<Self>,
         site: SiteId,
@@ -348,14 +343,17 @@ impl Repairs {
         );
     }
 
+    /// Merges the work with the requests for that site, and starts the site's task unless it runs.
     fn add_repair(self: &Arc<Self>, site: SiteId, work: NodeWork) {
         if sabotage::is_on(sabotage::SITE_NO_REPAIR) {
             return;
         }
+
         let mut state = self.state.lock();
         let is_running = state.requested.contains_key(&site);
         state.requested.entry(site).or_default().merge(work);
         drop(state);
+
         if !is_running {
             let repairs = Arc::downgrade(self);
             let tasks = self.tasks.clone();
@@ -371,11 +369,9 @@ impl Repairs {
     fn senders_in<M: EntityKind>(&self, partitions: Partitions) -> Vec<(KindId, BareJid)> {
         let mut found = vec![];
         self.kinds.of::<M>().call_each(|address| {
-            found.extend(
-                partitions
-                    .has_sender(address)
-                    .then(|| (M::ID, address.clone())),
-            );
+            if partitions.has_sender(address) {
+                found.push((M::ID, address.clone()));
+            }
             None
         });
         found
@@ -402,10 +398,14 @@ type Visits = VecDeque<(KindId, BareJid)>;
 /// The repair of one node with one site. The task ends when it has no work.
 struct RepairTask {
     site: SiteId,
-    /// The work since the task began, and the epoch of the view in which it has last begun.
-    begun: (NodeWork, Epoch),
-    /// The partitions that are being doubted, and those that are next.
-    doubted: (Partitions, Partitions),
+    /// All work since the task began.
+    begun: NodeWork,
+    /// The epoch of the view in which the work has last begun.
+    begun_in: Epoch,
+    /// The partitions that are being doubted.
+    doubted: Partitions,
+    /// The partitions that are doubted after those.
+    doubted_next: Partitions,
     doubts: Visits,
     refreshes: Visits,
     /// The sessions add themselves.
@@ -416,14 +416,19 @@ impl RepairTask {
     fn new(site: SiteId) -> Self {
         Self {
             site,
-            begun: Default::default(),
-            doubted: Default::default(),
+            begun: NodeWork::default(),
+            begun_in: Epoch::ZERO,
+            doubted: Partitions::default(),
+            doubted_next: Partitions::default(),
             doubts: Visits::new(),
             refreshes: Visits::new(),
             probes: Arc::default(),
         }
     }
 
+    /// Visits some entities in each tick, and begins the requested work every
+    /// [`COLLECTING_TICKS`] ticks. The task ends when it has been idle for [`REPEAT_TIME`], and
+    /// the other nodes have done their parts.
     async fn run(mut self, repairs: Weak<Repairs>) {
         let mut busy_at = Instant::now();
         for tick in (0..COLLECTING_TICKS).rev().cycle() {
@@ -431,13 +436,16 @@ impl RepairTask {
             let Some(repairs) = repairs.upgrade() else {
                 return;
             };
+
             let may_end = tick == 0
                 && busy_at.elapsed() > REPEAT_TIME
                 && repairs.have_others_repaired(self.site).await;
+
             // An entity that is moving would miss its visit.
             let is_settled = repairs.membership.epoch() > Epoch::ZERO
                 && !repairs.cluster.is_fenced()
                 && repairs.handovers.arriving_count() == 0;
+
             if tick == 0 && is_settled && !repairs.sites.are_retries_full() {
                 let mut state = repairs.state.lock();
                 let mut work = state
@@ -445,11 +453,12 @@ impl RepairTask {
                     .get_mut(&self.site)
                     .map(std::mem::take)
                     .unwrap_or_default();
-                if std::mem::replace(&mut self.begun.1, repairs.membership.epoch())
-                    != repairs.membership.epoch()
-                {
-                    work.merge(self.begun.0.clone());
+                // A node may have died before it had done its part, so a new view repeats all work.
+                let epoch = repairs.membership.epoch();
+                if std::mem::replace(&mut self.begun_in, epoch) != epoch {
+                    work.merge(self.begun.clone());
                 }
+
                 if work != NodeWork::default() {
                     state.visiting.insert(self.site);
                     drop(state);
@@ -460,6 +469,7 @@ impl RepairTask {
                     return;
                 }
             }
+
             if self.visit(&repairs) {
                 busy_at = Instant::now();
             } else if self.doubts.is_empty() {
@@ -468,9 +478,11 @@ impl RepairTask {
         }
     }
 
+    /// Sends the notices of this work, and queues the entities that [`Self::visit`] must visit.
     fn begin(&mut self, repairs: &Arc<Repairs>, work: NodeWork) {
         let site = self.site;
-        self.begun.0.merge(work.clone());
+        self.begun.merge(work.clone());
+
         if work.forgets {
             let all = [
                 repairs.senders_in::<Session>(Partitions::ALL),
@@ -479,6 +491,7 @@ impl RepairTask {
             let step = RepairStep::Forget(repairs.addresses_of_removed(site));
             return call(repairs, site, &mut all.concat().into(), usize::MAX, step);
         }
+
         for partition in Partition::all().filter(|_| work.resyncs) {
             repairs.logs.notify_site(
                 site,
@@ -487,7 +500,8 @@ impl RepairTask {
                 DeliveryContext::default(),
             );
         }
-        self.doubted.1.0 |= work.asked.doubt.0;
+
+        self.doubted_next.0 |= work.asked.doubt.0;
         let refresh = work.asked.refresh;
         if refresh != Partitions::default() {
             self.refreshes
@@ -497,17 +511,18 @@ impl RepairTask {
                 .extend(repairs.senders_in::<Session>(refresh));
             repairs.kinds.of::<Session>().request_check();
         }
+
         // A session can have skipped its probes on another node. The end of that node's cut
         // causes a refresh here.
         if work.resyncs || refresh != Partitions::default() {
             self.probes = Arc::default();
             let probes = self.probes.clone();
             let add = move |session: &Session| {
-                probes.lock().extend(
-                    session
-                        .has_skipped_probes(site)
-                        .then(|| (Session::ID, session.address.clone())),
-                );
+                if session.has_skipped_probes(site) {
+                    probes
+                        .lock()
+                        .push_back((Session::ID, session.address.clone()));
+                }
             };
             repairs.router.inspect_all(add);
         }
@@ -517,13 +532,15 @@ impl RepairTask {
     fn visit(&mut self, repairs: &Arc<Repairs>) -> bool {
         let is_busy =
             !(self.doubts.is_empty() && self.refreshes.is_empty() && self.probes.lock().is_empty());
-        if self.doubted.0 == Partitions::default() && self.doubted.1 != Partitions::default() {
-            self.doubted = (self.doubted.1, Partitions::default());
+
+        if self.doubted == Partitions::default() && self.doubted_next != Partitions::default() {
+            self.doubted = std::mem::take(&mut self.doubted_next);
             self.doubts = repairs.senders_in::<Session>(Partitions::ALL).into();
         }
+
         let is_down = repairs.options.sites.is_down(self.site);
         let site = self.site;
-        let partitions = self.doubted.0;
+        let partitions = self.doubted;
         let is_doubted = move |account: &BareJid| partitions.has_sender(account);
         call(
             repairs,
@@ -532,8 +549,10 @@ impl RepairTask {
             DOUBTS_PER_TICK,
             RepairStep::Doubt(Arc::new(is_doubted)),
         );
+
+        // The other site is asked to refresh only after all sessions have got the step of doubt.
         if let Some(partition) = partitions.first().filter(|_| self.doubts.is_empty()) {
-            self.doubted.0 = Partitions::default();
+            self.doubted = Partitions::default();
             if !is_down {
                 repairs.logs.notify_site(
                     self.site,
@@ -543,11 +562,13 @@ impl RepairTask {
                 );
             }
         }
+
         // The end of a cut begins a new repair.
         if is_down {
             self.refreshes.clear();
             self.probes.lock().clear();
         }
+
         let share = |of_site: usize| of_site.div_ceil(repairs.membership.others().len() + 1);
         call(
             repairs,

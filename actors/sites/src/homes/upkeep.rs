@@ -319,6 +319,8 @@ impl Homes {
         }
     }
 
+    /// Removes the decision and the index entries of a name that was removed long ago. A
+    /// newer record stays.
     async fn forget_record(self: &Arc<Self>, removed: HomeEntry) -> Result<(), HomeError> {
         let address = removed.address.clone();
         let found = self.read_home(&removed.address).await?;
@@ -330,6 +332,7 @@ impl Homes {
                 "The old home has not removed its data yet.",
             ));
         }
+
         // The decision goes first. Without the index, it would be published again.
         self.remove_decision(&address, &found).await?;
         let writes = found.listed.iter().map(HomeEntry::removal).collect();
@@ -349,6 +352,7 @@ impl Homes {
         if seen.decision == Decision::default() {
             return Ok(());
         }
+
         let removing_until = Timestamp(now().0 + REMOVAL_TIME_MAX);
         let nonce = muster_cluster::simulation::random();
         let mark = Decision {
@@ -357,6 +361,7 @@ impl Homes {
             ..Decision::default()
         };
         self.write_unfenced(vec![seen.swap(address, &mark)]).await?;
+
         if self.read_home(address).await?.decision != mark {
             return Err(HomeError::busy(
                 "Another change of this name is in progress.",

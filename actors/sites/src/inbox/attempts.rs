@@ -32,6 +32,7 @@ impl InboxTask {
                     .of_type(ErrorType::Wait),
             ));
         }
+
         if attempts.covers(entry.cursor) {
             return Ok(None);
         }
@@ -52,6 +53,7 @@ impl InboxTask {
                 simulation::random(),
             )
         };
+
         self.write_all(writes).await?;
         Ok(None)
     }
@@ -61,12 +63,9 @@ impl InboxTask {
             return false;
         };
         matches!(stanza.kind, Kind::Message(kind) if kind != MessageType::Error)
-            && stanza.to.iter().any(|to| {
-                self.local
-                    .options
-                    .load()
-                    .conference(to.domain().as_str())
-                    .is_some()
+            && stanza.to.as_ref().is_some_and(|to| {
+                let options = self.local.options.load();
+                options.conference(to.domain().as_str()).is_some()
             })
     }
 }

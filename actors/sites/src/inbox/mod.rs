@@ -176,6 +176,7 @@ pub(crate) fn run_inbox(local: &Arc<LocalSite>, partition: Partition, connection
     if partition.0 >= PARTITIONS || !can_run_inbox(local) || is_draining(local) {
         return;
     }
+
     let site = connection.peer;
     let handle = Arc::new(InboxHandle::default());
     local
@@ -183,6 +184,7 @@ pub(crate) fn run_inbox(local: &Arc<LocalSite>, partition: Partition, connection
         .lock()
         .insert((site, partition), handle.clone())
         .inspect(|older| older.close());
+
     let began = Instant::now();
     let incarnation = local.membership.me();
     let task = InboxTask {
@@ -193,12 +195,14 @@ pub(crate) fn run_inbox(local: &Arc<LocalSite>, partition: Partition, connection
         began,
         incarnation,
     };
+
     let guard = local.lifecycle.connection_guard();
     actix_rt::spawn(async move {
         if let Err(error) = task.run(connection).await {
             let site = task.local.logs.site_label(site);
             tracing::debug!(site, partition = partition.0, %error, "the connection of an inbox has ended");
         }
+
         task.store_last_cursors().await;
         task.local
             .inboxes
@@ -208,6 +212,7 @@ pub(crate) fn run_inbox(local: &Arc<LocalSite>, partition: Partition, connection
     });
 }
 
+/// Whether this node can route entries: it is an active member with a lease, and knows the homes.
 fn can_run_inbox(local: &LocalSite) -> bool {
     let table = local.membership.table();
     let has_owners = table.owner(Role::Sessions, Slot(0)).is_some();
@@ -233,6 +238,8 @@ pub(crate) fn wake_if_draining(local: &LocalSite) {
 }
 
 impl InboxTask {
+    /// Closes older inboxes of the partition, and sends the stored cursors to the outbox. Then
+    /// reads, routes and confirms entries until one of the three fails.
     async fn run(&self, connection: SiteConnection) -> io::Result<()> {
         let others = self.local.membership.active_others();
         let close = CloseInbox(self.site, self.partition);
@@ -242,6 +249,7 @@ impl InboxTask {
         if closed.iter().any(Result::is_err) {
             return Err(io::Error::other("a slow node may still run this inbox"));
         }
+
         let stored = Inbox::select(self.site, self.partition)
             .read(&*self.local.storage)
             .await;
@@ -251,12 +259,14 @@ impl InboxTask {
             .read(&*self.local.storage)
             .await
             .map_err(io::Error::other)?;
+
         let first = Confirmation {
             cursors: inbox.cursors().to_vec(),
         };
         *self.handle.inbox.lock() = inbox;
         let (reader, mut writer) = tokio::io::split(connection.stream);
         write_json(&mut writer, &first).await?;
+
         // The entries that have arrived are repeated on the next connection.
         tokio::select! {
             biased;
@@ -281,6 +291,7 @@ impl InboxTask {
             .map_err(io::Error::other)
     }
 
+    /// Fails if this inbox was closed, or if its node can no longer route.
     fn check_open(&self) -> io::Result<()> {
         let is_replaced = self.handle.is_closed.load(Ordering::Acquire)
             || self.incarnation != self.local.membership.me();
@@ -300,14 +311,18 @@ impl InboxTask {
         }
     }
 
+    /// Reads batches from the connection, and queues their entries in the inbox. Reading waits
+    /// while the inbox is full.
     async fn read_entries(&self, mut reader: impl AsyncRead + Unpin) -> io::Result<()> {
         let mut transit = TransitTime::default();
         loop {
             self.wait_for_room().await;
             let frame = timeout(SILENCE_MAX, read_frame(&mut reader, FRAME_BYTES_MAX)).await??;
             let (batch, entries) = decode::batch(&frame)?;
+
             let at = self.began.elapsed();
             let late = transit.excess(batch.elapsed, at);
+
             for (&(number, bytes), entry) in batch.entries.iter().zip(entries) {
                 self.wait_for_room().await;
                 let decoded = decode::entry(entry);
@@ -319,6 +334,7 @@ impl InboxTask {
                     Content::Empty,
                     bytes.max(size_of::<Received>()),
                 ));
+
                 let age = late.saturating_add(Duration::from_millis(
                     batch.now.0.saturating_sub(written_at.0),
                 ));
@@ -326,17 +342,17 @@ impl InboxTask {
                     producer: batch.producer,
                     number,
                 };
-                let may_be_repeated = number <= batch.repeated_until;
                 self.handle.inbox.lock().receive(Received {
                     cursor,
                     content,
                     bytes,
-                    may_be_repeated,
+                    may_be_repeated: number <= batch.repeated_until,
                     is_replay: number <= batch.delivered_until,
                     age,
                     at,
                 });
             }
+
             if !batch.entries.is_empty() {
                 self.local.logs.count_entries(
                     log_metrics::muster_site_entries_received_total,
@@ -348,13 +364,11 @@ impl InboxTask {
         }
     }
 
+    /// Stores an unusable entry separately, so that later entries need not wait for it.
     async fn set_aside(&self, number: u64, entry: &[u8]) -> io::Result<()> {
-        self.write(entry::set_aside(
-            &inbox::owner(self.site, self.partition),
-            number,
-            entry,
-        ))
-        .await?;
+        let owner = inbox::owner(self.site, self.partition);
+        self.write(entry::set_aside(&owner, number, entry)).await?;
+
         let site = self.local.logs.site_label(self.site);
         let partition = self.partition.0;
         tracing::error!(
@@ -407,6 +421,7 @@ impl InboxTask {
         loop {
             let _ = tokio::time::timeout_at(heartbeat_at, self.handle.confirmable.notified()).await;
             self.check_open()?;
+
             let next = {
                 let inbox = self.handle.inbox.lock();
                 if inbox.open_time(self.began.elapsed()) > OPEN_TIME_MAX
@@ -423,12 +438,15 @@ impl InboxTask {
                 }
                 inbox.unstored()
             };
+
             if next.is_none() && Instant::now() < heartbeat_at {
                 continue;
             }
+
             let mut confirmation = Confirmation::default();
             if let Some(cursor) = next {
                 let mut written = std::pin::pin!(self.store_cursor(cursor));
+                // Empty confirmations serve as heartbeats while the write takes long.
                 while timeout(HEARTBEAT_INTERVAL, &mut written)
                     .await
                     .ok()
@@ -440,8 +458,10 @@ impl InboxTask {
                 self.handle.routable.notify_one();
                 confirmation.cursors.push(cursor);
             }
+
             write_json(&mut writer, &confirmation).await?;
             heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
+
             if !self.handle.inbox.lock().is_cursor_awaited() {
                 let _ = timeout(CURSOR_INTERVAL, self.handle.cursor_awaited.notified()).await;
             }
@@ -459,16 +479,23 @@ impl InboxTask {
             || local.sites.are_retries_full()
     }
 
+    /// Routes the queued entries until this node drains. A backlog is routed at the rate that
+    /// overload control permits.
     async fn route_entries(&self, mut attempts: Attempts) -> io::Result<()> {
         let mut receipts = Receipts::default();
-        let mut paced = (0, 0);
+        // The work of a backlog that has not been reported to the pacer yet.
+        let mut unpaced_entries = 0;
+        let mut unpaced_copies = 0;
+
         while !is_draining(&self.local) {
             self.check_open()?;
+
             let has_waiting = self.handle.inbox.lock().has_waiting();
             if !has_waiting {
                 self.handle.routable.notified().await;
                 continue;
             }
+
             if self.must_pause() {
                 // Writes that an earlier connection has caused can finish during the pause.
                 receipts.clear();
@@ -481,6 +508,7 @@ impl InboxTask {
                 }
                 continue;
             }
+
             let next = self.handle.inbox.lock().next(self.began.elapsed());
             let Some(mut entry) = next else {
                 if self.handle.inbox.lock().is_cursor_awaited() {
@@ -489,32 +517,36 @@ impl InboxTask {
                 let _ = timeout(OVERTAKE_AFTER / 2, self.handle.routable.notified()).await;
                 continue;
             };
+
             let age = entry
                 .age
                 .saturating_add(self.began.elapsed().saturating_sub(entry.at));
             if age >= BACKLOG_AGE_MIN {
                 let weight = 1 + entry.bytes / PACED_ENTRY_BYTES;
                 let copies = weight * COPIES_PER_ENTRY + entry.content.receivers().len();
-                paced = (paced.0 + weight, paced.1 + copies);
-                if paced.0 >= PACED_ENTRIES
-                    && let Some(admitted) = self
-                        .local
-                        .overload
-                        .pacer
-                        .pace(std::mem::take(&mut paced).1 / COPIES_PER_UNIT)
-                {
-                    admitted.await;
+                unpaced_entries += weight;
+                unpaced_copies += copies;
+                if unpaced_entries >= PACED_ENTRIES {
+                    let units = unpaced_copies / COPIES_PER_UNIT;
+                    unpaced_entries = 0;
+                    unpaced_copies = 0;
+                    if let Some(admitted) = self.local.overload.pacer.pace(units) {
+                        admitted.await;
+                    }
                 }
             }
+
             if !entry.may_be_repeated {
                 receipts = Receipts::default();
             } else if !sabotage::is_on(sabotage::SITE_DEDUP_OFF) {
                 self.remove_stored(&mut entry, &mut receipts).await?;
             }
+
             let refusal = self.begin_attempt(&entry, &mut attempts).await?;
             self.check_open()?;
             self.route(entry, age, refusal).await?;
         }
+
         // The next inbox begins behind the stored cursor, so it routes none of these entries again.
         let settled = async {
             while !self.handle.inbox.lock().is_settled() {
@@ -541,6 +573,7 @@ impl InboxTask {
         if !may_be_stored {
             return Ok(());
         }
+
         if receipts.len() > RECEIPTS_MAX {
             receipts.clear();
         }
@@ -562,6 +595,7 @@ impl InboxTask {
         let stored = |to: &Jid| receipts.get(to.as_bare_str()).into_iter().flatten();
         let cursor = entry.cursor;
         let has_stored = |to: &Jid| stored(to).any(|last| last.covers(cursor));
+
         match &mut entry.content {
             Content::Fanout { stanza, to }
                 if stanza.kind == Kind::Message(MessageType::Groupchat) =>
@@ -577,9 +611,12 @@ impl InboxTask {
             content if content.receivers().iter().any(has_stored) => *content = Content::Empty,
             _ => {}
         }
+
         Ok(())
     }
 
+    /// Delivers one entry, if its site may send it. With a `refusal`, the sender gets that error
+    /// instead. The entry stays open in the inbox until its completion is settled.
     async fn route(
         &self,
         entry: Received,
@@ -597,15 +634,14 @@ impl InboxTask {
             content.restrict_to_replay(&local.options.load());
             HeldEntries::mark_replay(&mut content);
         }
-        let written_at = Timestamp(
-            now()
-                .0
-                .saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
-        );
+
+        let age_millis = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        let written_at = Timestamp(now().0.saturating_sub(age_millis));
         let is_backlog = age >= BACKLOG_AGE_MIN;
         if is_backlog {
             content.stamp(written_at, &local.options.load());
         }
+
         // A delivery tracker compares the lower half of the number, which wraps around.
         let source = KeySource::SiteLog {
             producer: cursor.producer,
@@ -618,6 +654,7 @@ impl InboxTask {
         );
         let key = Some(key).filter(|_| !sabotage::is_on(sabotage::SITE_DEDUP_OFF));
         let mut delivery = DeliveryContext::new(self.handle.completion(cursor.number), key);
+
         let arrival = Arrival {
             site: self.site,
             partition: self.partition,
@@ -627,18 +664,20 @@ impl InboxTask {
             is_replay,
         };
         delivery.arrival = Some(Box::new(arrival));
-        if !local
+
+        let is_admitted = local
             .homes
             .admit_content(self.site, &content, &delivery)
             .await
-            .map_err(io::Error::other)?
-        {
+            .map_err(io::Error::other)?;
+        if !is_admitted {
             content = Content::Empty;
         }
         if let Some((stanza, error)) = content.stanza().zip(refusal) {
             local.router.route_error(stanza, error, &delivery);
             content = Content::Empty;
         }
+
         match content {
             Content::Stanza(stanza)
                 if age >= REQUEST_AGE_MAX

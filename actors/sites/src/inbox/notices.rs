@@ -66,6 +66,7 @@ impl Failures {
     fn count(&mut self, error: &NoticeError, is_node_healthy: bool) -> Option<Duration> {
         let is_rejected = is_node_healthy && error.is_rejection();
         let pause = RETRY.limit(self.all);
+
         self.all = self.all.saturating_add(1);
         self.in_a_row = if is_rejected { self.in_a_row + 1 } else { 0 };
         (self.in_a_row < FAILURES_MAX).then_some(pause)
@@ -90,18 +91,16 @@ impl InboxTask {
         {
             return Ok(());
         }
+
         // A store that rejects all writes also rejects this one. Then the next connection
         // repeats the notice.
-        self.set_aside(
-            number,
-            Content::Notice {
-                name,
-                notice: notice.clone(),
-            }
-            .encode()
-            .as_bytes(),
-        )
-        .await?;
+        let content = Content::Notice {
+            name,
+            notice: notice.clone(),
+        }
+        .encode();
+        self.set_aside(number, content.as_bytes()).await?;
+
         if let Some(handler) = handler {
             (handler.refuse)(&self.local, notice, delivery);
         }
@@ -119,6 +118,7 @@ impl InboxTask {
         let mut failures = Failures::default();
         let site = self.local.logs.site_label(self.site);
         let outage = muster_metrics::Outage::of("site notices", &site);
+
         loop {
             let fence = self.take_fence().await;
             // A successor closes this inbox before it stores its token. So only the newest inbox
@@ -142,9 +142,11 @@ impl InboxTask {
                 }
                 Err(error) => error,
             };
+
             if !self.local.store_outage.is_ongoing() && outage.begins() {
                 tracing::warn!(site, name, %error, "a change from another site cannot be applied; later messages wait for it");
             }
+
             let is_node_healthy = !self.must_pause() && !self.local.store_outage.is_recent();
             let Some(pause) = failures.count(&error, is_node_healthy) else {
                 return Ok(false);

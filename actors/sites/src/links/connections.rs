@@ -33,6 +33,7 @@ pub(crate) struct GuardedStream {
 }
 
 impl GuardedStream {
+    /// The stream, unless the table of sites refuses one of its two sides by now.
     fn checked(&mut self) -> io::Result<Pin<&mut Box<dyn SiteStream>>> {
         let is_current = self.sites.table().is_some_and(|table| {
             let peer = table.get(self.peer).filter(|site| !site.is_removed);
@@ -40,6 +41,7 @@ impl GuardedStream {
                 site.generation <= self.generation && site.certificate <= self.serial
             }) && table.stop_reason().is_none()
         });
+
         if is_current
             || muster_actors::sabotage::is_on(muster_actors::sabotage::SITE_ANY_GENERATION)
         {

@@ -57,11 +57,15 @@ impl Links {
         if self.cluster.is_fenced() {
             return Err(io::Error::other("this node has no lease").into());
         }
+
         // The future is large, and many callers await it.
         let dialled = timeout(DIAL_TIME_MAX, Box::pin(self.race_addresses(site, purpose))).await;
         dialled.map_err(|_| io::Error::other("no address answers in time"))?
     }
 
+    /// Tries the addresses of a site until one completes the greetings. A slow address does not
+    /// delay the next one for long.
+    ///
     /// Only TCP and TLS run in parallel, so that the other site accepts at most one
     /// connection at a time.
     async fn race_addresses(
@@ -72,6 +76,7 @@ impl Links {
         let mut addresses = self.resolve_site(site).await?.into_iter();
         let mut attempts = FuturesUnordered::new();
         let mut failure = ConnectError::from(io::Error::other("the site has no address"));
+
         loop {
             let newest = addresses.next();
             attempts.extend(
@@ -85,6 +90,7 @@ impl Links {
                     continue;
                 }
             };
+
             let greeted = async { self.greet(opened?, site, purpose).await };
             match (greeted.await, &failure) {
                 (Ok(connection), _) => {
@@ -102,10 +108,12 @@ impl Links {
                     failure = refusal.into();
                 }
             }
+
             self.record_failed_address(address);
         }
     }
 
+    /// Connects to one address, and completes TLS.
     async fn open(&self, address: SocketAddr) -> io::Result<SecuredStream> {
         if let Some(environment) = self.simulated.get() {
             let stream = Box::new(environment.dial(address).await?);
@@ -114,6 +122,7 @@ impl Links {
                 certificate: PeerCertificate::Simulated,
             });
         }
+
         let tls = self.tls.load_full();
         let tls = tls.ok_or_else(|| {
             io::Error::other("this node has not loaded the certificate of its site")
@@ -134,15 +143,12 @@ impl Links {
             .and_then(|table| table.get(site))
             .filter(|entry| !entry.is_removed);
         let entry = entry.ok_or_else(|| io::Error::other("one of the sites no longer exists"))?;
+
         let replaced = self.addresses.get().and_then(|all| all.get(&entry.name));
         let names = replaced.unwrap_or(&entry.addresses);
-        let found = join_all(
-            names
-                .iter()
-                .take(ADDRESSES_MAX)
-                .map(|name| timeout(LOOKUP_TIME_MAX, lookup_host(name.clone()))),
-        )
-        .await;
+        let look_up = |name: &String| timeout(LOOKUP_TIME_MAX, lookup_host(name.clone()));
+        let found = join_all(names.iter().take(ADDRESSES_MAX).map(look_up)).await;
+        // Names whose lookup has timed out or failed are left out.
         let mut addresses: Vec<_> = found
             .into_iter()
             .flatten()
@@ -156,6 +162,7 @@ impl Links {
                 names.join(", ")
             )));
         }
+
         let mut failed = self.failed_addresses.lock();
         failed.retain(|_, at| at.elapsed() < FAILURE_MEMORY);
         addresses

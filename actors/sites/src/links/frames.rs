@@ -44,6 +44,7 @@ pub async fn read_frame(
         let text = format!("a frame has {length} bytes, and the limit is {bytes_max}");
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     }
+
     let mut frame = Vec::with_capacity(length.min(RESERVED_BYTES_MAX));
     reader.take(length as u64).read_to_end(&mut frame).await?;
     if frame.len() == length {

@@ -121,6 +121,7 @@ pub fn own_version(requests: &Requests) -> SiteVersion {
     }
 }
 
+/// Runs one step of a handshake within [`STEP_TIME_MAX`].
 pub(crate) async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     timeout(STEP_TIME_MAX, step)
         .await
@@ -176,21 +177,26 @@ impl Links {
                 .await
                 .map_err(io::Error::other)?);
         }
+
         let ours = self.greeting()?;
         ours.table
             .authenticate(&theirs.table, certificate, dialled)?;
         self.merge_site_table(theirs.table.me, &theirs.table)
             .await
             .map_err(io::Error::other)?;
+
         // The peer can also be the first to know that this site is outdated.
         theirs
             .table
             .authenticate(&self.greeting()?.table, None, None)?;
+
         let own_name = ours.table.name(ours.table.me);
         let name = theirs.table.name(theirs.table.me);
         Ok(ours.profile.check(own_name, &theirs.profile, name)?)
     }
 
+    /// Turns a greeted stream into a connection, which fails when the table of
+    /// sites refuses one side.
     fn established(&self, secured: SecuredStream, theirs: &Greeting) -> SiteConnection {
         let peer = theirs.table.me;
         let stream = GuardedStream {
@@ -204,6 +210,7 @@ impl Links {
                 u64::MAX
             },
         };
+
         self.record_site_version(peer, &theirs.profile.version);
         SiteConnection {
             peer,
@@ -221,18 +228,21 @@ impl Links {
         if let PeerCertificate::Invalid(why) = secured.certificate {
             return Err(self.invalid_certificate(&self.site_name(site), why).into());
         }
+
         let purpose = serde_json::to_value(purpose).map_err(io::Error::from)?;
         let opening = Opening::Link {
             greeting: Box::new(self.greeting()?),
             purpose,
         };
         in_time(write_json(&mut secured.stream, &opening)).await?;
+
         let Acceptance { greeting, refusal } =
             in_time(read_json(&mut secured.stream, GREETING_BYTES_MAX)).await?;
         if let Some(theirs) = &greeting {
             self.check_greeting(theirs, &secured.certificate, Some(site))
                 .await?;
         }
+
         refusal.map_or(Ok(()), Err)?;
         let theirs = greeting.ok_or_else(|| io::Error::other("the answer has no greeting"))?;
         Ok(self.established(secured, &theirs))
@@ -249,6 +259,7 @@ impl Links {
                 .answer_anonymous(secured, self.invalid_certificate(from, why))
                 .await;
         }
+
         let Opening::Link {
             greeting: theirs,
             purpose,
@@ -256,6 +267,7 @@ impl Links {
         else {
             return Err(io::Error::other("a site has sent a token"));
         };
+
         let purpose = match self
             .check_greeting(&theirs, &secured.certificate, None)
             .await
@@ -272,11 +284,13 @@ impl Links {
         if let Err(refusal) = &purpose {
             self.record_refusal(Some(theirs.table.me), refusal);
         }
+
         let acceptance = Acceptance {
             greeting: Some(self.greeting()?),
             refusal: purpose.clone().err(),
         };
         in_time(write_json(&mut secured.stream, &acceptance)).await?;
+
         if let Ok(purpose) = purpose
             && let Some(local) = self.local.upgrade()
         {
@@ -295,15 +309,13 @@ impl Links {
             in_time(read_json(&mut secured.stream, ANONYMOUS_BYTES_MAX)).await
         else {
             self.record_refusal(None, &refusal);
-            return in_time(write_json(
-                &mut secured.stream,
-                &Acceptance {
-                    greeting: None,
-                    refusal: Some(refusal),
-                },
-            ))
-            .await;
+            let acceptance = Acceptance {
+                greeting: None,
+                refusal: Some(refusal),
+            };
+            return in_time(write_json(&mut secured.stream, &acceptance)).await;
         };
+
         let (reply, answer) = oneshot::channel();
         if let Some(requests) = self.join_requests.get() {
             // A request that does not fit into the queue is dropped together with `reply`.
@@ -311,6 +323,7 @@ impl Links {
         } else {
             drop(reply);
         }
+
         let answer = timeout(JOIN_TIME_MAX, answer)
             .await
             .ok()
@@ -346,6 +359,7 @@ impl Links {
         let Some(permit) = links.handshakes.of(from).try_acquire(network(from)) else {
             return muster_actors::extension::connection_refused();
         };
+
         let executors = &self.executors;
         executors[simulation::random() as usize % executors.len()].run(move || {
             actix_rt::spawn(async move {

@@ -140,18 +140,22 @@ impl SiteLink {
     /// A heartbeat was answered after this time.
     pub(crate) fn record_answer(&self, links: &Arc<Links>, round_trip: Duration) {
         let mut health = self.health.lock();
-        (health.answered_at, health.round_trip, health.failure) =
-            (Instant::now(), Some(round_trip), None);
+        health.answered_at = Instant::now();
+        health.round_trip = Some(round_trip);
+        health.failure = None;
         drop(health);
+
         muster_site_round_trip_seconds(self.name.clone()).set(round_trip.as_secs_f64());
         self.set_down(links, false);
     }
 
+    /// Sets the state of the link. A change is logged, and begins a repair of presence and rooms.
     fn set_down(&self, links: &Arc<Links>, is_down: bool) {
         muster_site_link_up(self.name.clone()).set(f64::from(u8::from(!is_down)));
         if !links.options.sites.set_down(self.site, is_down) {
             return;
         }
+
         self.is_down.send_replace(is_down);
         if is_down {
             tracing::warn!(
@@ -162,6 +166,7 @@ impl SiteLink {
         } else {
             tracing::info!(site = self.name, "the link to a site is up again")
         }
+
         if let Some(local) = links.local.upgrade() {
             local.repairs.repair_after_link_change(self.site, is_down);
         }
@@ -177,6 +182,7 @@ impl SiteLink {
         let reason = health.failure.as_ref().map(ToString::to_string);
         let reason =
             reason.or_else(|| (state == LinkState::Down).then(|| "no answer yet".to_owned()));
+
         LinkReport {
             site: self.site,
             state,
@@ -191,6 +197,7 @@ impl SiteLink {
             muster_site_refusals_total(self.name.clone(), reason).increment(0);
         }
         muster_site_link_up(self.name.clone()).set(0.0);
+
         let watching = Box::pin(self.watch(links));
         let connecting = Box::pin(self.keep_connected(links));
         if let Either::Left((true, _)) = select(watching, connecting).await {
@@ -198,11 +205,12 @@ impl SiteLink {
             // The recorder cannot remove a series, and no alert must fire for a removed site.
             muster_site_link_up(self.name.clone()).set(f64::NAN);
         }
+
         self.is_down.send_replace(true);
     }
 
-    /// Declares the link down when answers stay out. Returns `true` when the other site is removed,
-    /// and `false` when this one stops.
+    /// Declares the link down when no heartbeat is answered in time. Returns `true` when the other
+    /// site is removed, and `false` when this one stops.
     async fn watch(&self, links: &Arc<Links>) -> bool {
         while let Some(table) = links
             .options
@@ -221,6 +229,7 @@ impl SiteLink {
         false
     }
 
+    /// Keeps one connection for requests and heartbeats, and dials again after each failure.
     async fn keep_connected(&self, links: &Arc<Links>) {
         let mut failures = 0_u32;
         loop {
@@ -234,6 +243,7 @@ impl SiteLink {
                 Err(failure) => failure,
             };
             tracing::debug!(site = self.name, %failure, "this node has no connection to a site");
+
             let was_answered = {
                 let mut health = self.health.lock();
                 health.failure = Some(failure);
@@ -268,6 +278,7 @@ impl Links {
                     is_down: watch::Sender::new(false),
                     health: Mutex::new(health),
                 });
+
                 let links = self.clone();
                 let running = link.clone();
                 let tasks = self.tasks.clone();
@@ -308,6 +319,7 @@ impl Links {
         let name = site.map_or_else(|| "unknown".to_owned(), |site| self.site_name(site));
         let reason = refusal.reason.label();
         muster_site_refusals_total(name.clone(), reason).increment(1);
+
         let mut logged = self.logged_refusals.lock();
         logged.retain(|_, at| at.elapsed() < LOG_INTERVAL);
         logged.entry((name.clone(), reason)).or_insert_with(|| {
@@ -369,14 +381,14 @@ impl Links {
     /// the name of the node.
     pub async fn site_link_reports(&self) -> Vec<(String, Vec<LinkReport>)> {
         let ask = async |member: &Member| {
-            Some((
-                member.node.to_string(),
-                self.requests
-                    .ask(member.incarnation, &ReportLinks)
-                    .await
-                    .ok()?,
-            ))
+            let reports = self
+                .requests
+                .ask(member.incarnation, &ReportLinks)
+                .await
+                .ok()?;
+            Some((member.node.to_string(), reports))
         };
+
         let table = self.membership.table();
         let members = table
             .view()

@@ -150,6 +150,7 @@ impl MessageWriter {
         } else {
             None
         };
+
         for (index, part) in message.chunks(PART_BYTES).enumerate() {
             let kind = match count {
                 1 => WHOLE,
@@ -204,6 +205,7 @@ impl MessageReader {
                     ));
                 }
             };
+
             let bytes = json::check(text, TREE_BYTES_MAX)?;
             match serde_json::from_slice(text) {
                 Ok(message) => return Ok((message, bytes)),
@@ -224,13 +226,11 @@ fn split(connection: SiteConnection) -> (MessageReader, Rc<MessageWriter>) {
         held: Vec::new(),
         permits,
     };
-    (
-        reader,
-        Rc::new(MessageWriter {
-            stream: Mutex::new(Box::new(writer)),
-            large_turn: Mutex::new(()),
-        }),
-    )
+    let writer = Rc::new(MessageWriter {
+        stream: Mutex::new(Box::new(writer)),
+        large_turn: Mutex::new(()),
+    });
+    (reader, writer)
 }
 
 fn digest(table: &SiteTable) -> u64 {
@@ -248,23 +248,28 @@ struct AskingSide<'a> {
 }
 
 impl AskingSide<'_> {
+    /// Passes each response to its caller, and each pong to the heartbeat that waits.
     async fn receive(&self, mut reader: MessageReader) -> io::Result<()> {
         loop {
-            match reader.next().await?.0 {
-                Message::Pong { table } => drop(self.pong.take().map(|pong| pong.send(table))),
+            let (message, _) = reader.next().await?;
+            match message {
+                Message::Pong { table } => {
+                    if let Some(pong) = self.pong.take() {
+                        drop(pong.send(table));
+                    }
+                }
                 Message::Response { id, outcome } => {
-                    drop(
-                        self.open
-                            .borrow_mut()
-                            .remove(&id)
-                            .map(|respond| respond.send(outcome)),
-                    );
+                    let respond = self.open.borrow_mut().remove(&id);
+                    if let Some(respond) = respond {
+                        drop(respond.send(outcome));
+                    }
                 }
                 Message::Ping { .. } | Message::Request { .. } => {}
             }
         }
     }
 
+    /// Writes the queued requests, except those whose callers no longer wait.
     async fn send_requests(&self) -> io::Result<()> {
         let mut queue = self.link.requests.receiver.lock().await;
         let mut writes = FuturesUnordered::new();
@@ -277,6 +282,7 @@ impl AskingSide<'_> {
                 }
                 Some(request) = queue.recv() => request,
             };
+
             let QueuedRequest { id, bytes, respond } = request;
             if !respond.is_closed() {
                 self.open.borrow_mut().insert(id, respond);
@@ -285,6 +291,8 @@ impl AskingSide<'_> {
         }
     }
 
+    /// Sends heartbeats until one is not answered in time. An answer can bring a
+    /// newer table of sites.
     async fn send_heartbeats(&self) -> io::Result<()> {
         let mut merge: Option<JoinHandle<()>> = None;
         for number in 0_u64.. {
@@ -297,6 +305,7 @@ impl AskingSide<'_> {
                 .sites
                 .table()
                 .map_or(0, |table| digest(&table));
+
             let heartbeat = async {
                 self.writer.send(&Message::Ping { digest }).await?;
                 answer.await.map_err(io::Error::other)
@@ -306,11 +315,13 @@ impl AskingSide<'_> {
                 .await
                 .map_err(late)??;
             self.link.record_answer(self.links, sent_at.elapsed());
+
             if number == 0
                 && let Some(local) = self.links.local.upgrade()
             {
                 local.on_site_connected(self.link.site);
             }
+
             // The store must not delay heartbeats. After a failure, the next answer
             // has the table again.
             if let Some(table) =
@@ -322,6 +333,7 @@ impl AskingSide<'_> {
                     drop(links.merge_site_table(site, &table).await)
                 }));
             }
+
             self.open
                 .borrow_mut()
                 .retain(|_, respond| !respond.is_closed());
@@ -344,6 +356,7 @@ impl Links {
         let link = self.site_link(site).ok_or_else(unreachable)?;
         let queue = &link.requests;
         let mut is_down = link.is_down.subscribe();
+
         let id = queue.next_id.fetch_add(1, Ordering::Relaxed);
         let bytes = Message::Request {
             id,
@@ -352,6 +365,7 @@ impl Links {
         }
         .encode()
         .map_err(SiteError::Failed)?;
+
         let asked = async {
             let _parts = queue
                 .open_parts
@@ -366,6 +380,7 @@ impl Links {
                 .ok()?;
             response.await.ok()
         };
+
         let cut = is_down.wait_for(|is_down| *is_down).map(drop);
         match timeout(time_max, select(pin!(cut), pin!(asked))).await {
             Ok(Either::Right((Some(Outcome::Done(response)), _))) => Ok(response),
@@ -391,6 +406,7 @@ impl Links {
             open: RefCell::default(),
             pong: Cell::new(None),
         };
+
         let parts = [
             side.receive(reader).boxed_local(),
             side.send_heartbeats().boxed_local(),
@@ -414,10 +430,14 @@ impl Links {
         });
     }
 
+    /// Answers heartbeats at once, and each request in a task of its own, until
+    /// the connection fails.
     async fn answer_until_failure(self: &Arc<Self>, connection: SiteConnection) -> io::Result<()> {
-        let (peer, Some(local)) = (connection.peer, self.local.upgrade()) else {
+        let peer = connection.peer;
+        let Some(local) = self.local.upgrade() else {
             return Ok(());
         };
+
         let (mut reader, writer) = split(connection);
         // All connections of a site share the permits of its first one.
         reader.permits = self
@@ -426,6 +446,7 @@ impl Links {
             .entry(peer)
             .or_insert(reader.permits)
             .clone();
+
         // Responses that wait for the connection end when this value is dropped.
         let is_open = watch::Sender::new(());
         loop {
@@ -461,6 +482,7 @@ impl Links {
                 }
                 Message::Pong { .. } | Message::Response { .. } => continue,
             };
+
             timeout(DOWN_AFTER, writer.send(&response)).await??;
         }
     }
@@ -477,9 +499,11 @@ async fn respond(
     let Ok(result) = timeout(ANSWER_TIME_MAX, work).await else {
         return;
     };
+
     let encode = |outcome| Message::Response { id, outcome }.encode();
     let bytes = encode(result.map_or_else(Outcome::Failed, Outcome::Done))
         .or_else(|why| encode(Outcome::Failed(why)));
+
     // A site that reads no responses must not fill the memory with them.
     let more = permit
         .semaphore()
@@ -491,6 +515,7 @@ async fn respond(
             encode(Outcome::Failed(BUSY.into()))
         }
     });
+
     if let Ok(bytes) = bytes {
         // The reading side notices a failed connection.
         select(pin!(is_open.changed()), pin!(writer.write(&bytes))).await;

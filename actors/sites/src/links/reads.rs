@@ -42,6 +42,7 @@ impl Request for ReadStore {
         let refusal = || "This data is not available to other sites.".to_owned();
         let Self { read, after } = self;
         read.is_permitted().then_some(()).ok_or_else(refusal)?;
+
         let reply = links.providers.read(read).await;
         ReplyPart::of(reply.map_err(|error| error.to_string())?, after.as_deref())
             .ok_or_else(refusal)
@@ -77,7 +78,7 @@ impl Links {
                 Some((Reply::Map(part), has_more)) => {
                     bytes += part
                         .iter()
-                        .map(|field| size_of_val(field) + field.0.len() + field.1.len())
+                        .map(|field @ (name, value)| size_of_val(field) + name.len() + value.len())
                         .sum::<usize>();
                     if bytes > REPLY_BYTES_MAX {
                         break;
@@ -91,6 +92,7 @@ impl Links {
                 None => break,
             }
         }
+
         Err(SiteError::Failed(
             "the reply of another site is unreadable or too large".into(),
         ))
@@ -108,6 +110,7 @@ impl Links {
         let Some(table) = self.options.sites.table() else {
             return (answers, unanswered);
         };
+
         let all = join_all(table.peers().map(|(site, _)| timeout(time_max, ask(site)))).await;
         for ((_, site), answer) in table.peers().zip(all) {
             match answer.ok().flatten() {
@@ -126,17 +129,17 @@ impl Links {
                 .await
                 .map(Gathered::from);
         }
+
         let ask = |site| self.read_at(site, &read).map(Result::ok).boxed_local();
         let (own, (others, unanswered)) = join(
             self.providers.read(read.clone()),
             self.ask_peers(LIST_TIME_MAX, ask),
         )
         .await;
-        Ok(Gathered {
-            reply: others
-                .into_iter()
-                .fold(own?, |all, other| read.merge(all, other)),
-            unanswered,
-        })
+
+        let reply = others
+            .into_iter()
+            .fold(own?, |all, other| read.merge(all, other));
+        Ok(Gathered { reply, unanswered })
     }
 }

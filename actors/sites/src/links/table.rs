@@ -81,12 +81,8 @@ pub async fn read_site_table(storage: &dyn Storage) -> Result<Option<SiteTable>,
 /// # Errors
 /// The store has failed.
 pub async fn recovery_proof(storage: &dyn Storage, generation: u64) -> Result<u64, StoreError> {
-    Ok(SITES
-        .raw()
-        .get(RECOVERY_KEY)
-        .read(storage)
-        .await?
-        .map_or(0, |key| Site::proof_of(generation, &key)))
+    let key = SITES.raw().get(RECOVERY_KEY).read(storage).await?;
+    Ok(key.map_or(0, |key| Site::proof_of(generation, &key)))
 }
 
 impl Links {
@@ -101,25 +97,33 @@ impl Links {
     pub(crate) async fn refresh_site_table(self: &Arc<Self>) -> bool {
         // An earlier read must not be applied after a later one.
         let _turn = self.table_reads.lock().await;
-        let read = read_site_table(&*self.storage).await;
-        let read = read
-            .inspect_err(|error| tracing::debug!(%error, "the table of sites could not be read"));
-        read.map(|table| table.map(|table| self.apply_site_table(table)))
-            .is_ok()
+        match read_site_table(&*self.storage).await {
+            Ok(Some(table)) => self.apply_site_table(table),
+            Ok(None) => {}
+            Err(error) => {
+                tracing::debug!(%error, "the table of sites could not be read");
+                return false;
+            }
+        }
+        true
     }
 
+    /// Makes this node act by the table, if it differs from the present one.
     fn apply_site_table(self: &Arc<Self>, table: SiteTable) {
         if self.table.borrow().as_deref() == Some(&table) {
             return;
         }
+
         tracing::info!(
             site = table.name(table.me),
             version = table.version,
             "this node has read the list of sites"
         );
+
         self.options.sites.set_table(table.clone());
         self.add_site_links(&table);
         self.table.send_replace(Some(Arc::new(table)));
+
         let links = self.clone();
         self.executors[0].run(move || {
             if let Some(local) = links.local.upgrade() {
@@ -172,6 +176,7 @@ impl Links {
         let Some(ours) = self.options.sites.table() else {
             return Ok(());
         };
+
         let is_primary = ours.me == SiteId::PRIMARY;
         let newer = theirs.get(ours.me).filter(|it| {
             is_primary && ours.own().is_some_and(|own| own.generation < it.generation)
@@ -182,17 +187,16 @@ impl Links {
         };
         let theirs = &match from {
             SiteId::PRIMARY => theirs.clone(),
-            _ => ours.credible(
-                theirs,
-                from,
-                is_primary
+            _ => {
+                let is_replaying = is_primary
                     && self
                         .local
                         .upgrade()
-                        .is_some_and(|local| local.homes.is_replaying()),
-                is_proven,
-            ),
+                        .is_some_and(|local| local.homes.is_replaying());
+                ours.credible(theirs, from, is_replaying, is_proven)
+            }
         };
+
         let merged = |mut table: SiteTable| {
             table.merge(theirs);
             table
@@ -203,6 +207,7 @@ impl Links {
         if next == *ours || stays {
             return Ok(());
         }
+
         let stored = self
             .change_site_table(&mut |table| Ok(table.map_or_else(|| next.clone(), merged)))
             .await;

@@ -69,6 +69,7 @@ impl SiteTls {
         for trusted in X509::stack_from_pem(authority.as_bytes())? {
             builder.cert_store_mut().add_cert(trusted)?;
         }
+
         builder.set_certificate(&*X509::from_pem(certificate.as_bytes())?)?;
         builder.set_private_key(&*PKey::private_key_from_pem(key.as_bytes())?)?;
         builder.check_private_key()?;
@@ -81,6 +82,7 @@ impl SiteTls {
         sockopt::set_tcp_keepidle(&tcp, SILENCE_MAX)?;
         sockopt::set_tcp_keepintvl(&tcp, SILENCE_MAX / 6)?;
         sockopt::set_socket_keepalive(&tcp, true)?;
+
         let mut stream = SslStream::new(Ssl::new(&self.0)?, tcp)?;
         let pinned = Pin::new(&mut stream);
         let done = if is_client {
@@ -140,6 +142,7 @@ impl SiteJoinRequest {
                 ))
             }
         };
+
         let mut failures = Vec::new();
         for address in addresses {
             let connected = timeout(JOIN_CONNECT_TIME_MAX, connect(address)).await;
@@ -158,6 +161,7 @@ impl SiteJoinRequest {
                 Err(error) => failures.push(format!("{address}: {error}")),
             }
         }
+
         Err(format!(
             "the primary site cannot be reached ({}). Check its addresses and the firewalls",
             failures.join("; ")
@@ -165,17 +169,22 @@ impl SiteJoinRequest {
     }
 }
 
+/// The TLS settings of links, with a handshake that accepts any certificate. [`peer_certificate`]
+/// checks it afterwards.
 fn context_builder() -> Result<SslContextBuilder, ErrorStack> {
     let mut builder = muster_cluster::link_context_builder()?;
     builder.set_verify_callback(SslVerifyMode::PEER, |_, _| true);
     Ok(builder)
 }
 
+/// The site's name and the serial number in the peer's certificate, or the reason
+/// why it is invalid.
 fn peer_certificate(ssl: &SslRef) -> Result<SiteCertificate, &'static str> {
     let certificate = ssl.peer_certificate().ok_or("there is no certificate")?;
     if ssl.verify_result() != X509VerifyResult::OK {
         return Err(ssl.verify_result().error_string());
     }
+
     let name = certificate
         .subject_alt_names()
         .and_then(|names| Some(names.iter().next()?.dnsname()?.to_owned()));
@@ -183,6 +192,7 @@ fn peer_certificate(ssl: &SslRef) -> Result<SiteCertificate, &'static str> {
         .serial_number()
         .to_bn()
         .and_then(|number| number.to_dec_str());
+
     match (name, serial.ok().and_then(|serial| serial.parse().ok())) {
         (Some(name), Some(serial)) => Ok(SiteCertificate { name, serial }),
         _ => Err("the certificate names no site"),

@@ -56,6 +56,7 @@ pub(crate) fn report(site: &str, backlog: Backlog) {
     muster_site_backlog_entries(site.to_owned()).set(backlog.entries as f64);
     muster_site_backlog_bytes(site.to_owned()).set(backlog.bytes as f64);
     muster_site_oldest_entry_seconds(site.to_owned()).set(backlog.oldest_seconds as f64);
+
     muster_site_entries_sent_total(site.to_owned()).increment(0);
     muster_site_entries_received_total(site.to_owned()).increment(0);
     muster_site_entries_dropped_total(site.to_owned()).increment(0);

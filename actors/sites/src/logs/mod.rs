@@ -138,16 +138,15 @@ impl Logs {
         delivery: DeliveryContext,
     ) {
         let notice = serde_json::to_value(notice).unwrap_or_default();
-        self.append_reserved(
-            (site, partition),
-            &Content::Notice {
-                name: N::NAME.to_owned(),
-                notice,
-            },
-            delivery,
-        );
+        let content = Content::Notice {
+            name: N::NAME.to_owned(),
+            notice,
+        };
+        self.append_reserved((site, partition), &content, delivery);
     }
 
+    /// Appends an entry that uses the reserved space of the outbox, so a full outbox
+    /// does not refuse it.
     fn append_reserved(
         self: &Arc<Self>,
         (site, partition): LogId,
@@ -163,17 +162,16 @@ impl Logs {
             );
             return self.count_refused_entry(site, Refusal::Oversized);
         }
-        self.append(
-            Append {
-                site,
-                partition,
-                class: Class::Reserved,
-                slot: Slot(0),
-                sender: 0,
-                content,
-            },
-            delivery,
-        );
+
+        let append = Append {
+            site,
+            partition,
+            class: Class::Reserved,
+            slot: Slot(0),
+            sender: 0,
+            content,
+        };
+        self.append(append, delivery);
     }
 
     /// Waits until that site has confirmed the entries that a partition has now, and those that
@@ -198,6 +196,9 @@ impl Logs {
         if !is_reachable() {
             return Err(unreachable());
         }
+
+        // An empty entry follows all that this node has routed. When it is stored, those entries
+        // are in the outbox too.
         let marker = |completion| {
             self.append_reserved(
                 (site, partition),
@@ -208,6 +209,7 @@ impl Logs {
         self.until_appended(marker)
             .await
             .map_err(|_| unreachable())?;
+
         let mut last = None;
         while is_reachable() {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -226,6 +228,7 @@ impl Logs {
     pub async fn site_backlog(self: &Arc<Self>, site: SiteId) -> Backlog {
         let partitions: Vec<_> = Partition::all().collect();
         let mut statuses = self.outbox_statuses(site, &partitions).await;
+
         // An outbox without an owner is measured in the store.
         let missing = partitions
             .into_iter()
@@ -243,6 +246,7 @@ impl Logs {
         }));
         let stored = stored.await;
         statuses.extend(stored.into_iter().flatten());
+
         statuses.values().map(|status| status.backlog(now())).sum()
     }
 
@@ -254,14 +258,12 @@ impl Logs {
     ) -> BTreeMap<Partition, Status> {
         let table = self.membership.table();
         let owner = |partition| {
-            Some(
-                table
-                    .owner(Outbox::ROLE, outbox_slot((site, partition)))?
-                    .incarnation,
-            )
+            let member = table.owner(Outbox::ROLE, outbox_slot((site, partition)))?;
+            Some(member.incarnation)
         };
         let owners: BTreeSet<Incarnation> = partitions.iter().copied().filter_map(owner).collect();
         let ask = |node: &Incarnation| self.requests.ask(*node, &ReportOutboxes(site));
+
         let mut statuses = BTreeMap::new();
         for (node, response) in owners.iter().zip(join_all(owners.iter().map(ask)).await) {
             let Ok(reported) = response else { continue };
@@ -280,6 +282,7 @@ impl Logs {
         let Some(table) = self.options.sites.table() else {
             return;
         };
+
         let can_load = !self.cluster.is_fenced() && self.storage.is_reachable();
         // The outboxes for a removed site return their entries as errors.
         for (site, entry) in (0..=u8::MAX)
@@ -288,13 +291,12 @@ impl Logs {
             .filter(|(site, _)| *site != table.me)
         {
             let statuses = self.statuses(site);
-            log_metrics::report(
-                &entry.name,
-                statuses
-                    .iter()
-                    .map(|(_, status)| status.backlog(now()))
-                    .sum(),
-            );
+            let backlog = statuses
+                .iter()
+                .map(|(_, status)| status.backlog(now()))
+                .sum();
+            log_metrics::report(&entry.name, backlog);
+
             let is_missing =
                 |partition: &Partition| statuses.iter().all(|(other, _)| other != partition);
             for partition in Partition::all().filter(is_missing).filter(|_| can_load) {
@@ -313,6 +315,7 @@ impl Logs {
                 }
             }
         }
+
         if can_load && !self.store_outage.is_ongoing() && !self.sites.are_retries_full() {
             let losses = std::mem::take(&mut *self.losses.lock());
             for ((site, partition), slots) in losses {

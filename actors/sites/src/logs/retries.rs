@@ -86,6 +86,7 @@ impl RetryQueues {
         self.queues.lock().contains_key(&log)
     }
 
+    /// Adds an entry to the queue of its outbox, and creates the queue if it is missing.
     fn push(&self, append: Append, delivery: DeliveryContext) -> Queued {
         let mut queues = self.queues.lock();
         let log = (append.site, append.partition);
@@ -100,6 +101,7 @@ impl RetryQueues {
             bytes: 0,
             attempt: IdempotencyKey::single(simulation::random()),
         });
+
         // The entry of a refused attempt has kept its place.
         if delivery
             .key
@@ -110,6 +112,7 @@ impl RetryQueues {
         if queue.is_full() && queue.can_leave_to_sender(&delivery) {
             return Queued::LeftToSender;
         }
+
         queue.bytes += append.content.len();
         queue.keys.extend(delivery.key);
         queue.entries.push_back((append, delivery));
@@ -126,6 +129,7 @@ impl RetryQueues {
             queues.remove(&log);
             return None;
         };
+
         queue.attempt.number = queue.attempt.number.wrapping_add(1);
         Some((append, queue.attempt))
     }
@@ -139,6 +143,7 @@ impl RetryQueues {
         if let Some(key) = &delivery.key {
             queue.keys.remove(key);
         }
+
         self.is_any_full
             .store(queues.values().any(RetryQueue::is_full), Ordering::Relaxed);
         Some(delivery.completion)
@@ -176,6 +181,7 @@ impl Logs {
         }
     }
 
+    /// Offers the entries of one queue to their outbox, one at a time, until the queue is empty.
     async fn offer_waiting(self: Arc<Self>, log: LogId) {
         sleep(RETRY_AFTER).await;
         while let Some((append, key)) = self.retries.next_attempt(log) {

@@ -35,9 +35,11 @@ impl Logs {
         {
             delivery.arrival = None;
         }
+
         let Some(sender) = content.sender() else {
             return delivery.completion.settle();
         };
+
         let class = content.class(&self.options.load());
         let is_down = self.options.sites.is_down(site);
         let is_removed = self
@@ -45,6 +47,7 @@ impl Logs {
             .sites
             .table()
             .is_none_or(|table| table.get(site).is_none_or(|site| site.is_removed));
+
         let refusal = match class {
             // The receiver has taken this stanza along to its new home.
             _ if delivery.is_replay() => return delivery.completion.settle(),
@@ -66,26 +69,25 @@ impl Logs {
                 if encoded.len() <= CONTENT_BYTES_MAX {
                     let partition = Partition::of_slot(slot);
                     let sender = hash64(self.options.load().quota_key(sender).as_bytes());
-                    return self.append(
-                        Append {
-                            site,
-                            partition,
-                            class,
-                            slot,
-                            sender,
-                            content: encoded,
-                        },
-                        delivery,
-                    );
+                    let append = Append {
+                        site,
+                        partition,
+                        class,
+                        slot,
+                        sender,
+                        content: encoded,
+                    };
+                    return self.append(append, delivery);
                 }
                 Refusal::Oversized
             }
         };
+
         self.count_refused_entry(site, refusal);
         if let Some(error) = content.error(class, refusal.error(site, &self.options)) {
-            content
-                .stanza()
-                .inspect(|stanza| self.diagnostics.tracer.refused_by_node(stanza, &error));
+            if let Some(stanza) = content.stanza() {
+                self.diagnostics.tracer.refused_by_node(stanza, &error);
+            }
             self.router
                 .route(error, delivery.for_effect(KeySource::Refusal(0)));
         }
@@ -102,6 +104,7 @@ impl Logs {
         {
             return self.append_later(append, delivery);
         }
+
         self.pass_to_outbox(append, delivery);
     }
 
@@ -110,6 +113,7 @@ impl Logs {
         if sabotage::is_on(sabotage::SITE_ACK_WAITS) && self.options.sites.is_down(append.site) {
             std::mem::forget(delivery.completion.clone());
         }
+
         let address = outbox::address(append.site, append.partition);
         self.router.call(
             Outbox::ID,
@@ -145,6 +149,7 @@ impl Logs {
         let outbox::Input::Append(append) = input else {
             return;
         };
+
         self.count_refused_entry(append.site, Refusal::Busy);
         if append.class.needs_repair() {
             self.note_loss(append);

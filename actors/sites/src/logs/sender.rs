@@ -59,9 +59,17 @@ pub(crate) struct OutboxFeed {
 #[derive(Default)]
 struct FeedState {
     status: Status,
-    /// Written entries that were not sent yet: the number before each, its number, and its bytes.
-    recent: VecDeque<(u64, u64, Vec<u8>)>,
+    /// Written entries that were not sent yet.
+    recent: VecDeque<RecentEntry>,
     recent_bytes: usize,
+}
+
+/// A written entry in memory.
+struct RecentEntry {
+    /// The number of the entry before it.
+    previous: u64,
+    number: u64,
+    bytes: Vec<u8>,
 }
 
 impl OutboxFeed {
@@ -72,17 +80,24 @@ impl OutboxFeed {
 }
 
 impl FeedState {
+    /// Keeps a written entry in memory. Beyond the limit the oldest ones are dropped, and the
+    /// connection reads them from the store.
     fn push(&mut self, previous: u64, number: u64, entry: Vec<u8>) {
         self.recent_bytes += entry.len();
-        self.recent.push_back((previous, number, entry));
+        self.recent.push_back(RecentEntry {
+            previous,
+            number,
+            bytes: entry,
+        });
+
         let is_bounded = !sabotage::is_on(sabotage::SITE_BACKLOG_IN_MEMORY);
         while is_bounded && self.recent_bytes > RECENT_BYTES_MAX && self.pop().is_some() {}
     }
 
     fn pop(&mut self) -> Option<(u64, Vec<u8>)> {
-        let (_, number, entry) = self.recent.pop_front()?;
-        self.recent_bytes -= entry.len();
-        Some((number, entry))
+        let RecentEntry { number, bytes, .. } = self.recent.pop_front()?;
+        self.recent_bytes -= bytes.len();
+        Some((number, bytes))
     }
 
     /// Takes the entries that follow this position without a gap.
@@ -91,7 +106,7 @@ impl FeedState {
         while self
             .recent
             .front()
-            .is_some_and(|(previous, ..)| *previous <= position)
+            .is_some_and(|entry| entry.previous <= position)
         {
             entries.extend(self.pop().filter(|(number, _)| *number > position));
             position = entries.last().map_or(position, |(number, _)| *number);
@@ -105,6 +120,7 @@ impl Logs {
     /// call starts the task.
     pub(crate) fn publish_outbox(self: &Arc<Self>, machine: &mut Outbox) {
         let id = machine.destination();
+        let (site, partition) = id;
         let events = machine.take_events();
         let Some(status) = machine.status() else {
             return;
@@ -113,6 +129,7 @@ impl Logs {
         let Some(feed) = feed.or_else(|| self.start_outbox_task(id, &status)) else {
             return;
         };
+
         let mut state = feed.state.lock();
         let has_written = state.status.written != status.written;
         state.status = status;
@@ -129,33 +146,36 @@ impl Logs {
                         state.recent.clear();
                         state.recent_bytes = 0;
                     }
-                    self.count_refused_entry(id.0, refusal);
+                    self.count_refused_entry(site, refusal);
                 }
                 Event::Unreadable(number) => {
-                    let site = self.site_label(id.0);
-                    let partition = id.1.0;
                     tracing::error!(
-                        site,
-                        partition,
+                        site = self.site_label(site),
+                        partition = partition.0,
                         number,
                         "an entry for another site is unreadable and was set aside"
                     );
-                    self.count_entries(log_metrics::muster_site_entries_unreadable_total, id.0, 1);
+                    self.count_entries(log_metrics::muster_site_entries_unreadable_total, site, 1);
                 }
             }
         }
+
         if has_written {
             feed.changed.notify_one();
         }
     }
 
+    /// Starts the task that sends the entries of an outbox. `None`: this node does
+    /// not own the outbox.
     fn start_outbox_task(self: &Arc<Self>, id: LogId, status: &Status) -> Option<Arc<OutboxFeed>> {
         if !self.membership.owns(Outbox::ROLE, outbox_slot(id)) {
             return None;
         }
+
         let feed = Arc::new(OutboxFeed::default());
         feed.state.lock().status = status.clone();
         self.outboxes.lock().insert(id, feed.clone());
+
         let address = outbox::address(id.0, id.1);
         let task = OutboxTask {
             logs: self.clone(),
@@ -177,8 +197,14 @@ struct OutboxTask {
     feed: Arc<OutboxFeed>,
 }
 
-/// The last number and the size of each batch that the inbox has not confirmed.
-type Unconfirmed = RefCell<VecDeque<(u64, usize)>>;
+/// A batch that the inbox has not confirmed.
+struct SentBatch {
+    /// The number of its last entry.
+    last: u64,
+    bytes: usize,
+}
+
+type Unconfirmed = RefCell<VecDeque<SentBatch>>;
 
 impl OutboxTask {
     async fn run(&self) {
@@ -223,10 +249,12 @@ impl OutboxTask {
         );
     }
 
+    /// Runs one connection after the other, whenever the link is up.
     async fn keep_connected(&self) {
         let mut failures = 0_u32;
         loop {
             self.until(|| self.can_connect()).await;
+
             let began = Instant::now();
             let ended = tokio::select! {
                 biased;
@@ -238,6 +266,7 @@ impl OutboxTask {
                 let partition = self.id.1.0;
                 tracing::debug!(site, partition, %error, "the connection of an outbox has ended");
             }
+
             failures = if began.elapsed() > REDIAL.max {
                 0
             } else {
@@ -258,6 +287,7 @@ impl OutboxTask {
             .map_err(io::Error::other)?;
         let (reader, writer) = tokio::io::split(connection.stream);
         let mut reader = BufReader::new(reader);
+
         let first: Confirmation =
             timeout(SILENCE_MAX, read_json(&mut reader, CONFIRMATION_BYTES_MAX)).await??;
         let status = self.feed.status();
@@ -272,6 +302,7 @@ impl OutboxTask {
                 "a site has lost messages that it had confirmed; they are sent again"
             );
         }
+
         let position = position.max(status.trimmed);
         self.tell_outbox(Input::Confirmed(position));
         let unconfirmed = Unconfirmed::default();
@@ -282,6 +313,8 @@ impl OutboxTask {
         }
     }
 
+    /// Passes the confirmations of the inbox to the outbox. It also reports lost presence and room
+    /// traffic to the other site, when the outbox has room.
     async fn read_confirmations(
         &self,
         mut reader: impl AsyncRead + Unpin,
@@ -296,15 +329,17 @@ impl OutboxTask {
             if let Some(position) = status.position_of(&confirmation.cursors) {
                 unconfirmed
                     .borrow_mut()
-                    .retain(|(last, _)| *last > position);
+                    .retain(|batch| batch.last > position);
                 confirmed = position;
                 self.feed.changed.notify_one();
             }
+
             // A heartbeat repeats the position, because a busy outbox can refuse it, and a previous
             // owner can pass on an older one.
             if confirmed != status.confirmed {
                 self.tell_outbox(Input::Confirmed(confirmed));
             }
+
             // A repair causes more traffic, so it waits for room in the outbox.
             let limits = &self.logs.options.load().links;
             let has_room =
@@ -330,6 +365,8 @@ impl OutboxTask {
             .is_some_and(|table| table.peers().any(|(site, _)| sites.is_down(site)))
     }
 
+    /// Sends the entries after `position` in batches, with at most [`WINDOW_BYTES`] unconfirmed. An
+    /// idle connection gets heartbeats.
     async fn send_entries(
         &self,
         mut writer: impl AsyncWrite + Unpin,
@@ -353,15 +390,13 @@ impl OutboxTask {
             }
         };
         let has_window = || {
-            unconfirmed
-                .borrow()
-                .iter()
-                .map(|(_, bytes)| bytes)
-                .sum::<usize>()
-                < WINDOW_BYTES
+            let bytes: usize = unconfirmed.borrow().iter().map(|batch| batch.bytes).sum();
+            bytes < WINDOW_BYTES
         };
+
         // The first heartbeat gives the inbox the usual transit time.
         write_frame(&mut writer, &header(0).encode(&[])).await?;
+
         let mut entries = Entries::new();
         let mut heartbeat_at = began + HEARTBEAT_INTERVAL;
         loop {
@@ -378,14 +413,20 @@ impl OutboxTask {
                 }
                 continue;
             }
+
             while sabotage::is_on(sabotage::SITE_LINKS_WAIT_TOGETHER) && self.is_any_link_down() {
                 sleep(CHECK_INTERVAL).await;
             }
+
             let (producer, count) = batch_of(&entries, &self.feed.status());
             let batch: Entries = entries.drain(..count).collect();
             position = batch.last().map_or(position, |(number, _)| *number);
             let frame = header(producer).encode(&batch);
-            unconfirmed.borrow_mut().push_back((position, frame.len()));
+            unconfirmed.borrow_mut().push_back(SentBatch {
+                last: position,
+                bytes: frame.len(),
+            });
+
             write_frame(&mut writer, &frame).await?;
             self.logs.count_entries(
                 log_metrics::muster_site_entries_sent_total,
@@ -405,6 +446,7 @@ impl OutboxTask {
         if !recent.is_empty() || position >= written {
             return Ok(recent);
         }
+
         let page = Page {
             after: Some(position),
             before: Some(written + 1),
@@ -418,19 +460,18 @@ impl OutboxTask {
         let mut entries = stored.map_err(io::Error::other)?;
         if entries.is_empty() {
             // The last entries have expired. The inbox must confirm their numbers all the same.
-            entries.push((
-                written,
-                Header {
-                    at: now(),
-                    ..Header::default()
-                }
-                .encode(&Content::Empty.encode()),
-            ));
+            let header = Header {
+                at: now(),
+                ..Header::default()
+            };
+            entries.push((written, header.encode(&Content::Empty.encode())));
         }
+
         // Only a damaged entry is longer. The inbox sets its beginning aside.
         for (_, entry) in entries.iter_mut() {
             entry.truncate(CONTENT_BYTES_MAX + BATCH_BYTES);
         }
+
         let mean = entries.iter().map(|(_, entry)| entry.len()).sum::<usize>() / entries.len();
         *page_entries =
             (BATCH_BYTES / mean.max(1)).clamp(1, PAGE_ENTRIES_MAX.min(*page_entries * 2));

@@ -62,6 +62,7 @@ impl Request for LeaveRooms {
                     .await?
             }
         }
+        // A session that has moved during the visit may have missed it, so the check is repeated.
         repairs.check_sessions_stay(self.epoch)
     }
 }
@@ -92,17 +93,12 @@ impl Repairs {
             .filter(|member| member.is_active());
         let nodes = active.map(|member| member.incarnation).collect();
 
-        let answers = self
-            .requests
-            .ask_each(
-                nodes,
-                &LeaveRooms {
-                    site,
-                    rooms,
-                    epoch: table.epoch(),
-                },
-            )
-            .await;
+        let request = LeaveRooms {
+            site,
+            rooms,
+            epoch: table.epoch(),
+        };
+        let answers = self.requests.ask_each(nodes, &request).await;
 
         if answers.is_empty() || answers.iter().any(Result::is_err) {
             return Err(HomeError::Busy(
@@ -145,6 +141,8 @@ impl Repairs {
         }
     }
 
+    /// Removes the clients of this node from that site's rooms in these slots. Concurrent requests
+    /// share one visit of the sessions.
     async fn leave_rooms_in_slots(
         self: &Arc<Self>,
         site: SiteId,
@@ -165,6 +163,7 @@ impl Repairs {
         let Some(slots) = self.leaving.slots.lock().remove(&site) else {
             return Ok(());
         };
+
         let node = self.clone();
         let lost = slots.clone();
         let is_lost = move |room: &BareJid| {
@@ -177,6 +176,8 @@ impl Repairs {
             .inspect_err(|_| add(slots))
     }
 
+    /// Removes the clients of this node from all rooms of a recovered site, once for each
+    /// generation and view.
     async fn leave_recovered_rooms(
         &self,
         site: SiteId,
@@ -216,7 +217,8 @@ impl Repairs {
     }
 }
 
-/// Also ends when the site is removed, or recovered again.
+/// Repeats the removal of clients from the rooms of a recovered site until all nodes have confirmed
+/// it. It also ends when the site is removed, or recovered again.
 async fn leave_until_confirmed(repairs: Weak<Repairs>, site: SiteId, generation: u64) {
     loop {
         sleep(ATTEMPT_INTERVAL).await;
