@@ -187,6 +187,7 @@ impl SmQueue {
             !is_ahead(self.inbound_handled, number),
             "no acknowledgement is undone"
         );
+
         self.inbound_handled = number;
         self.pending.last.take_if(|last| *last == number);
     }
@@ -205,23 +206,23 @@ impl SmQueue {
             self.sent = h;
             self.queue.len()
         });
-        let AckResult {
-            mut copy_groups,
-            mut offline_id,
-        } = AckResult::default();
+
+        let mut copy_groups = Vec::new();
+        let mut offline_id = 0;
         for queued in self.queue.drain(..count) {
             self.bytes = self.bytes.saturating_sub(queued.stanza.bytes());
             offline_id = offline_id.max(queued.offline_id);
-            copy_groups.extend(
-                Some(queued.copy_group)
-                    .filter(|share| *share != 0 && *share != DELIVERED_ELSEWHERE),
-            );
+            if queued.copy_group != 0 && !queued.is_delivered_elsewhere() {
+                copy_groups.push(queued.copy_group);
+            }
         }
+
         // A client that acknowledged many stanzas at once will soon have many again, so the queue
         // keeps its capacity.
         if self.queue.is_empty() && count <= CAPACITY_MIN {
             self.queue.shrink_to(CAPACITY_MIN);
         }
+
         AckResult {
             copy_groups,
             offline_id,
@@ -234,9 +235,12 @@ impl SmQueue {
             !is_ahead(self.acked(), h),
             "a resumption undoes no acknowledgement"
         );
-        let has = self.trim(h);
-        (self.detached, self.pending.is_repeat_requested) = (None, false);
-        has
+
+        let acked = self.trim(h);
+        self.detached = None;
+        self.pending.is_repeat_requested = false;
+
+        acked
     }
 
     /// Records that another client has the messages with these share numbers, which are
@@ -292,6 +296,7 @@ impl SmQueue {
         } else if is_ahead(number, next) && !self.pending.is_repeat_requested {
             self.request_repeat(socket, step);
         }
+
         number == next
     }
 
@@ -355,6 +360,7 @@ impl SmQueue {
             sent: self.acked(),
             bytes: self.bytes,
         };
+
         step.socket(socket, ToSocket::Resumed(Box::new(resumption)));
         self.resend(self.acked(), socket, stanza, step);
     }
@@ -370,9 +376,11 @@ impl SmQueue {
         // Without a number, the answer to the request for management is still on its way.
         let continues =
             self.is_attached() && wrote.is_none_or(|wrote| self.newly_acked(wrote).is_ok());
+
         if let Some(wrote) = wrote.filter(|_| continues) {
             self.resend(wrote, socket, |queued| queued.stanza.clone(), step);
         }
+
         continues
     }
 
@@ -406,6 +414,7 @@ impl SmQueue {
             Some(missed) => missed.saturating_sub(count) > count_max,
             None => self.queue.len() > count_max.saturating_mul(ATTACHED_FACTOR),
         };
+
         let oldest = self.queue.front().map_or(env.now, |queued| queued.at);
         let is_moving = self.is_attached() && env.now.0.saturating_sub(oldest.0) < PROGRESS_MILLIS;
         let bytes_max = if is_moving {
@@ -413,6 +422,7 @@ impl SmQueue {
         } else {
             bytes_max.saturating_add(bytes)
         };
+
         is_long || self.bytes > bytes_max
     }
 }

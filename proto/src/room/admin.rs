@@ -47,6 +47,15 @@ pub(super) enum Item {
     },
 }
 
+/// Who has requested a change.
+#[derive(Clone, Copy)]
+struct Changer<'a> {
+    /// The nickname of the sender, if the sender is in the room.
+    nick: Option<&'a String>,
+    /// The account of the sender. `None`: the server has sent the request.
+    account: Option<&'a BareJid>,
+}
+
 impl Item {
     /// The nickname or the address that the item names.
     fn target(&self) -> (Option<&str>, Option<&BareJid>) {
@@ -86,6 +95,7 @@ impl Room {
         let role = item
             .and_then(|item| item.attr("role"))
             .and_then(Role::parse);
+
         let may = match (affiliation, role) {
             (Some(affiliation), None) => self.may_list(affiliation, user, step),
             (None, Some(_)) => self.is_moderator(iq, user, step),
@@ -94,6 +104,7 @@ impl Room {
         if !may {
             return step.refuse(iq, Condition::Forbidden.text("You may not see this list."));
         }
+
         let has_role = |occupant: &&Occupant| Some(occupant.role) == role;
         if affiliation.is_none() && self.occupants.iter().filter(has_role).count() > ROLE_ITEMS_MAX
         {
@@ -102,6 +113,7 @@ impl Room {
             );
             return step.refuse(iq, Condition::ResourceConstraint.text(text));
         }
+
         let items: Vec<_> = match (affiliation, role) {
             (Some(affiliation), _) => self.affiliated(affiliation).collect(),
             (None, _) => self
@@ -111,20 +123,24 @@ impl Room {
                 .map(occupant_item)
                 .collect(),
         };
+
         step.route(iq.result(Some(&el("query", ns::MUC_ADMIN).children_of(items))));
     }
 
+    /// The list items for all users with this affiliation. Members include those of shared groups.
     fn affiliated(&self, affiliation: Affiliation) -> impl Iterator<Item = Element> {
         let entries = self
             .affiliations
             .iter()
             .filter(move |(_, entry)| entry.affiliation == affiliation);
+
         let granted = (affiliation == Affiliation::Member).then(|| self.granted_members());
         let member = |user: &BareJid| {
             el("item", ns::MUC_ADMIN)
                 .with("affiliation", "member")
                 .with("jid", user.as_str())
         };
+
         let own = entries.map(|(user, entry)| {
             let reason = entry
                 .reason
@@ -136,6 +152,7 @@ impl Room {
                 .with_some("nick", entry.nick.as_ref())
                 .children_of(reason)
         });
+
         own.chain(granted.into_iter().flatten().map(member))
     }
 
@@ -159,6 +176,7 @@ impl Room {
             Affiliation::Admin
         };
         let is_open = self.config.whois == Whois::Anyone && list >= Affiliation::Member;
+
         own >= least || (is_open && (own >= Affiliation::Member || is_there()))
     }
 
@@ -178,6 +196,7 @@ impl Room {
                     .text("Only moderators and administrators of this room may do that."),
             );
         }
+
         let items = iq
             .child("query", ns::MUC_ADMIN)
             .ok_or_else(|| malformed("it is empty"));
@@ -191,6 +210,7 @@ impl Room {
             self.charge_changes(self.changed_by(&items), user, step)?;
             Ok(items)
         });
+
         match checked {
             Ok(items) => self.store_and_apply(items, iq, step),
             Err(error) => step.refuse(&iq, error),
@@ -209,11 +229,13 @@ impl Room {
         } else {
             vec![]
         };
+
         self.store_then(writes, iq, step, move |room, iq, step| {
             room.apply_items(items, iq, step)
         });
     }
 
+    /// Parses the items of a request. A request without any item is an error.
     fn parse_items(&self, query: &Element) -> Result<Vec<Item>, StanzaError> {
         let items = query
             .children()
@@ -221,6 +243,7 @@ impl Room {
         let mut items = items
             .map(|item| self.read_item(item))
             .collect::<Result<Vec<_>, _>>()?;
+
         // All occupants are told of each change, so a request can change each person once.
         // The last item counts.
         let mut seen = BTreeSet::new();
@@ -230,6 +253,7 @@ impl Room {
             .map(|item| seen.insert(item.target()))
             .collect();
         items.retain(|_| is_last.pop().unwrap_or_default());
+
         if items.is_empty() {
             Err(malformed("it changes nothing"))
         } else {
@@ -248,6 +272,7 @@ impl Room {
         {
             return Err(Condition::NotAcceptable.text("The reason is too long."));
         }
+
         let jid = item.attr("jid").map(Jid::new).transpose()?;
         let nick = item.attr("nick").map(ToOwned::to_owned);
         // An item changes either the affiliation or the role (§17.4).
@@ -295,6 +320,7 @@ impl Room {
         if nick.is_empty() {
             return Ok(String::new());
         }
+
         Ok(self
             .address
             .with_resource_str(nick)?
@@ -313,6 +339,7 @@ impl Room {
         let bans_domains = items
             .iter()
             .any(|item| item.user().is_some_and(|user| user.node().is_none()));
+
         for item in items {
             let version = if are_few {
                 self.version_if_wanted()
@@ -324,6 +351,7 @@ impl Room {
             if let Some(user) = self.new_member(&item).filter(|_| are_few) {
                 self.invite_new_member(user, iq, step);
             }
+
             let managed = item
                 .user()
                 .filter(|_| step.options.is_node_request(iq))
@@ -332,21 +360,28 @@ impl Room {
             let absent = self.apply_item(
                 item,
                 entry,
-                (actor.as_ref(), by.as_ref(), version.clone()),
+                Changer {
+                    nick: actor.as_ref(),
+                    account: by.as_ref(),
+                },
+                version.clone(),
                 &mut updates,
                 step,
             );
+
             // Only local members get a nickname. The affiliation does not depend on it.
-            for user in managed.iter() {
+            if let Some(user) = &managed {
                 drop(self.assign_nick(user, step));
             }
             if let Some((user, old)) = absent.filter(|_| are_few) {
                 self.broadcast_absent_affiliation(&user, old, version, step);
             }
         }
+
         if bans_domains {
             self.remove_outcasts(actor.as_ref(), &mut updates, step);
         }
+
         step.route(iq.result(None));
         self.announce(updates, step);
         self.destroy_if_empty(step);
@@ -376,6 +411,7 @@ impl Room {
         else {
             return None;
         };
+
         let old = self
             .affiliations
             .get(user)
@@ -386,6 +422,7 @@ impl Room {
             .clone()
             .or(old)
             .filter(|nick| !nick.is_empty() && *affiliation != Affiliation::Outcast);
+
         let by = changer(iq, env);
         let granted_by = match self
             .affiliations
@@ -395,6 +432,7 @@ impl Room {
             Some(old) if by.as_ref().is_some_and(|by| by != user) => old.granted_by.clone(),
             _ => by.filter(|_| *affiliation >= Affiliation::Member),
         };
+
         let entry = Entry {
             affiliation: *affiliation,
             nick,
@@ -411,7 +449,11 @@ impl Room {
         &mut self,
         item: Item,
         entry: Option<Entry>,
-        (actor, by, version): (Option<&String>, Option<&BareJid>, Option<String>),
+        Changer {
+            nick: actor,
+            account: by,
+        }: Changer<'_>,
+        version: Option<String>,
         updates: &mut Vec<OccupantUpdate>,
         step: &mut Step<'_, Self>,
     ) -> Option<(BareJid, Affiliation)> {
@@ -429,6 +471,7 @@ impl Room {
                     actor: actor.cloned(),
                     ..Notice::default()
                 };
+
                 let affiliation = occupant.affiliation;
                 updates.push(self.set_affiliation_and_role(
                     occupant,
@@ -443,8 +486,10 @@ impl Room {
                 let old = self.own_affiliation(&user);
                 self.set_affiliation(&user, entry, by, step);
                 let versions = self.versions_since(version);
+
                 let here: Vec<_> = self.occupants.of_user(&user).cloned().collect();
                 let is_absent = here.is_empty();
+
                 for occupant in here {
                     let now = self.occupant_affiliation(&occupant, step);
                     let reason = reason.clone();
@@ -457,6 +502,7 @@ impl Room {
                     };
                     updates.push(self.reaffiliate(occupant, now, notice, step));
                 }
+
                 is_absent.then_some((user, old))
             }
         }
@@ -483,6 +529,7 @@ impl Room {
                 .affiliations
                 .get(&occupant.user.to_domain())
                 .and_then(|entry| entry.reason.clone());
+
             let notice = Notice {
                 reason,
                 actor: actor.cloned(),
@@ -502,6 +549,7 @@ impl Room {
         else {
             return None;
         };
+
         (self.own_affiliation(user) == Affiliation::None && !self.has_user(user)).then_some(user)
     }
 
@@ -518,6 +566,8 @@ impl Room {
         }
     }
 
+    /// Gives an occupant the affiliation `now` and the role that follows from it. An outcast is
+    /// removed, and so is a non-member in a members-only room.
     pub(super) fn reaffiliate(
         &mut self,
         occupant: Occupant,
@@ -525,16 +575,19 @@ impl Room {
         notice: Notice,
         step: &mut Step<'_, Self>,
     ) -> OccupantUpdate {
-        let (code, role) = if now == Affiliation::Outcast {
-            (Some(301), Role::None)
+        let code = if now == Affiliation::Outcast {
+            Some(301)
         } else if now < Affiliation::Member && self.config.members_only {
-            (Some(321), Role::None)
+            Some(321)
         } else {
-            (
-                None,
-                occupant.role.after(occupant.affiliation, now, &self.config),
-            )
+            None
         };
+        let role = if code.is_some() {
+            Role::None
+        } else {
+            occupant.role.after(occupant.affiliation, now, &self.config)
+        };
+
         let notice = Notice {
             codes: code.into_iter().collect(),
             ..notice
@@ -554,7 +607,9 @@ impl Room {
     ) -> OccupantUpdate {
         let was_shown = self.config.broadcasts(occupant.role);
         let gains_real_jids = !self.sees_jids(occupant.role) && self.sees_jids(role);
-        (occupant.affiliation, occupant.role) = (affiliation, role);
+        occupant.affiliation = affiliation;
+        occupant.role = role;
+
         if role == Role::None {
             self.remove(&occupant, &notice, step);
         } else {
@@ -570,6 +625,7 @@ impl Room {
                 step,
             );
         }
+
         OccupantUpdate {
             occupant,
             notice,

@@ -84,6 +84,7 @@ impl Room {
         {
             return;
         }
+
         let mut with_real_jid = Vec::new();
         let mut without_real_jid = Vec::new();
         let mut add = |occupant: &Occupant| {
@@ -105,6 +106,7 @@ impl Room {
                     .map(|session| Jid::from(session.jid.clone())),
             );
         };
+
         let own = !matches!(audience, Audience::Others);
         if own {
             add(who);
@@ -114,6 +116,7 @@ impl Room {
                 .filter(|occupant| occupant.jid != who.jid)
                 .for_each(add);
         }
+
         for (to, with_jid) in [(with_real_jid, true), (without_real_jid, false)] {
             if !to.is_empty() {
                 let stanza = self.presence_of(who, presence, notice, with_jid, own, step);
@@ -129,6 +132,7 @@ impl Room {
             role: Role::None,
             ..occupant.clone()
         };
+
         self.send_presence(
             &hidden,
             &unavailable(),
@@ -154,6 +158,7 @@ impl Room {
                 self.config.broadcasts(occupant.role),
             ));
         }
+
         self.announce(updates, step);
     }
 
@@ -167,9 +172,11 @@ impl Room {
         if occupant.is_hidden {
             return;
         }
+
         let with_jid = self.sees_jids(occupant.role);
         let is_shown =
             |other: &&Occupant| other.jid != occupant.jid && self.config.broadcasts(other.role);
+
         for other in self.occupants.visible().filter(is_shown) {
             let notice = Notice::default();
             let stanza = self.presence_of(
@@ -194,13 +201,19 @@ impl Room {
         if codes.is_empty() || self.occupants.is_empty() {
             return;
         }
+
         let x = el("x", ns::MUC_USER).children_of(codes.iter().map(|code| status(*code)));
         let message = Stanza::message(MessageType::Groupchat)
             .with_from(self.address.clone())
             .with(&x);
+
         deliver(message, self.occupants.receivers(), step);
     }
 
+    /// Builds the presence of an occupant as the room sends it, with the `<x/>` that has
+    /// affiliation, role and status codes.
+    ///
+    /// `with_jid` adds the real JID. `own` means that the receiver is the occupant itself.
     fn presence_of(
         &self,
         occupant: &Occupant,
@@ -217,6 +230,7 @@ impl Room {
         } else {
             occupant.role
         };
+
         let mut stanza = presence.clone();
         stanza.id = if own { notice.id.clone() } else { None };
         stanza.from = Some(occupant.jid.clone().into());
@@ -224,6 +238,7 @@ impl Room {
         for build in env.features.room().presence.iter() {
             build(self, occupant, &mut stanza);
         }
+
         // The element is written as text because a new occupant gets one for each other occupant.
         let mut x = Vec::with_capacity(256);
         x.extend_from_slice(b"<x xmlns='http://jabber.org/protocol/muc#user'><item");
@@ -235,6 +250,7 @@ impl Room {
         if let Some(nick) = &notice.nick {
             writer::attribute("nick", nick, &mut x);
         }
+
         let actor = notice
             .actor
             .as_ref()
@@ -252,13 +268,14 @@ impl Room {
             }
             x.extend_from_slice(b"</item>");
         }
-        let versions = notice.versions.as_ref().map(Versions::to_element);
-        for versions in versions.iter() {
-            writer::element(versions, ns::MUC_USER, &mut x);
+
+        if let Some(versions) = &notice.versions {
+            writer::element(&versions.to_element(), ns::MUC_USER, &mut x);
         }
-        for destroy in notice.destroy.iter() {
+        if let Some(destroy) = &notice.destroy {
             writer::element(destroy, ns::MUC_USER, &mut x);
         }
+
         let own_codes = own.then(|| [110].into_iter().chain(notice.own_codes.iter().copied()));
         let mut codes: Vec<u16> = notice
             .codes
@@ -270,6 +287,7 @@ impl Room {
         for code in codes.iter() {
             x.extend_from_slice(format!("<status code='{code}'/>").as_bytes());
         }
+
         x.extend_from_slice(b"</x>");
         stanza.splice(&x, Facts::MUC_USER);
         stanza

@@ -36,6 +36,7 @@ const ALL_PRESENCES_BYTES_MAX: usize = 4 << 20;
 const SMALL_PRESENCE_BYTES_MAX: usize = 1024;
 
 impl Room {
+    /// Handles a presence to the room, according to its type.
     pub(super) fn presence(
         &mut self,
         kind: PresenceType,
@@ -45,12 +46,14 @@ impl Room {
         let Some(Ok(from)) = stanza.from.clone().map(FullJid::try_from) else {
             return self.presence_of_account(kind, &stanza, step);
         };
+
         if step.options.sites.is_enabled() && !self.has_client(&from) {
             self.track_lost(&from, kind, &stanza, step);
             if step.is_replay() {
                 return;
             }
         }
+
         match kind {
             PresenceType::Available => self.available(&from, stanza, step),
             PresenceType::Unavailable if stanza.id.as_deref() == Some(CHECK_ID) => {
@@ -85,10 +88,13 @@ impl Room {
         }
     }
 
+    /// Handles available presence. It is an update, a change of nickname or a join, depending on
+    /// whether and under which nickname the client is in the room.
     fn available(&mut self, from: &FullJid, stanza: Stanza, step: &mut Step<'_, Self>) {
         let Some(Ok(jid)) = stanza.to.clone().map(FullJid::try_from) else {
             return step.refuse(&stanza, no_nickname());
         };
+
         match self.occupants.by_session(from) {
             Some(occupant) if occupant.jid == jid => self.update(from, &stanza, step),
             Some(_) => self.rename(from, &jid, &stanza, step),
@@ -117,13 +123,19 @@ impl Room {
         let reason = el("reason", ns::MUC_USER).text_of("You are not in the room.");
         let x = el("x", ns::MUC_USER).child(item.child(reason));
         let x = x.children_of([110, 307, 333].map(status));
+
         let mut kick = Stanza::presence(PresenceType::Unavailable)
             .with_from(jid)
             .with(&x);
-        (kick.to, kick.id, kick.trace) = (stanza.from.clone(), stanza.id.clone(), stanza.trace);
+        kick.to = stanza.from.clone();
+        kick.id = stanza.id.clone();
+        kick.trace = stanza.trace;
+
         step.route(kick);
     }
 
+    /// Lets the client `from` enter as the occupant `jid`, or refuses it (§7.2). If the room does
+    /// not exist, it is created with this user as its room owner (§10.1).
     fn enter(&mut self, from: &FullJid, jid: FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
         let x = stanza
             .facts
@@ -136,14 +148,17 @@ impl Room {
         if let Err(error) = may_enter {
             return step.refuse(stanza, error);
         }
+
         end_lost_occupancy(&jid, from, step);
         self.cancel_delayed_presence(from, step);
+
         let user = Requester::of(from);
         let mut notice = Notice {
             id: stanza.id.clone(),
             own_codes: self.room_codes(),
             ..Notice::default()
         };
+
         if !self.exists {
             let config = Config::initial(step.options);
             self.commit(
@@ -160,21 +175,25 @@ impl Room {
                 ..Entry::default()
             };
             self.set_affiliation(&user, Some(owner), Some(&user), step);
+
             self.await_configuration(step);
             self.look_up_quota(&user, step);
             notice.own_codes.push(201);
             self.create_key(step);
         }
+
         self.notify_features(&RoomEvent::Joining(&user, stanza), step);
         let affiliation = self.affiliation(&user, step);
         let nick = jid.resource().as_str();
         let role = affiliation.default_role(&self.config);
+
         self.reveal(nick, step);
         let is_hidden = self
             .occupants
             .by_nickname(nick)
             .map_or(self.hides(role, step), |it| it.is_hidden);
         let presence = self.shown_to_others(from, stanza, is_hidden, step);
+
         // A weaker credential lowers the affiliation of a shared nickname, which all
         // occupants must learn.
         let before = self
@@ -182,6 +201,7 @@ impl Room {
             .by_nickname(nick)
             .filter(|it| it.affiliation <= affiliation);
         let before = before.map(|other| other.shown().presence.clone());
+
         let sessions = vec![OccupantSession {
             jid: from.clone(),
             presence: presence.clone(),
@@ -197,9 +217,11 @@ impl Room {
             }),
             step,
         );
+
         let Some(occupant) = self.occupants.by_session(from).cloned() else {
             return;
         };
+
         if before
             .as_ref()
             .is_none_or(|before| differs(before, &presence))
@@ -219,6 +241,7 @@ impl Room {
                 step,
             );
         }
+
         notice.versions = self.send_affiliations(x.as_ref(), &occupant, from, step);
         self.send_join_sequence(
             &occupant,
@@ -227,6 +250,7 @@ impl Room {
             HistoryRequest::parse(x.as_ref(), step.date),
             step,
         );
+
         self.keep_chosen_nick(&occupant, step);
         self.notify_features(&RoomEvent::Joined(&occupant), step);
     }
@@ -264,15 +288,18 @@ impl Room {
             .clone()
             .filter(|_| !is_hidden)
             .unwrap_or_else(none);
+
         message.remove(Facts::AUTHOR, |child| child.has_ns(ns::AUTHOR));
         if !self.sees_jids(Role::None) {
             hide_stamps(&mut message);
         }
+
         let message = if message.from.is_some() {
             message
         } else {
             message.with_from(self.address.clone())
         };
+
         match self.subject.at {
             Some(at) => message.with(&delay(&self.address, at)),
             None => message,
@@ -288,6 +315,8 @@ impl Room {
         }
     }
 
+    /// Checks whether a client may enter as `jid`, or may create the room. `x` is the `<x/>` of its
+    /// presence, which can contain a password.
     pub(super) fn may_enter(
         &mut self,
         from: &FullJid,
@@ -300,6 +329,7 @@ impl Room {
         if !self.exists {
             return self.may_create(&user, x, step);
         }
+
         let affiliation = self.affiliation(&user, step);
         if self.locked && affiliation < Affiliation::Owner {
             return Err(no_room());
@@ -310,10 +340,12 @@ impl Room {
         if self.config.members_only && self.reader_affiliation(&user, step) < Affiliation::Member {
             return Err(Condition::RegistrationRequired.text("Only members may enter this room."));
         }
+
         if let Some(password) = &self.config.password {
             let Some(given) = x.and_then(|x| x.get_child("password", ns::MUC)) else {
                 return Err(Condition::NotAuthorized.text("This room needs a password."));
             };
+
             let is_guest = x.is_some_and(|x| x.has_child("guest", ns::GUEST));
             let is_wrong = given.text() != *password;
             self.charge_password(&user, is_guest, is_wrong, step)?;
@@ -321,6 +353,7 @@ impl Room {
                 return Err(Condition::NotAuthorized.text("The password is wrong."));
             }
         }
+
         let admission = self.decide_admission(&user, step);
         if admission.stops() {
             let join = Stanza::presence(PresenceType::Available).with(&el("x", ns::MUC));
@@ -333,10 +366,12 @@ impl Room {
             );
             return Err(admission.error());
         }
+
         self.nick_is_free(&nick, &user)?;
         if !self.has_capacity_for(&user, step) || !self.has_capacity_for_addresses(&user, step) {
             return Err(room_full());
         }
+
         // Administrators can always enter (§7.2.9), up to the limit of the service.
         let is_new = self
             .occupants
@@ -349,6 +384,7 @@ impl Room {
         if is_new && is_full && affiliation < Affiliation::Admin {
             return Err(room_full());
         }
+
         Ok(())
     }
 
@@ -382,25 +418,31 @@ impl Room {
         if let Some(nick) = Self::addressee(stanza) {
             self.reveal(nick, step);
         }
+
         let again = stanza.facts.contains(Facts::MUC);
         let Some(occupant) = self.occupants.by_session(from) else {
             return;
         };
+
         let presence = self.shown_to_others(from, stanza, occupant.is_hidden, step);
         let changes = differs(&occupant.shown().presence, &presence);
+
         self.commit(Change::Presence(from.clone(), presence.clone()), step);
         let Some(occupant) = self.occupants.by_session(from).cloned() else {
             return;
         };
+
         let plain = Notice {
             id: stanza.id.clone(),
             ..Notice::default()
         };
+
         if !again {
             // The room answers also if nothing changed, because the client may wait for the answer.
             self.send_presence(&occupant, &presence, &plain, Audience::Others, step);
             return self.send_presence(&occupant, &presence, &plain, Audience::Own, step);
         }
+
         if changes {
             self.send_presence(
                 &occupant,
@@ -417,6 +459,7 @@ impl Room {
                 step,
             );
         }
+
         self.set_restored(from, false, step);
         let x = stanza.child("x", ns::MUC);
         let versions = self.send_affiliations(x.as_ref(), &occupant, from, step);
@@ -425,6 +468,7 @@ impl Room {
             versions,
             ..plain
         };
+
         self.send_join_sequence(
             &occupant,
             from,
@@ -446,6 +490,7 @@ impl Room {
         if is_hidden || self.is_presence_reserve_used(env) {
             return Stanza::presence(PresenceType::Available);
         }
+
         let mut presence = reflected(stanza, env);
         let is_crowded = self.occupants.session_count() >= LARGE_ROOM_SESSIONS;
         let is_full = self.occupants.presence_bytes() >= ALL_PRESENCES_BYTES_MAX;
@@ -454,9 +499,12 @@ impl Room {
             || is_full && bytes > SMALL_PRESENCE_BYTES_MAX
         {
             presence.set_children([]);
-            (presence.extra, presence.lang) = (None, None);
+            presence.extra = None;
+            presence.lang = None;
         }
+
         self.add_author(&from.to_bare(), &mut presence, env);
+
         presence
     }
 
@@ -472,6 +520,7 @@ impl Room {
         let Some(old) = self.occupants.by_session(from).cloned() else {
             return;
         };
+
         if let Err(error) = nickname(jid).and_then(|nick| self.nick_is_free(&nick, &old.user)) {
             return step.refuse(stanza, error);
         }
@@ -487,6 +536,7 @@ impl Room {
         if let Err(error) = self.charge_presence(from, step) {
             return step.refuse(stanza, error);
         }
+
         self.cancel_delayed_presence(from, step);
         let notice = Notice {
             codes: vec![303],
@@ -495,6 +545,7 @@ impl Room {
         };
         self.send_presence(&old, &unavailable(), &notice, Audience::Others, step);
         self.send_presence(&old, &unavailable(), &notice, Audience::Own, step);
+
         self.commit(Change::Renamed(old.nick().to_owned(), jid.clone()), step);
         self.commit(
             Change::Presence(
@@ -503,13 +554,16 @@ impl Room {
             ),
             step,
         );
+
         let Some(new) = self.occupants.by_session(from).cloned() else {
             return;
         };
+
         self.keep_chosen_nick(&new, step);
         for session in new.sessions.iter() {
             self.update_kept_session(&session.jid, step);
         }
+
         let notice = Notice {
             id: stanza.id.clone(),
             ..Notice::default()
@@ -547,15 +601,20 @@ fn room_full() -> StanzaError {
 /// The presence of a client as others see it, without elements that only the room can add (§17.3).
 pub(super) fn reflected(stanza: &Stanza, env: &Env<'_>) -> Stanza {
     let mut presence = stanza.clone();
-    (presence.to, presence.from, presence.id) = (None, None, None);
+    presence.to = None;
+    presence.from = None;
+    presence.id = None;
+
     presence.remove(Facts::MUC | Facts::MUC_USER, |child| {
         child.is("x", ns::MUC) || child.is("x", ns::MUC_USER)
     });
     env.features.room().remove_reserved(&mut presence);
+
     // The room keeps the presence, and may become anonymous later.
     if let (Some(from), Some(to)) = (&stanza.from, &stanza.to) {
         hide_sender(&mut presence, &from.to_bare(), to);
     }
+
     presence
 }
 

@@ -22,6 +22,7 @@ pub(crate) fn room_lost_presence(session: Jid) -> Stanza {
     let x = el("x", ns::MUC_USER)
         .child(item)
         .children_of([110, 333].map(status));
+
     unavailable().with_from(session).with(&x)
 }
 
@@ -39,6 +40,7 @@ impl Room {
             destroy,
             ..Notice::default()
         };
+
         self.depart(from, &reflected(stanza, step), &notice, step);
     }
 
@@ -61,6 +63,7 @@ impl Room {
         let gone = sessions
             .filter(|session| !self.keeps(&session.jid))
             .map(|session| session.jid.clone());
+
         self.remove_sessions(gone.collect(), 333, step);
     }
 
@@ -71,6 +74,7 @@ impl Room {
             .options
             .unavailability(self.address.domain().as_str())
             .is_some();
+
         for occupant in self.occupants.iter().filter(|_| is_reload || is_inactive) {
             self.send_presence(
                 occupant,
@@ -81,9 +85,11 @@ impl Room {
             );
             gone.extend(occupant.sessions.iter().map(|session| session.jid.clone()));
         }
+
         for session in gone.iter().filter(|_| !is_inactive) {
             self.mark_lost(session, step);
         }
+
         self.remove_sessions(gone, 332, step);
     }
 
@@ -102,9 +108,11 @@ impl Room {
             let Some(occupant) = self.occupants.by_session(&session).cloned() else {
                 continue;
             };
+
             self.remove_session(&occupant, &session, step);
             gone.extend((occupant.sessions.len() == 1).then_some(occupant));
         }
+
         let updates = gone.into_iter().map(|who| {
             let was_shown = self.config.broadcasts(who.role);
             OccupantUpdate {
@@ -118,6 +126,7 @@ impl Room {
                 )
             }
         });
+
         self.announce(updates.collect(), step);
         self.destroy_if_empty(step);
     }
@@ -133,6 +142,7 @@ impl Room {
         let Some(occupant) = self.occupants.by_session(session).cloned() else {
             return;
         };
+
         self.send_presence(
             &occupant,
             presence,
@@ -140,15 +150,18 @@ impl Room {
             Audience::Session(session),
             step,
         );
+
         if occupant.sessions.len() == 1 {
             self.send_presence(&occupant, presence, notice, Audience::Others, step);
             self.remove_session(&occupant, session, step);
             return self.destroy_if_empty(step);
         }
+
         self.remove_session(&occupant, session, step);
         let Some(rest) = self.occupants.by_nickname(occupant.nick()).cloned() else {
             return;
         };
+
         if occupant.shown().jid == *session {
             self.send_presence(
                 &rest,
@@ -167,6 +180,8 @@ impl Room {
         }
     }
 
+    /// Removes a connection from the state of the room, and informs the features. It
+    /// sends no presence.
     fn remove_session(
         &mut self,
         occupant: &Occupant,
@@ -177,6 +192,7 @@ impl Room {
         if !step.options.rules.is_empty() && !self.has_user(&occupant.user) {
             self.granted.users.remove(&occupant.user);
         }
+
         self.update_kept_session(session, step);
         self.set_restored(session, false, step);
         self.notify_features(&RoomEvent::Left(&occupant.user), step);

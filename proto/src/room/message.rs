@@ -25,18 +25,23 @@ pub(super) fn changes_subject(message: &Stanza) -> bool {
 }
 
 impl Room {
+    /// Handles a message to the room. It is for all occupants or for one, or it is an invitation, a
+    /// request for voice, or an error.
     pub(super) fn message(&mut self, kind: MessageType, stanza: Stanza, step: &mut Step<'_, Self>) {
         if kind == MessageType::Error {
             return self.message_bounced(&stanza, step);
         }
+
         // For all but its owner a locked room does not exist (§17.2).
         if !self.exists || (self.locked && self.sender(&stanza).is_none()) {
             return step.refuse(&stanza, no_room());
         }
+
         // A message or invitation by the creator ends the configuration.
         if self.locked && !self.writing.is_busy() && !stanza.facts.only_chat_state() {
             self.open_with_defaults(step);
         }
+
         if let Some(nick) = Self::addressee(&stanza).map(ToOwned::to_owned) {
             return self.private_message(kind, stanza, &nick, step);
         }
@@ -51,6 +56,7 @@ impl Room {
         if let Some(form) = stanza.child("x", ns::DATA) {
             return self.voice_form(&stanza, &form, step);
         }
+
         // The type of the message is wrong (§17.2).
         let known = self.sender(&stanza).is_some();
         step.refuse(
@@ -63,10 +69,12 @@ impl Room {
         );
     }
 
+    /// Handles a message of type `error`, which concerns an occupant's client or an invitation.
     fn message_bounced(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
         if let Some(error) = self.private_failure(stanza) {
             step.route(error);
         }
+
         match stanza.from.clone().map(FullJid::try_from) {
             Some(Ok(from)) if self.has_client(&from) => self.bounced(&from, stanza, step),
             _ => self.invitation_bounced(stanza, step),
@@ -82,6 +90,7 @@ impl Room {
             .sender(bounce)
             .filter(|occupant| is_private && occupant.sessions.len() == 1)?;
         let author = Jid::stored(bounce.child("author", ns::AUTHOR)?.attr("jid")?).ok()?;
+
         let mut message = Stanza::message(MessageType::Chat)
             .with_from(author)
             .with_to(receiver.jid.clone());
@@ -91,6 +100,8 @@ impl Room {
             .error(Condition::RecipientUnavailable)
     }
 
+    /// Sends a message or a new subject to all occupants, if the sender has the role and the budget
+    /// for it (§7.4, §8.1).
     fn groupchat(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
         let is_server = |from: &Jid| step.options.is_host_address(from);
         let (role, from, author) = match self.sender(&stanza) {
@@ -108,11 +119,13 @@ impl Room {
             }
             None => return self.groupchat_from_outside(stanza, step),
         };
+
         // The nickname of an absent member or of a bot is known only now.
         if events::rooms::copies_state(self, &stanza, &from, step) >= QueueState::Full {
             self.commit(Change::InputRecorded, step);
             return step.refuse(&stanza, events::journal::refusal());
         }
+
         let is_subject = changes_subject(&stanza);
         let least = match (is_subject, self.config.change_subject) {
             (true, false) => Role::Moderator,
@@ -126,15 +139,18 @@ impl Room {
             };
             return step.refuse(&stanza, Condition::Forbidden.text(text));
         }
+
         if let Err(error) = self.charge_message(&stanza, step) {
             return step.refuse(&stanza, error);
         }
+
         let original = stanza.clone();
         let mut said = self.reflection(stanza);
         said.from = Some(from);
         // The sender recognises its own message by the id (§7.4).
         said.id
             .get_or_insert_with(|| format!("{:016x}", step.random).into());
+
         let verdict = step.features.room_filter(
             RoomFilter::Outgoing,
             &mut RoomCx { room: self, step },
@@ -145,6 +161,7 @@ impl Room {
             Verdict::Drop => return,
             Verdict::Refuse(error) => return step.refuse(&original, error),
         }
+
         if is_subject {
             let id = self.next_message_id(step.date);
             let is_kept = self.is_archivable(&said);
@@ -152,6 +169,7 @@ impl Room {
             deliver(said.clone(), self.occupants.receivers(), step);
             self.add_to_history(&said, id, step);
             events::rooms::on_message(self, &said, is_kept.then_some(id), None, step);
+
             // The delivery rules can hide the subject from later occupants.
             if let Some(it) = self.sender(&original) {
                 author::add(&mut said, &it.user);
@@ -169,6 +187,8 @@ impl Room {
         }
     }
 
+    /// Handles a message from a sender who is not in the room. A member who may write from outside
+    /// counts as an occupant until the message is handled.
     fn groupchat_from_outside(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
         match self.absent_sender(&stanza, step) {
             Ok(member) => {
@@ -191,6 +211,7 @@ impl Room {
         let Some(nick) = stanza.child("nick", ns::NICK) else {
             return Ok(room.into());
         };
+
         let jid = room.with_resource_str(&nick.text())?;
         self.nick_is_free(&nickname(&jid)?, &room)?;
         self.keep_nick(&room, jid.resource().as_str(), step);
@@ -203,6 +224,7 @@ impl Room {
         let id = archive::next_id(self.history.last_id(), step.date);
         let is_kept = self.is_archivable(&said);
         self.mark(&mut said, author, is_kept.then_some(id), step);
+
         deliver(said.clone(), self.occupants.receivers(), step);
         self.add_to_history(&said, id, step);
         events::rooms::on_message(self, &said, is_kept.then_some(id), None, step);
@@ -220,6 +242,7 @@ impl Room {
     fn mark(&self, message: &mut Stanza, author: Option<String>, id: Option<u64>, env: &Env<'_>) {
         archive::remove_forged(message, &self.address);
         env.features.room().remove_reserved(message);
+
         let mut facts = if author.is_some() {
             Facts::OCCUPANT
         } else {
@@ -230,6 +253,7 @@ impl Room {
             marks.push_str(&archive::stanza_id(&self.address, id));
             facts |= Facts::STANZA_ID;
         }
+
         message.splice(marks.as_bytes(), facts);
     }
 
@@ -241,6 +265,7 @@ impl Room {
         {
             hide_sender(&mut stanza, &sender.user, &sender.jid);
         }
+
         if stanza.facts.intersects(Facts::MUC_USER | Facts::DELAY) {
             let children = stanza.children();
             let is_room = |from: &str| Jid::new(from).is_ok_and(|from| from == self.address);
@@ -250,9 +275,11 @@ impl Room {
             };
             stanza.set_children(children.iter().filter(|child| !ours(child)));
         }
+
         stanza
     }
 
+    /// Forwards a message from one occupant to all clients of the occupant `nick` (§7.5).
     fn private_message(
         &mut self,
         kind: MessageType,
@@ -269,6 +296,7 @@ impl Room {
                 malformed("a private message must not be of type groupchat"),
             );
         }
+
         let Some(target) = self.occupants.by_nickname(nick) else {
             return step.refuse(&stanza, no_occupant());
         };
@@ -276,6 +304,7 @@ impl Room {
             let text = "You may not send private messages in this room.";
             return step.refuse(&stanza, Condition::Forbidden.text(text));
         }
+
         let mut private = self.reflection(stanza.clone());
         private.from = Some(sender.jid.clone().into());
         private.push(&el("x", ns::MUC_USER));
@@ -287,6 +316,7 @@ impl Room {
             }
         }
         self.mark(&mut private, self.author(&sender.user, step), None, step);
+
         let user = target.user.clone();
         let receivers = target.receivers().collect();
         events::rooms::on_message(self, &private, None, Some(&user), step);

@@ -257,6 +257,7 @@ impl Machine for Room {
         let heads = heads.map_or(Ok(()), |it| {
             journal::restore(&mut self.features, self.address.as_str(), it)
         });
+
         stored.and(heads).inspect_err(|_| self.close_damaged())
     }
 
@@ -267,6 +268,7 @@ impl Machine for Room {
     fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
         self.notice_groups(step);
         self.follow_history_limit(step);
+
         match input {
             Input::GroupsChanged => self.follow_groups(step),
             Input::Stanza(stanza) => {
@@ -291,11 +293,13 @@ impl Machine for Room {
         if let Change::Entered(occupant) = &change {
             self.granted.users.add(&occupant.user);
         }
+
         if !step.options.receivers.is_empty() {
             for (kind, details) in events::rooms::of_change(&change, &self.occupants) {
                 events::rooms::emit(self, kind, |_| true, |_| details, step);
             }
         }
+
         step.record(&change);
         if step.options.sites.is_enabled() {
             self.apply_at_site(change, step)
@@ -307,7 +311,8 @@ impl Machine for Room {
     fn apply(&mut self, change: Change) {
         match change {
             Change::Created { config, locked } => {
-                (self.exists, self.locked) = (true, locked);
+                self.exists = true;
+                self.locked = locked;
                 self.config = config;
             }
             Change::Entered(occupant) => {
@@ -322,7 +327,8 @@ impl Machine for Room {
             }
             Change::Affiliation(user, entry) => self.affiliate(user, entry),
             Change::Configured(config) => {
-                (self.locked, self.opens_at) = (false, None);
+                self.locked = false;
+                self.opens_at = None;
                 self.history.shrink(config.history_max);
                 self.config = config;
             }
@@ -347,6 +353,7 @@ impl Machine for Room {
             self.commit(Change::InputRecorded, step);
             step.persist(heads);
         }
+
         self.notice_groups(step);
     }
 
@@ -380,6 +387,7 @@ impl Machine for Room {
         if self.opens_at.is_some_and(|at| at <= step.now) {
             self.open_with_defaults(step);
         }
+
         self.announce_more(step);
         self.retry_delayed_presence(step);
         self.budget
@@ -400,6 +408,7 @@ impl Room {
         if self.writing.is_damaged && !self.is_destruction_by_admin(&stanza, step) {
             return step.refuse(&stanza, Condition::InternalServerError);
         }
+
         // A temporary room stores no messages.
         if write_queue::refuses(step.queue, &stanza)
             && (self.config.persistent || step.queue == QueueState::Overfull)
@@ -411,6 +420,7 @@ impl Room {
             self.commit(Change::InputRecorded, step);
             return step.refuse(&stanza, journal::refusal());
         }
+
         self.unlist_lost_room(step);
         if !self.exists && self.has_domain_quota(step) {
             // An earlier stanza waits for the quota, and may create the room.
@@ -424,11 +434,13 @@ impl Room {
                 });
             }
         }
+
         self.create_if_granted(&stanza, step);
         if self.exists {
             self.create_key(step);
             self.restore_kept_sessions(step);
         }
+
         self.follow_rules(step);
         let verdict = step.features.room_filter(
             RoomFilter::Incoming,
@@ -440,6 +452,7 @@ impl Room {
             Verdict::Drop => return,
             Verdict::Refuse(error) => return step.refuse(&stanza, error),
         }
+
         let trace = stanza.trace;
         let before = step.out.effects.len();
         match stanza.kind {
@@ -456,6 +469,7 @@ impl Room {
             }
             Kind::Iq(_) => {}
         }
+
         broadcast::traced(trace, &mut step.out.effects[before..]);
     }
 
@@ -467,6 +481,7 @@ impl Room {
             .payload
             .as_ref()
             .map(|payload| (&*payload.ns, &*payload.name));
+
         if (kind, payload) == (IqType::Set, Some((ns::INSPECTION, "room")))
             && step.options.is_host_address(from)
         {
@@ -476,10 +491,12 @@ impl Room {
                 self.with_domain_quota(iq, step, Self::create_by_admin)
             };
         }
+
         // For everybody except its owner a locked room does not exist (§7.2.10).
         if !self.exists || (self.locked && self.affiliation(&user, step) < Affiliation::Owner) {
             return step.refuse(&iq, errors::no_room());
         }
+
         match (kind, payload) {
             (IqType::Get, Some((ns::DISCO_INFO, "query"))) => self.disco_info(&iq, &user, step),
             (IqType::Get, Some((ns::DISCO_ITEMS, "query"))) => self.disco_items(&iq, &user, step),
@@ -519,19 +536,20 @@ impl Room {
         self.occupants.session_count() + self.affiliations.len() + self.history.iter().count()
     }
 
-    /// Removes the state that a snapshot lacks. The result puts it into a copy from a snapshot.
-    /// `None`: the budget of a user has not recovered yet.
+    /// Takes out the state that a snapshot lacks, and returns a closure that puts it into a room which
+    /// was restored from a snapshot. Returns `None` while the budget of a user has not recovered.
     pub fn take_transient(&mut self, now: ClusterTime) -> Option<impl FnOnce(&mut Self) + use<>> {
         use std::mem::take;
         let budget = self.budget.take_if_recovered(now)?;
-        let parts = (
-            budget,
-            take(&mut self.writing),
-            take(&mut self.transient),
-            take(&mut self.granted),
-        );
+        let writing = take(&mut self.writing);
+        let transient = take(&mut self.transient);
+        let granted = take(&mut self.granted);
+
         Some(move |room: &mut Self| {
-            (room.budget, room.writing, room.transient, room.granted) = parts
+            room.budget = budget;
+            room.writing = writing;
+            room.transient = transient;
+            room.granted = granted;
         })
     }
 
@@ -596,8 +614,10 @@ impl Room {
         Some(stanza.to.as_ref()?.resource()?.as_str())
     }
 
+    /// Returns a destroyed room to the state of a room that does not exist.
     fn reset(&mut self) {
-        (self.exists, self.locked) = (false, false);
+        self.exists = false;
+        self.locked = false;
         self.config = Config::default();
         self.subject = Subject::default();
         self.affiliations.clear();

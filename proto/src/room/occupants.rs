@@ -43,6 +43,7 @@ impl Totals {
         self.update(occupant, usize::saturating_sub);
     }
 
+    /// Adds the sizes of an occupant to the totals, or subtracts them, as `operation` says.
     fn update(&mut self, occupant: &Occupant, operation: fn(usize, usize) -> usize) {
         let shared =
             occupant.jid.as_str().len() + occupant.user.as_str().len() + 2 * occupant.nick().len();
@@ -52,12 +53,14 @@ impl Totals {
             .map(|session| shared + 2 * session.jid.as_str().len())
             .sum();
         self.address_bytes = operation(self.address_bytes, bytes);
+
         let bytes = occupant
             .sessions
             .iter()
             .map(|session| session.presence.content_bytes())
             .sum();
         self.presence_bytes = operation(self.presence_bytes, bytes);
+
         if occupant.is_hidden {
             let domain = occupant.user.to_domain();
             let sessions = occupant.sessions.len();
@@ -157,10 +160,11 @@ impl Occupants {
             .hidden_by_domain
             .iter()
             .map(|(domain, count)| (domain, *count));
+
         visible
             .chain(hidden)
-            .filter(|entry| matches(entry.0))
-            .map(|entry| entry.1)
+            .filter(|(address, _)| matches(address))
+            .map(|(_, count)| count)
             .fold(0, usize::saturating_add)
     }
 
@@ -201,6 +205,7 @@ impl Occupants {
             self.iter()
                 .map(|occupant| (occupant.nick(), &occupant.user))
         };
+
         self.names
             .users(nick, all)
             .iter()
@@ -233,11 +238,14 @@ impl Occupants {
         Some(occupant)
     }
 
+    /// Adds an occupant, or adds its connections to the occupant that has this nickname already.
+    /// That occupant keeps the lower of the two affiliations.
     pub(super) fn add_session(&mut self, new: Occupant) {
         let nick = new.nick().to_owned();
         for session in &new.sessions {
             self.nicks.insert(session.jid.clone(), nick.clone());
         }
+
         match self.take(&nick) {
             Some(mut occupant) => {
                 occupant.is_hidden &= new.is_hidden;
@@ -246,8 +254,10 @@ impl Occupants {
                     .retain(|session| new.sessions.iter().all(|other| other.jid != session.jid));
                 occupant.sessions.reserve_exact(new.sessions.len());
                 occupant.sessions.extend(new.sessions);
+
                 if new.affiliation < occupant.affiliation {
-                    (occupant.affiliation, occupant.role) = (new.affiliation, new.role);
+                    occupant.affiliation = new.affiliation;
+                    occupant.role = new.role;
                 }
                 self.insert(nick, occupant);
             }
@@ -258,6 +268,7 @@ impl Occupants {
         }
     }
 
+    /// Removes a connection. An occupant is removed with its last connection.
     pub(super) fn remove_session(&mut self, jid: &FullJid) {
         let Some(nick) = self.nicks.remove(jid) else {
             return;
@@ -265,6 +276,7 @@ impl Occupants {
         let Some(mut occupant) = self.take(&nick) else {
             return;
         };
+
         occupant.sessions.retain(|session| session.jid != *jid);
         if occupant.sessions.is_empty() {
             self.names.remove(&nick, &occupant.user);
@@ -273,6 +285,8 @@ impl Occupants {
         }
     }
 
+    /// Sets the presence of a connection. The connection moves to the end of the list, so
+    /// others see its presence.
     pub(super) fn set_presence(&mut self, jid: &FullJid, presence: &Stanza) {
         let Some(nick) = self.nicks.get(jid) else {
             return;
@@ -280,6 +294,7 @@ impl Occupants {
         let Some(occupant) = self.by_nick.get_mut(nick).or(self.hidden.get_mut(nick)) else {
             return;
         };
+
         self.totals.remove(occupant);
         occupant.sessions.retain(|session| session.jid != *jid);
         occupant.sessions.push(OccupantSession {
@@ -293,6 +308,7 @@ impl Occupants {
         let Some(mut occupant) = self.take(nick) else {
             return;
         };
+
         occupant.jid = jid.clone();
         let new = occupant.nick().to_owned();
         self.names.remove(nick, &occupant.user);
@@ -300,12 +316,14 @@ impl Occupants {
         for session in &occupant.sessions {
             self.nicks.insert(session.jid.clone(), new.clone());
         }
+
         self.insert(new, occupant);
     }
 
     pub(super) fn set(&mut self, nick: &str, affiliation: Affiliation, role: Role) {
         if let Some(occupant) = self.by_nick.get_mut(nick).or(self.hidden.get_mut(nick)) {
-            (occupant.affiliation, occupant.role) = (affiliation, role);
+            occupant.affiliation = affiliation;
+            occupant.role = role;
         }
     }
 }

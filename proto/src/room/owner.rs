@@ -34,10 +34,12 @@ impl Room {
         if self.affiliation(user, step) < Affiliation::Owner {
             return step.refuse(iq, owners_only());
         }
+
         // The dashboard only looks at the form. Its request must not keep a new room locked.
         if !step.options.is_host_address(user) {
             self.form_requested(step);
         }
+
         let people = |var: &str, label: &str, affiliation: Affiliation| {
             Field::new(FieldKind::JidMulti, var)
                 .label(label)
@@ -54,6 +56,7 @@ impl Room {
                 Affiliation::Admin,
             ))
             .field(people(OWNERS, "Owners of the room", Affiliation::Owner));
+
         step.route(iq.result(Some(&el("query", ns::MUC_OWNER).child(form.to_element()))));
     }
 
@@ -77,12 +80,14 @@ impl Room {
         let Some(query) = iq.child("query", ns::MUC_OWNER) else {
             return step.refuse(&iq, malformed("it is empty"));
         };
+
         if let Some(destroy) = query.get_child("destroy", ns::MUC_OWNER) {
             return match destroy_element(destroy) {
                 Ok(destroy_element) => self.destroy(iq, destroy_element, step),
                 Err(error) => step.refuse(&iq, error),
             };
         }
+
         match Form::inside(&query) {
             Ok(Some(form)) => match form.kind {
                 FormKind::Submit => self.configure(iq, &form, user, step),
@@ -99,8 +104,11 @@ impl Room {
         }
     }
 
+    /// Checks a submitted configuration form, and then stores and applies it. A room that becomes
+    /// persistent must first fit into the quotas of the domain and the user.
     fn configure(&mut self, iq: Stanza, form: &Form, user: &Requester, step: &mut Step<'_, Self>) {
         self.form_requested(step);
+
         let charged = self
             .offered_config(step)
             .changed(form, &step.options.limits)
@@ -115,17 +123,21 @@ impl Room {
                 self.charge_changes(remain + self.changed_by(&items), user, step)?;
                 Ok((config, settings, items))
             });
+
         let (config, settings, items) = match charged {
             Ok(requested) => requested,
             Err(error) => return step.refuse(&iq, error),
         };
+
         if self.config.persistent && !config.persistent && step.options.is_held(&self.address) {
             return step.refuse(&iq, Condition::Conflict.text(HELD));
         }
+
         let becomes_persistent = config.persistent && !self.config.persistent;
         let change = move |room: &mut Self, iq: Stanza, step: &mut Step<'_, Self>| {
             room.change_config(iq, config, settings, items, step);
         };
+
         if becomes_persistent {
             let user = user.clone();
             self.with_domain_quota(iq, step, move |room, iq, step| {
@@ -136,6 +148,8 @@ impl Room {
         }
     }
 
+    /// Writes a checked configuration and its changes of affiliation, and applies them when
+    /// the store has them.
     fn change_config(
         &mut self,
         iq: Stanza,
@@ -155,6 +169,7 @@ impl Room {
                 writes.push(self.feature_write(Settings::NAME, json));
             }
         }
+
         self.store_then(writes, iq, step, move |room, iq, step| {
             room.reconfigure(config, settings, step);
             room.apply_items(items, iq, step);
@@ -171,6 +186,7 @@ impl Room {
                 continue;
             };
             let wanted: BTreeSet<_> = wanted.into_iter().map(Jid::into_bare).collect();
+
             let change = |user: &BareJid, affiliation| Item::Affiliation {
                 user: user.clone(),
                 affiliation,
@@ -178,10 +194,12 @@ impl Room {
                 reason: None,
                 self_registered: false,
             };
+
             let lost = self
                 .users_with(affiliation)
                 .filter(|user| !wanted.contains(*user) && !named.contains(*user));
             items.extend(lost.map(|user| change(user, Affiliation::Member)));
+
             let is = |user: &BareJid| {
                 self.affiliations
                     .get(user)
@@ -193,8 +211,10 @@ impl Room {
                     .filter(|user| !is(user))
                     .map(|user| change(user, affiliation)),
             );
+
             named.extend(wanted);
         }
+
         // A user who moves from one list to the other keeps the new affiliation.
         let gained: BTreeSet<_> = items
             .iter()
@@ -205,11 +225,14 @@ impl Room {
         items.retain(|item| {
             item.is_promotion() || item.user().is_none_or(|user| !gained.contains(user))
         });
+
         self.keeps_an_owner(&items)?;
         self.fits(&items, env)?;
         Ok(items)
     }
 
+    /// The writes for a new configuration. A room that becomes persistent is stored whole, and one
+    /// that becomes temporary is removed from the store.
     fn config_writes(&self, new: &Config, env: &Env<'_>) -> Vec<Write> {
         match (self.config.persistent, new.persistent) {
             (false, true) => self.writes_for_whole_room(new),
@@ -229,18 +252,22 @@ impl Room {
         let old = self.config.clone();
         let was_locked = self.locked;
         let was_listed = self.is_listed();
+
         self.commit(Change::Configured(config), step);
-        for settings in settings.iter() {
+        if let Some(settings) = &settings {
             self.change_state::<Settings>(settings, step);
         }
+
         self.notify_features(&RoomEvent::Configured(&old), step);
         self.trim(step);
+
         let is_listing_unchanged =
             was_listed && self.is_listed() && Listing::of(&old) == Listing::of(&self.config);
         // The listing of a persistent room was written with the other data.
         if !self.config.persistent && !is_listing_unchanged {
             self.relist(was_listed, step);
         }
+
         if self.config.persistent && !old.persistent {
             // Messages can have arrived, or been replaced, while the store wrote the room.
             let writes: Vec<_> = self.history_writes().collect();
@@ -250,6 +277,7 @@ impl Room {
         } else if old.persistent && !self.config.persistent {
             self.remove_late_messages(step);
         }
+
         self.adapt_occupants(&old, step);
         if !was_locked {
             self.broadcast_status(&codes(&old, &self.config, settings.is_some()), step);
@@ -279,18 +307,23 @@ impl Room {
                 ..change
             });
         }
+
         self.announce(updates, step);
     }
 
+    /// Removes the room from the store, and then tells the occupants and ends the room (§10.9). A
+    /// legal hold prevents this.
     fn destroy(&mut self, iq: Stanza, destroy_element: Element, step: &mut Step<'_, Self>) {
         if !self.locked && step.options.is_held(&self.address) {
             return step.refuse(&iq, Condition::Conflict.text(HELD));
         }
+
         let writes = if self.config.persistent {
             self.remove_all_writes(step)
         } else {
             vec![]
         };
+
         self.store_then(writes, iq, step, move |room, iq, step| {
             let notice = Notice {
                 destroy: Some(destroy_element),
@@ -304,6 +337,7 @@ impl Room {
                 };
                 room.send_presence(&occupant, &unavailable(), &notice, Audience::Own, step);
             }
+
             if room.config.persistent {
                 room.remove_late_messages(step);
             }
@@ -327,6 +361,7 @@ fn affected(occupants: &Occupants, old: &Config, new: &Config) -> Vec<(Occupant,
         Role::Visitor if old.moderated && !new.moderated => Role::Participant,
         role => role,
     };
+
     let all = occupants.iter().map(|occupant| (occupant, role(occupant)));
     let affected = all.filter(|(occupant, role)| {
         *role != occupant.role || old.broadcasts(occupant.role) != new.broadcasts(*role)
@@ -344,6 +379,7 @@ fn destroy_element(destroy: &Element) -> Result<Element, StanzaError> {
             .get_child(name, ns::MUC_OWNER)
             .map(|child| el(name, ns::MUC_USER).text_of(child.text()))
     };
+
     Ok(el("destroy", ns::MUC_USER)
         .with_some("jid", jid.as_ref().map(|jid| jid.as_str()))
         .children_of(text("password"))
@@ -362,5 +398,6 @@ fn codes(old: &Config, new: &Config, settings_differ: bool) -> Vec<u16> {
             whois: old.whois,
             ..new.clone()
         } != *old;
+
     whois.into_iter().chain(rest.then_some(104)).collect()
 }

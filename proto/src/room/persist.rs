@@ -139,7 +139,9 @@ impl PendingStoreRequests {
 
     /// A replica can be a clone of a room that waited for the store.
     pub(super) fn forget_requests(&mut self) {
-        (self.pending, self.busy, self.refreshing) = (0, false, false);
+        self.pending = 0;
+        self.busy = false;
+        self.refreshing = false;
         self.waiting.clear();
     }
 
@@ -159,6 +161,7 @@ pub(super) fn queries(address: &BareJid) -> Vec<Query> {
         newest: true,
         ..Page::default()
     };
+
     vec![
         Query::Map(JOURNAL_HEADS.key(address)),
         Query::Document(ROOM.key(address)),
@@ -179,6 +182,7 @@ impl Room {
             self.writing.has_stale_listing = listing.into_document()?.is_some();
             return Ok(());
         };
+
         // The destruction of a damaged room needs all that is readable, to update the
         // tables of its users.
         let states = self.features.restore(owner, states.into_map()?);
@@ -187,22 +191,27 @@ impl Room {
             .into_iter()
             .collect();
         let document = states.and(document)?;
-        (self.exists, self.config, self.invitations) =
-            (true, document.config, document.invitations);
+
+        self.exists = true;
+        self.config = document.config;
+        self.invitations = document.invitations;
         self.subject = Subject {
             message: document
                 .subject
                 .and_then(|xml| codecs::stanza(&ROOM, owner, "", xml.as_bytes())),
             at: document.subject_at.map(Timestamp),
         };
+
         self.history = History::load(owner, history.into_page()?);
         self.history.shrink(self.config.history_max);
+
         Ok(())
     }
 
     /// Closes a room with a damaged value. The configuration also closes its replicas.
     pub(super) fn close_damaged(&mut self) {
-        (self.exists, self.writing.is_damaged) = (true, true);
+        self.exists = true;
+        self.writing.is_damaged = true;
         self.config = Config {
             members_only: true,
             persistent: true,
@@ -239,23 +248,28 @@ impl Room {
         if writes.is_empty() {
             return then(self, &request, step);
         }
+
         self.writing.busy = true;
         self.writing.pending += 1;
         let running = step.running(&request);
+
         let written =
             move |room: &mut Self, reply: Result<(), StanzaError>, step: &mut Step<'_, Self>| {
                 room.writing.pending = room.writing.pending.saturating_sub(1);
                 room.writing.busy = false;
+
                 let before = step.out.effects.len();
                 match reply {
                     Ok(_) => then(room, &request, step),
                     Err(error) => step.refuse(&request, error),
                 }
                 traced(request.trace, &mut step.out.effects[before..]);
+
                 room.write_stale(step);
                 room.handle_waiting(step);
                 room.destroy_if_empty(step);
             };
+
         step.serve(running, |step| step.store(writes, written));
     }
 
@@ -272,18 +286,22 @@ impl Room {
         self.writing.busy = true;
         self.writing.pending += 1;
         let running = step.running(&request);
+
         let answered =
             move |room: &mut Self, reply: Result<u64, StoreError>, step: &mut Step<'_, Self>| {
                 room.writing.pending = room.writing.pending.saturating_sub(1);
                 room.writing.busy = false;
+
                 let trace = request.trace;
                 let before = step.out.effects.len();
                 then(room, reply, request, step);
                 traced(trace, &mut step.out.effects[before..]);
+
                 room.write_stale(step);
                 room.handle_waiting(step);
                 room.destroy_if_empty(step);
             };
+
         step.serve(running, |step| step.query(query, answered));
     }
 
@@ -319,15 +337,15 @@ impl Room {
             .from
             .as_ref()
             .is_none_or(|from| self.is_stranger(&Requester::of(from), step));
-        if self.writing.waiting.len()
-            >= if is_stranger {
-                WAITING_MAX / 2
-            } else {
-                WAITING_MAX
-            }
-        {
+        let waiting_max = if is_stranger {
+            WAITING_MAX / 2
+        } else {
+            WAITING_MAX
+        };
+        if self.writing.waiting.len() >= waiting_max {
             return step.refuse(&request, Condition::ResourceConstraint);
         }
+
         step.serve(step.running(&request), |step| {
             step.keep_request();
             self.writing.waiting.push_back((request, step.suspend()));
@@ -348,13 +366,18 @@ impl Room {
         self.persist_document(step);
     }
 
+    /// Writes the room's document if the subject or the invitations are newer than the stored ones,
+    /// unless another write is in progress.
     fn write_stale(&mut self, step: &mut Step<'_, Self>) {
         let is_writing = self.writing.busy || self.writing.refreshing;
         if !self.writing.stale || is_writing || !self.config.persistent {
             return;
         }
-        (self.writing.stale, self.writing.refreshing) = (false, true);
+
+        self.writing.stale = false;
+        self.writing.refreshing = true;
         self.writing.pending += 1;
+
         let document = self.document(&self.config);
         step.persist_then(vec![document], |room, step| {
             room.writing.pending = room.writing.pending.saturating_sub(1);
@@ -364,6 +387,7 @@ impl Room {
         });
     }
 
+    /// Handles the deferred requests in order, until one of them has to wait for the store.
     fn handle_waiting(&mut self, step: &mut Step<'_, Self>) {
         while !self.writing.busy {
             let Some((request, suspension)) = self.writing.waiting.pop_front() else {
@@ -381,6 +405,7 @@ impl Room {
             .as_ref()
             .map(|message| String::from_utf8_lossy(&message.to_xml()).into_owned());
         let subject_at = self.subject.at.map(|at| at.0);
+
         let document = StoredRoom {
             config: config.clone(),
             subject,
@@ -389,6 +414,7 @@ impl Room {
             #[cfg(feature = "next-version")]
             steps: self.steps,
         };
+
         ROOM.put(&self.address, &document)
     }
 
@@ -416,12 +442,14 @@ impl Room {
                 .flat_map(|(user, entry)| self.entry_writes(user, Some(entry))),
         );
         writes.extend(self.history_writes());
+
         let states = self.features.to_json().filter(|(name, _)| {
             ![KeptSessions::NAME, LostSessions::NAME, KeptNicks::NAME].contains(name)
         });
         writes.extend(states.map(|(name, json)| self.feature_write(name, Some(json))));
         writes.extend(self.kept_session_writes());
         writes.extend(self.kept_nick_writes());
+
         writes
     }
 
@@ -441,6 +469,7 @@ impl Room {
                 && table.removal != Removal::Keep
                 && ![VCARD.name, IMPORTED.name].contains(&table.name)
         });
+
         let mut writes =
             Vec::from_iter(tables.map(|table| Write::Remove(table.key(&self.address))));
         writes.extend([
@@ -454,6 +483,7 @@ impl Room {
                 .keys()
                 .map(|user| MEMBERSHIPS.remove(user, &self.address)),
         );
+
         writes
     }
 

@@ -8,6 +8,7 @@ use crate::sm_queue::{AckResult, SmQueue};
 const ENDED_MAX: usize = 4;
 
 impl Session {
+    /// Applies one change, on the owner and on the replica alike.
     pub(super) fn apply_change(&mut self, change: Change) {
         match change {
             Change::Exists => self.exists = true,
@@ -17,6 +18,7 @@ impl Session {
                 // eighth of the memory of an idle session.
                 self.resources.reserve_exact(1);
                 self.resources.push(resource);
+
                 self.roster.set_online(true);
                 self.anonymous |= anonymous;
                 self.exists |= anonymous;
@@ -43,8 +45,10 @@ impl Session {
                     // (RFC 6121 §4.6.3).
                     resource.directed.clear();
                 }
+
                 let (stanza, priority) = presence.unzip();
-                (resource.presence, resource.priority) = (stanza, priority.unwrap_or_default());
+                resource.presence = stanza;
+                resource.priority = priority.unwrap_or_default();
             }),
             Change::Interested(sid) => {
                 self.update_resource(sid, |resource| resource.interested = true)
@@ -94,8 +98,8 @@ impl Session {
                 self.update_sm_queue(sid, |managed| managed.push(queued));
             }
             Change::Acked(sid, h) => {
-                let has = self.update_sm_queue(sid, |managed| managed.trim(h));
-                self.apply_ack_result(has);
+                let acked = self.update_sm_queue(sid, |managed| managed.trim(h));
+                self.apply_ack_result(acked);
             }
             Change::SharedReceived(share) => self.mark_read(vec![share]),
             Change::Detached(sid, detached) => {
@@ -103,8 +107,8 @@ impl Session {
             }
             Change::Attached(sid, socket, h) => {
                 self.update_resource(sid, |resource| resource.socket = socket);
-                let has = self.update_sm_queue(sid, |managed| managed.resume(h));
-                self.apply_ack_result(has);
+                let acked = self.update_sm_queue(sid, |managed| managed.resume(h));
+                self.apply_ack_result(acked);
             }
             Change::Expired(ended) => {
                 self.expired.push(ended);
@@ -126,6 +130,8 @@ impl Session {
         }
     }
 
+    /// Runs `change` on the queue of a managed client. Returns the default value if the session is
+    /// gone or has no stream management.
     fn update_sm_queue<T: Default>(
         &mut self,
         sid: SessionId,
@@ -141,9 +147,10 @@ impl Session {
             .unwrap_or_default()
     }
 
-    fn apply_ack_result(&mut self, has: AckResult) {
-        self.offline.confirm(has.offline_id);
-        self.mark_read(has.copy_groups);
+    /// Records which offline messages and shared messages an acknowledgement has confirmed.
+    fn apply_ack_result(&mut self, acked: AckResult) {
+        self.offline.confirm(acked.offline_id);
+        self.mark_read(acked.copy_groups);
     }
 
     /// Marks shared messages as received: one of the clients has them.
@@ -151,6 +158,7 @@ impl Session {
         if shares.is_empty() {
             return;
         }
+
         shares.sort_unstable();
         for managed in self
             .resources

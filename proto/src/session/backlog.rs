@@ -42,12 +42,15 @@ impl Session {
         if !step.arrival.is_some_and(|arrival| arrival.is_backlog) {
             return;
         }
+
         let bound: Vec<SessionId> = self.resources.iter().map(|resource| resource.sid).collect();
         let UnwrittenBacklog(clients) = self.transient().value();
         clients.retain(|other, _| bound.contains(other));
+
         let unwritten = clients.entry(sid).or_default();
         let reports = (*unwritten % REPORT_BYTES + bytes) / REPORT_BYTES;
         *unwritten += bytes;
+
         for _ in 0..reports {
             step.socket(socket, ToSocket::ReportWritten(REPORT_ID));
         }
@@ -79,6 +82,7 @@ impl Session {
             };
             return stanzas.max(percent(managed.bytes, self.unacked_bytes_max(env)));
         }
+
         let unwritten = self
             .transient()
             .existing::<UnwrittenBacklog>()
@@ -105,11 +109,13 @@ impl Session {
         let connected: Vec<_> = connected
             .map(|resource| (resource.sid, resource.wants_messages()))
             .collect();
+
         let stored = usize::try_from(self.offline.count).unwrap_or(usize::MAX);
         let stored = percent(stored, env.options.limits.offline_messages_max);
         // The pause begins when the offline store is half full, and has its full length
         // at three quarters.
         let stored = stored.saturating_mul(2).saturating_sub(STOPPED_PERCENT);
+
         let share = |(sid, is_reader)| {
             self.queue_percent(sid, env)
                 .max(if is_reader { stored } else { 0 })
@@ -120,6 +126,7 @@ impl Session {
             .max()
             .unwrap_or(0)
             .clamp(SLOW_PERCENT, STOPPED_PERCENT);
+
         // The square keeps the pause short while stored messages fill the queue only a little
         // beyond the threshold.
         let excess = (fullest - SLOW_PERCENT) as u32;

@@ -22,6 +22,7 @@ pub fn without_content(bounce: &Stanza) -> Stanza {
             .contains(Facts::of(child.name(), &child.ns()))
             || child.is("origin-id", ns::SID)
     };
+
     let mut stored = bounce.clone();
     stored.set_children(bounce.children().iter().filter(is_kept));
     stored

@@ -127,8 +127,10 @@ struct ExtraBudgets {
     refusals: TokenBucket,
     /// The earliest time of the next log line about the account.
     next_log_at: Duration,
-    /// Whether all stanzas are refused until the budget has recovered: for messages, for work.
-    is_refusing: [bool; 2],
+    /// Whether all messages are refused until their budget has recovered.
+    is_refusing_messages: bool,
+    /// Whether all other stanzas are refused until the budget for work has recovered.
+    is_refusing_work: bool,
 }
 
 impl Budget {
@@ -148,13 +150,17 @@ impl Budget {
         };
         let mut wait = bucket.wait_time(cost, rate, now);
         if wait > WAIT_MAX {
-            (*bucket, wait) = (TokenBucket::default(), Duration::ZERO);
+            *bucket = TokenBucket::default();
+            wait = Duration::ZERO;
         }
-        let which = usize::from(!is_message);
-        let was_refusing = self
-            .extra
-            .as_ref()
-            .is_some_and(|extra| extra.is_refusing[which]);
+
+        let was_refusing = self.extra.as_ref().is_some_and(|extra| {
+            if is_message {
+                extra.is_refusing_messages
+            } else {
+                extra.is_refusing_work
+            }
+        });
         // An account that continues to send is refused until much of its budget has recovered.
         // Otherwise it would be slowed down without end.
         let is_refusing = if was_refusing {
@@ -165,11 +171,18 @@ impl Budget {
             wait > DEBT_MAX
         };
         if is_refusing != was_refusing {
-            self.extra.get_or_insert_default().is_refusing[which] = is_refusing;
+            let extra = self.extra.get_or_insert_default();
+            if is_message {
+                extra.is_refusing_messages = is_refusing;
+            } else {
+                extra.is_refusing_work = is_refusing;
+            }
         }
+
         if is_refusing {
             return wait.max(DEBT_MAX + Duration::from_millis(1));
         }
+
         bucket.charge(cost, rate, now);
         wait
     }
@@ -194,6 +207,7 @@ impl Budget {
         if is_logged {
             extra.next_log_at = now + LOG_INTERVAL;
         }
+
         BudgetExcess {
             account,
             limit,
@@ -213,6 +227,7 @@ impl Budget {
         let now = Duration::from_millis(step.now.0);
         let refusals = &mut self.extra.get_or_insert_default().refusals;
         let is_flood = !refusals.take(1, &REFUSALS, now);
+
         // The pause grows with the number of recent refusals, up to a factor of eleven.
         let times = 1 + refusals.full_at().saturating_sub(now).min(MINUTE).as_secs() / 6;
         let times = times.saturating_mul(connections as u64);
@@ -220,6 +235,7 @@ impl Budget {
             socket,
             pause(PAUSE_AFTER_REFUSAL * u32::try_from(times).unwrap_or(u32::MAX)),
         );
+
         let reason = "you keep sending although the server has refused thousands of your stanzas";
         is_flood.then(|| StreamError::with_text(StreamCondition::PolicyViolation, reason))
     }
@@ -235,6 +251,7 @@ pub(crate) fn slow_down<M: Machine>(
     if wait <= DEBT_MAX {
         step.socket(socket, pause(wait.min(PAUSE_MAX)));
     }
+
     wait <= DEBT_MAX
 }
 
@@ -270,12 +287,14 @@ impl Session {
             self.count_refusal(sid, step);
             return Err(error);
         }
+
         if self.is_exempt(step) {
             return Ok(());
         }
         if let Some(charged) = self.charge_requester(stanza, step) {
             return charged;
         }
+
         // Other answers count like messages. The server does not track whether they
         // belong to a request.
         let is_message = matches!(
@@ -283,21 +302,29 @@ impl Session {
             Kind::Message(_) | Kind::Iq(IqType::Result | IqType::Error)
         );
         let now = Duration::from_millis(step.now.0);
-        let (cost, rate) = if is_message {
-            (stanza.content_bytes() as u64, message_rate(limits))
+        let cost = if is_message {
+            stanza.content_bytes() as u64
         } else {
-            (self.work_cost(sid, stanza, address_kind), work_rate(limits))
+            self.work_cost(sid, stanza, address_kind)
         };
+        let rate = if is_message {
+            message_rate(limits)
+        } else {
+            work_rate(limits)
+        };
+
         if is_message && !self.fits_daily_quota(cost, step) {
             return self.throttle_or_refuse(sid, DAILY_LIMIT, Duration::MAX, step);
         }
         if !is_message && self.try_charge_reserve(stanza, address_kind, cost, step) {
             return Ok(());
         }
+
         let wait = self.transient.budget.charge(is_message, cost, &rate, now);
         if is_message && wait <= DEBT_MAX {
             self.transient.unstored.add(cost, step.now);
         }
+
         let copies = if is_message {
             self.copy_cost(stanza)
         } else {
@@ -310,9 +337,11 @@ impl Session {
                 .budget
                 .charge(false, copies, &work_rate(limits), now),
         };
+
         if wait.max(wait_for_work).is_zero() {
             return Ok(());
         }
+
         let is_too_long = is_message && wait >= wait_for_work;
         let limit = if is_too_long {
             "sent_bytes_per_minute_max"
@@ -340,6 +369,7 @@ impl Session {
             is_refused,
             step,
         ));
+
         if is_refused {
             self.count_refusal(sid, step);
             let text = match limit {
@@ -354,6 +384,7 @@ impl Session {
                 .text(text)
                 .of_type(ErrorType::Wait));
         }
+
         Ok(())
     }
 
@@ -379,6 +410,7 @@ impl Session {
         let per_minute = rate.tokens * (MINUTE.as_secs() / WORK_PERIOD.as_secs());
         let is_exempt = self.is_exempt(env);
         let work = &mut self.transient.budget.work;
+
         if !is_exempt && work.wait_time(0, &rate, now) < MINUTE {
             work.charge(points.min(per_minute), &rate, now);
         }
@@ -391,10 +423,12 @@ impl Session {
         let rate = work_rate(&env.options.limits);
         let is_exempt = self.is_exempt(env);
         let work = &mut self.transient.budget.work;
+
         let may = work.wait_time(0, &rate, now) <= DEBT_MAX;
         if may && !is_exempt {
             work.charge(points, &rate, now);
         }
+
         may
     }
 
@@ -425,6 +459,7 @@ impl Session {
             Effect::Fanout { stanza, to } => stanza.content_bytes() * to.len(),
             _ => 0,
         };
+
         self.charge_sending(effects.iter().map(bytes).sum(), env);
     }
 
@@ -446,13 +481,16 @@ impl Session {
             }
             _ => None,
         });
+
         let request = Kind::Presence(PresenceType::Subscribe);
         let is_free =
             delivered.clone().any(|stanza| stanza.kind == request) && self.try_free_login(env);
         let delivered = delivered.filter(|stanza| !is_free || stanza.kind != request);
+
         let (count, bytes) = delivered.fold((0, 0), |(count, bytes), stanza| {
             (count + 1, bytes + stanza.content_bytes() as u64)
         });
+
         let points = count / points::STANZAS + bytes / points::SENT_BYTES;
         if points > 0 {
             self.charge_work(points, env);
@@ -474,6 +512,7 @@ impl Session {
                 stanza.kind == Kind::Iq(IqType::Set) || stanza.facts.contains(Facts::PUBSUB_EVENT);
             is_change && stanza.from.as_ref().is_none_or(|from| self.is_own(from))
         };
+
         if points > 0 && (is_answer() || is_push()) {
             self.charge_work(points, env);
         }
@@ -508,6 +547,7 @@ impl Session {
                 } else {
                     0
                 };
+
                 let first = asked.min(points::FIRST_CONTACTS);
                 1 + first * points::CONTACT + contacts + self.copy_cost(stanza)
             }
@@ -539,6 +579,7 @@ impl Session {
                 }
             }
         };
+
         more + stanza.content_bytes() as u64 / 1_024
     }
 }
@@ -565,9 +606,11 @@ pub(crate) fn check_size(stanza: &Stanza, bytes_max: usize) -> Result<(), Stanza
         let text = format!("This presence is too large: {bytes_max} bytes are allowed.");
         return Err(Condition::PolicyViolation.text(text));
     }
+
     if stanza.id.as_ref().is_some_and(|id| id.len() > ID_BYTES_MAX) {
         let text = format!("The id of this stanza is too long: {ID_BYTES_MAX} bytes are allowed.");
         return Err(Condition::PolicyViolation.text(text));
     }
+
     Ok(())
 }

@@ -48,7 +48,10 @@ impl Session {
         self.charge_notifications(step.out.effects.get(first..).unwrap_or_default(), step);
     }
 
-    /// `is_closing`: the stanza was deferred and its session ends, so the rate limit
+    /// Addresses a client's stanza, checks it against limits and filters, and then
+    /// routes or answers it.
+    ///
+    /// `is_closing` means that the stanza was deferred and its session now ends, so the rate limit
     /// must not refuse it.
     pub(super) fn handle_client(
         &mut self,
@@ -60,6 +63,7 @@ impl Session {
         let Some(resource) = self.resource(sid) else {
             return;
         };
+
         // Subscriptions are between accounts (RFC 6121 §3.1.2), all else is between clients
         // (RFC 6120 §8.1.2.1).
         stanza.from = Some(match verb(&stanza) {
@@ -72,11 +76,13 @@ impl Session {
         if let Some(to) = stanza.to.as_ref().and_then(|to| step.options.respelled(to)) {
             stanza.to = Some(to);
         }
+
         // RFC 6120 §8.2.3: a request has an id and a payload.
         if stanza.is_request() && (stanza.id.is_none() || stanza.payload.is_none()) {
             let text = "A request needs an id and a payload.";
             return self.bounce(sid, &stanza, Condition::BadRequest.text(text), step);
         }
+
         if let Err(error) = write_queue::check(&stanza, step.queue, || {
             self.commit(Change::InputRecorded, step)
         }) {
@@ -86,6 +92,7 @@ impl Session {
             self.commit(Change::InputRecorded, step);
             return self.bounce(sid, &stanza, error, step);
         }
+
         let address_kind = self.address_kind(stanza.to.as_ref(), step);
         let charged = if is_closing {
             self.charge_at_close(sid, &stanza, address_kind, step)
@@ -95,6 +102,7 @@ impl Session {
         if let Err(error) = charged.and_then(|()| self.restrict_guest(&mut stanza, step)) {
             return self.bounce(sid, &stanza, error, step);
         }
+
         match filter_and_announce(
             &mut Cx::new(address_kind, self, Some(sid), step),
             &mut stanza,
@@ -103,6 +111,7 @@ impl Session {
             Verdict::Drop => return,
             Verdict::Refuse(error) => return self.bounce(sid, &stanza, error, step),
         }
+
         match (stanza.kind, self.destination(stanza.to.as_ref(), step)) {
             (Kind::Presence(kind), destination) => {
                 if stanza.to.is_none() || !matches!(destination, Destination::Host(_)) {
@@ -141,14 +150,17 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
         crate::events::admit_sent(self, &message, step.options)?;
+
         let address_kind = self.address_kind(message.to.as_ref(), step);
         let destination = self.destination(message.to.as_ref(), step);
+
         match filter_and_announce(&mut Cx::new(address_kind, self, None, step), &mut message) {
             Verdict::Pass if destination == Destination::Own => self.handle_inbound(message, step),
             Verdict::Pass => step.route(message),
             Verdict::Drop => {}
             Verdict::Refuse(error) => return Err(error),
         }
+
         Ok(())
     }
 
@@ -171,6 +183,7 @@ impl Session {
         let (Some(mut error), Some(resource)) = (stanza.error(error), self.resource(sid)) else {
             return;
         };
+
         error.to = Some(resource.jid.clone().into());
         error
             .from
@@ -178,6 +191,7 @@ impl Session {
         self.deliver(sid, error, step);
     }
 
+    /// Classifies the receiver of a stanza. A stanza without `to` is for the account itself.
     fn destination(&self, to: Option<&Jid>, env: &Env<'_>) -> Destination {
         let Some(to) = to else {
             return Destination::Own;
@@ -185,6 +199,7 @@ impl Session {
         if self.is_own(to) {
             return Destination::Own;
         }
+
         let host = if to.node().is_none() {
             env.options.host(to.domain().as_str())
         } else {
@@ -206,6 +221,7 @@ impl Session {
             None,
             step,
         );
+
         !is_isolated
             && cx
                 .step
@@ -235,6 +251,7 @@ fn filter_and_announce(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     if verdict == Verdict::Pass {
         cx.step.features.run_hooks(cx, &Event::Sent(stanza));
     }
+
     verdict
 }
 
@@ -247,6 +264,7 @@ fn needs_service(stanza: &Stanza, env: &Env<'_>) -> bool {
             .as_ref()
             .is_some_and(|payload| *payload.ns != *ns::DISCO_INFO)
     };
+
     PubsubNode::name_in(stanza).is_some() || !env.options.sites.is_primary() && reads_lists()
 }
 

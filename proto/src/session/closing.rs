@@ -46,6 +46,7 @@ impl Resource {
             stanza.kind,
             Kind::Message(MessageType::Chat | MessageType::Normal)
         );
+
         self.is_closing()
             && (stanza.is_request() || is_message && !stanza.facts.contains(Facts::RESULT))
             && stanza.from.as_ref().is_none_or(|from| self.jid != *from)
@@ -74,6 +75,7 @@ impl Session {
         else {
             return None;
         };
+
         let name = resource.as_deref();
         let is_replaced =
             |it: &&Resource| name.is_some_and(|name| it.is_replaced_by(name, inline.is_some()));
@@ -84,6 +86,7 @@ impl Session {
             .filter(is_replaced)
             .chain(evicted)
             .find(|it| it.is_attached())?;
+
         (env.now < self.transient.repetitions_until).then_some(holder.socket)
     }
 }

@@ -17,9 +17,9 @@ use crate::token_bucket::{Rate, TokenBucket};
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The usage is stored when it has grown by this number of bytes. Most accounts never send so much.
 const STORE_THRESHOLD_BYTES: u64 = 64 * 1024;
-/// The delay before the usage is stored, in milliseconds. A message must not change the account:
-/// see `actors/src/delivery/completion.rs`.
-const STORE_DELAY_MILLIS: u64 = 10_000;
+/// The delay before the usage is stored. A message must not change the account: see
+/// `actors/src/delivery/completion.rs`.
+const STORE_DELAY: Duration = Duration::from_secs(10);
 
 /// The stored budget of an account.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +58,7 @@ impl UnstoredUsage {
     pub(super) fn add(&mut self, bytes: u64, now: ClusterTime) {
         self.bytes += bytes;
         if self.bytes >= STORE_THRESHOLD_BYTES && self.due.is_none() {
-            self.due = Some(ClusterTime(now.0 + STORE_DELAY_MILLIS));
+            self.due = Some(now.after(STORE_DELAY));
         }
     }
 }
@@ -94,6 +94,7 @@ impl Session {
         if self.transient.unstored.due.is_none_or(|due| due > step.now) {
             return;
         }
+
         let UnstoredUsage { bytes, .. } = std::mem::take(&mut self.transient.unstored);
         let mut sent = DailyUsage {
             budget: self.daily_budget(step),
@@ -104,6 +105,7 @@ impl Session {
             &rate(&step.options.limits),
             Duration::from_millis(step.date.0),
         );
+
         Cx::of_account(self, step).persist::<DailyUsage>(&sent);
     }
 }

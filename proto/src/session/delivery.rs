@@ -42,6 +42,7 @@ pub fn decide_delivery(
     let Some(name) = resource else {
         return decide_for_bare_jid(kind, resources);
     };
+
     // Subscriptions and probes are for the account, also if they name a resource (§3.1.3, §4.3.2).
     if let Kind::Presence(PresenceType::Available | PresenceType::Unavailable | PresenceType::Error)
     | Kind::Message(_)
@@ -52,6 +53,7 @@ pub fn decide_delivery(
     {
         return DeliveryDecision::Deliver(vec![found.sid]); // §8.5.3.1
     }
+
     decide_for_absent_resource(kind, resources)
 }
 
@@ -100,27 +102,28 @@ fn decide_for_bare_jid(kind: Kind, resources: &[Resource]) -> DeliveryDecision {
             .map(|resource| resource.sid)
             .collect()
     };
-    let or = |found: Vec<SessionId>, none: DeliveryDecision| {
+    let deliver_or = |found: Vec<SessionId>, none: DeliveryDecision| {
         if found.is_empty() {
             none
         } else {
             DeliveryDecision::Deliver(found)
         }
     };
+
     match kind {
-        Kind::Message(MessageType::Normal | MessageType::Chat) => or(
+        Kind::Message(MessageType::Normal | MessageType::Chat) => deliver_or(
             sids(Resource::wants_messages),
             DeliveryDecision::StoreOffline,
         ),
         Kind::Message(MessageType::Headline) => {
-            or(sids(Resource::wants_messages), DeliveryDecision::Drop)
+            deliver_or(sids(Resource::wants_messages), DeliveryDecision::Drop)
         }
         Kind::Message(MessageType::Groupchat) => {
             DeliveryDecision::Refuse(Condition::ServiceUnavailable)
         }
         Kind::Message(MessageType::Error) => DeliveryDecision::Drop,
         Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => {
-            or(sids(Resource::is_available), DeliveryDecision::Drop)
+            deliver_or(sids(Resource::is_available), DeliveryDecision::Drop)
         }
         Kind::Presence(_) | Kind::Iq(IqType::Get | IqType::Set) => DeliveryDecision::Server,
         Kind::Iq(IqType::Result | IqType::Error) => DeliveryDecision::Drop,
@@ -143,14 +146,17 @@ impl Session {
         {
             return step.route(result);
         }
+
         if step.arrival.is_some() && self.handle_comparison(&stanza, step) {
             return;
         }
+
         let caused_load =
             self.transient.is_just_loaded && stanza.kind == Kind::Presence(PresenceType::Probe);
         if self.exists || stanza.is_answer() || caused_load {
             return self.handle_inbound(stanza, step);
         }
+
         // The account may have been created after this machine was loaded.
         step.query(
             AccountQuery::state(&self.address),
@@ -172,6 +178,7 @@ impl Session {
         if stanza.trace.is_awaited() && self.handle_awaited(&stanza, step) {
             return;
         }
+
         // The step of a replay can also release deferred stanzas of the account's clients.
         let replayed_from = stanza
             .from
@@ -180,6 +187,7 @@ impl Session {
             .cloned();
         let kind = stanza.kind;
         let first = step.out.effects.len();
+
         match stanza.kind {
             Kind::Message(_) => self.with_shared_delivery(step, |session, step| {
                 session.filter_and_deliver(stanza, step)
@@ -190,6 +198,7 @@ impl Session {
             }
             Kind::Presence(_) | Kind::Iq(_) => self.filter_and_deliver(stanza, step),
         }
+
         if let Some(from) = replayed_from {
             step.discard_repeated(first);
             // The user's answer to a subscription stanza can be lost.
@@ -225,19 +234,24 @@ impl Session {
         crate::events::admit_received(self, stanza, step.options)
     }
 
+    /// Checks an inbound stanza against limits and filters, and carries out its
+    /// [`DeliveryDecision`]. Features then learn which clients got it.
     fn filter_and_deliver(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) {
         if self.ends_no_occupancy(&stanza, step) {
             return;
         }
+
         let is_stale = Self::is_stale_leave_confirmation(&stanza)
             && !self.is_for_occupant(&stanza, step)
             || self.is_stale_room_presence(&stanza, step);
         if stanza.to.is_none() || stanza.from.is_none() || is_stale {
             return crate::events::on_stale_presence(&mut Cx::of_account(self, step), &stanza);
         }
+
         if let Err(error) = self.check_queues(&stanza, step) {
             return self.refuse_message(&stanza, error, step);
         }
+
         if stanza
             .from
             .as_ref()
@@ -245,6 +259,7 @@ impl Session {
         {
             return step.refuse(&stanza, Condition::ServiceUnavailable);
         }
+
         if !self.may_receive(&stanza, step) {
             let text = "This message was not delivered: the recipient gets too many at the moment.";
             let error = Condition::ResourceConstraint
@@ -252,6 +267,7 @@ impl Session {
                 .of_type(ErrorType::Wait);
             return self.refuse_message(&stanza, error, step);
         }
+
         let sid = self.sid_of_sender(&stanza);
         let mut cx = Cx::new(AddressKind::Account, self, sid, step);
         match cx
@@ -263,7 +279,9 @@ impl Session {
             Verdict::Drop => return,
             Verdict::Refuse(error) => return step.refuse(&stanza, error),
         }
+
         let delivery = cx.delivery;
+        // The sessions that got the stanza, or `None` if a message was refused.
         let delivered = match self.delivery_decision(&stanza, step) {
             DeliveryDecision::Deliver(sids) => {
                 // A client that is in no room can get a message for an earlier session,
@@ -280,12 +298,15 @@ impl Session {
                 {
                     self.commit(Change::InputRecorded, step);
                 }
+
                 for sid in sids.iter() {
                     self.track_nickname(*sid, &stanza, step);
                 }
+
                 if step.options.sites.is_enabled() && !self.track_presence(&sids, &stanza, step) {
                     return;
                 }
+
                 self.deliver_to_sessions(sids, &stanza, step)
             }
             DeliveryDecision::StoreOffline => {
@@ -308,6 +329,7 @@ impl Session {
                 Some(vec![])
             }
         };
+
         let mut cx = Cx::new(AddressKind::Account, self, sid, step);
         cx.delivery = Delivery {
             is_refused: delivered.is_none(),
@@ -331,6 +353,7 @@ impl Session {
         if self.exists {
             self.commit(Change::InputRecorded, step);
         }
+
         if let Some(error) = message.error_by(&self.address, error) {
             step.route(error);
         }
@@ -345,11 +368,13 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) -> Option<Vec<SessionId>> {
         let is_message = matches!(stanza.kind, Kind::Message(_));
+
         // Stored messages are still there although a reader is available: the former owner died
         // during their delivery.
         if is_message && self.transient.delivery.retry_at.is_none() {
             self.deliver_offline(step);
         }
+
         // While older messages are being written to the store or read from it, newer ones wait
         // behind them (RFC 6120 §10.1). Stored messages go to all readers, so only a message for
         // all readers can wait. The backlog of another site also waits in the store, while a
@@ -363,13 +388,16 @@ impl Session {
         if queues && (is_backlog || self.fits_offline_store(stanza, step)) {
             return self.store_offline(stanza.clone(), step).then(Vec::new);
         }
+
         for sid in &sids {
             self.deliver(*sid, stanza.clone(), step);
         }
+
         // The store was not reachable, and may be reachable now.
         if is_message {
             self.deliver_offline(step);
         }
+
         Some(sids)
     }
 
@@ -393,14 +421,17 @@ impl Session {
         {
             return;
         }
+
         let Some(is_hidden) = self
             .resource(sid)
             .map(|client| is_hidden_from(&mut stanza, &client.jid))
         else {
             return;
         };
+
         self.charge_answer(&stanza, step);
         self.transient.windows.note(sid, &stanza, step.now);
+
         let mut cx = Cx::new(AddressKind::Account, self, Some(sid), step);
         // This refusal concerns one client only, so the sender is not told.
         if !is_hidden
@@ -429,6 +460,7 @@ pub fn carbon_original(carbon: &Stanza, account: &jid::BareJid) -> Option<Stanza
     if carbon.from.as_ref().is_none_or(|from| *from != *account) {
         return None;
     }
+
     let received = carbon.child("received", ns::CARBONS)?;
     Stanza::from_element(
         received

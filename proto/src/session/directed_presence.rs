@@ -30,9 +30,11 @@ impl Session {
         if is_local_room && step.options.sites.is_enabled() {
             self.begin_joined_rooms(sid, step);
         }
+
         let Some(resource) = self.resource(sid) else {
             return;
         };
+
         let is_tracked = resource.directed.contains(&to);
         let mut stale = if is_local_room {
             self.other_nicknames(sid, &to)
@@ -44,6 +46,7 @@ impl Session {
         if has_nickname {
             stale.remove(0);
         }
+
         if kind == PresenceType::Available {
             let factor = if self.is_exempt(step) {
                 EXEMPT_FACTOR
@@ -53,6 +56,7 @@ impl Session {
             let is_full = !has_nickname
                 && resource.directed.len() / factor >= step.options.limits.directed_presence_max;
             let gets_broadcast = resource.is_available() && self.receives_broadcasts(&to);
+
             if !is_tracked && !gets_broadcast {
                 let bytes: usize = resource.directed.iter().map(|to| to.as_str().len()).sum();
                 if is_full || bytes > ADDRESS_BYTES_MAX * factor {
@@ -65,12 +69,14 @@ impl Session {
         } else if is_tracked {
             self.commit(Change::Directed(sid, to.clone(), false), step);
         }
+
         for jid in stale {
             self.commit(Change::Directed(sid, jid, false), step);
         }
         if step.options.sites.is_enabled() {
             self.keep_directed(sid, &stanza, step);
         }
+
         if self.is_own(&to) {
             self.handle_inbound(stanza, step);
         } else {
@@ -93,6 +99,7 @@ impl Session {
         let ended: Vec<_> = ended
             .map(|(client, to)| (client.sid, client.jid.clone(), to.clone()))
             .collect();
+
         for (sid, from, to) in ended {
             self.commit(Change::Directed(sid, to.clone(), false), step);
             step.route(
@@ -116,6 +123,7 @@ impl Session {
                 .collect()
         };
         let occupant_jids: Vec<_> = self.resources.iter().flat_map(of).collect();
+
         for (sid, me, occupant_jid) in occupant_jids {
             self.commit(Change::Directed(sid, occupant_jid.clone(), false), step);
             self.deliver(
@@ -144,6 +152,7 @@ impl Session {
         let Some(occupant) = presence.from.as_ref().filter(|from| from.is_full()) else {
             return;
         };
+
         let others = self.other_nicknames(sid, occupant);
         let is_tracked = self
             .resource(sid)
@@ -153,6 +162,7 @@ impl Session {
                 .child("error", ns::CLIENT)
                 .is_some_and(|it| it.has_child("conflict", ns::STANZAS))
         };
+
         if is_confirmed {
             if !is_tracked && !others.is_empty() {
                 self.commit(Change::Directed(sid, occupant.clone(), true), step);
@@ -172,6 +182,7 @@ impl Session {
         let (Some(_), Some(from), Some(to)) = (env.arrival, &stanza.from, &stanza.to) else {
             return false;
         };
+
         let is_in_room = |jid: &Jid| jid.node() == from.node() && jid.domain() == from.domain();
         stanza.kind == Kind::Presence(PresenceType::Available)
             && from.is_full()

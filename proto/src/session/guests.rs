@@ -33,6 +33,7 @@ impl Session {
         if !self.anonymous {
             return Ok(());
         }
+
         if stanza
             .to
             .iter()
@@ -41,6 +42,7 @@ impl Session {
         {
             return Err(Condition::NotAllowed.text("You need an account to reach other servers."));
         }
+
         let is_local = stanza
             .to
             .as_ref()
@@ -54,6 +56,7 @@ impl Session {
         if is_local && registers {
             return Err(Condition::NotAllowed.text("You need an account to register a nickname."));
         }
+
         if is_local && matches!(stanza.kind, Kind::Presence(_)) && stanza.facts.contains(Facts::MUC)
         {
             let mut children = stanza.children();
@@ -62,6 +65,7 @@ impl Session {
             }
             stanza.set_children(&children);
         }
+
         Ok(())
     }
 }
@@ -72,6 +76,7 @@ pub fn indirect_receivers(stanza: &Stanza) -> Vec<Jid> {
     if !stanza.is_request() && !stanza.facts.contains(Facts::MUC_USER) {
         return vec![];
     }
+
     let receiver = |element: &Element| {
         let attribute = match (element.name(), &*element.ns()) {
             ("invite" | "decline", ns::MUC_USER) => "to",
@@ -81,6 +86,7 @@ pub fn indirect_receivers(stanza: &Stanza) -> Vec<Jid> {
         };
         Jid::new(element.attr(attribute)?).ok()
     };
+
     stanza
         .children()
         .iter()

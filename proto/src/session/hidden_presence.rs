@@ -29,6 +29,7 @@ impl Session {
         for account in to.extract_if(.., |to| accounts.contains::<Jid>(to)) {
             route(presence.clone().with_to(account), &hidden, step);
         }
+
         if !to.is_empty() {
             step.out.effects.push(Effect::Fanout {
                 stanza: presence.clone(),
@@ -43,6 +44,8 @@ impl Session {
     }
 }
 
+/// Routes a presence so that the `hidden` resources of its receiver do not see the sender as
+/// available. The module comment explains how.
 fn route(presence: Stanza, hidden: &[FullJid], step: &mut Step<'_, Session>) {
     let account = presence
         .to
@@ -52,6 +55,7 @@ fn route(presence: Stanza, hidden: &[FullJid], step: &mut Step<'_, Session>) {
     let Some(account) = account else {
         return step.route(presence);
     };
+
     let resources: Vec<_> = hidden
         .iter()
         .filter(|jid| belongs_to(jid, &account))
@@ -62,11 +66,13 @@ fn route(presence: Stanza, hidden: &[FullJid], step: &mut Step<'_, Session>) {
             .map(|jid| el("resource", ns::HIDDEN).text_of(jid.resource().as_str()));
         return step.route(presence.with(&el("hidden", ns::HIDDEN).children_of(names)));
     }
+
     let from = presence
         .from
         .clone()
         .filter(|_| presence.kind == Kind::Presence(PresenceType::Available));
     step.route(presence);
+
     let Some(gone) = from.map(|from| Stanza::presence(PresenceType::Unavailable).with_from(from))
     else {
         return;
@@ -82,8 +88,10 @@ pub(super) fn is_hidden_from(stanza: &mut Stanza, client: &FullJid) -> bool {
     if !matches!(stanza.kind, Kind::Presence(_)) || !stanza.inner.ends_with(b"</hidden>") {
         return false;
     }
+
     let children = stanza.children();
     stanza.remove(Facts::OTHER, |child| child.has_ns(ns::HIDDEN));
+
     let mut names = children
         .iter()
         .filter(|child| child.has_ns(ns::HIDDEN))

@@ -59,9 +59,12 @@ impl Session {
             }
             Undo::Contact(contact, states) => _ = self.revert_contact(&contact, *states, step),
         }
+
         true
     }
 
+    /// Answers a request with a feature, or with the roster. A feature can intercept any request,
+    /// including those for the roster.
     pub(super) fn serve_request(
         &mut self,
         address_kind: AddressKind,
@@ -74,15 +77,18 @@ impl Session {
         if let Some(error) = step.options.refusal_while_inactive(iq) {
             return step.refuse(iq, error);
         }
+
         let sid = self.sid_of_sender(iq);
         let mut cx = Cx::new(address_kind, self, sid, step);
         let intercepted = cx.step.features.intercept(&mut cx, iq);
+
         let is_roster = address_kind == AddressKind::Account
             && *payload.ns == *ns::ROSTER
             && *payload.name == *"query";
         if is_roster && intercepted.is_none() {
             return self.roster_iq(iq, step);
         }
+
         hooks::respond(
             intercepted.or_else(|| cx.step.features.answer(&mut cx, iq)),
             iq,
@@ -121,6 +127,7 @@ impl Responder for Session {
             .iter()
             .find(|client| iq.to.as_ref().is_some_and(|to| client.jid == *to));
         let host = iq.to.as_ref().and_then(|to| step.options.host(to.as_str()));
+
         match own.map(|client| client.sid) {
             Some(sid) => self.deliver(sid, iq, step),
             None if host == Some(HostKind::Upload) => self.answer(AddressKind::Upload, &iq, step),

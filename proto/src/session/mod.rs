@@ -215,6 +215,7 @@ impl Machine for Session {
             newest: true,
             ..Page::default()
         };
+
         vec![
             Query::Map(ROSTER.key(address)),
             Query::Map(REQUESTS.key(address)),
@@ -229,6 +230,7 @@ impl Machine for Session {
     fn new(address: BareJid) -> Self {
         let mut transient = TransientState::default();
         transient.is_just_loaded = true;
+
         Self {
             address,
             exists: false,
@@ -259,26 +261,32 @@ impl Machine for Session {
             states,
             heads,
         ] = answers(replies)?;
+
         let owner = self.address.as_str();
         let credentials = crate::accounts::stored::account(&self.address, &account);
         let newest_id = |page: Reply| {
             page.into_page()
                 .map(|entries| entries.last().map_or(0, |(id, _)| *id))
         };
+
         self.exists = credentials.is_some();
         self.roster = ROSTER.decode(owner, roster)?.into_iter().collect();
         self.requests.extend(REQUESTS.decode(owner, requests)?);
-        (self.offline.count, self.offline.id_last) = (waiting.into_count()?, newest_id(offline)?);
+        self.offline.count = waiting.into_count()?;
+        self.offline.id_last = newest_id(offline)?;
         self.last_archive_id = newest_id(archive)?;
         self.features.restore(owner, states.into_map()?)?;
         journal::restore(&mut self.features, owner, heads)?;
+
         for change in credentials.iter().filter_map(removal::generation) {
             self.features.apply(change);
         }
+
         if credentials.is_some_and(|found| found.disabled) {
             self.features
                 .apply(FeatureChange::new::<suspension::Disabled>(&true));
         }
+
         Ok(())
     }
 
@@ -290,6 +298,7 @@ impl Machine for Session {
         let first = step.out.effects.len();
         self.transient.share = None;
         self.notice_groups(step);
+
         let is_stanza_of_client = matches!(
             input,
             Input::Client { .. }
@@ -298,9 +307,11 @@ impl Machine for Session {
                     ..
                 }
         );
+
         if self.transient.is_just_loaded || matches!(input, Input::Login { .. } | Input::Order(_)) {
             sessions::end_lost(&mut Cx::of_account(self, step));
         }
+
         match input {
             Input::Login {
                 socket,
@@ -368,11 +379,13 @@ impl Machine for Session {
             #[cfg(feature = "next-version")]
             Input::Order(Order::Steps(_)) => {}
         }
+
         self.transient.is_just_loaded = false;
         step.out.delivered.clear();
         if !is_stanza_of_client {
             self.release_deferred(step);
         }
+
         self.finish_step(first, step);
         #[cfg(feature = "next-version")]
         crate::next::session(self, step);
@@ -388,15 +401,18 @@ impl Machine for Session {
         if self.transient.repetitions_until == ClusterTime::default() {
             self.transient.repetitions_until = step.now.after_millis(closing::REPETITION_MILLIS);
         }
+
         if let Some(heads) = journal::after_takeover(&self.address, &self.features, writes) {
             self.commit(Change::InputRecorded, step);
             step.persist(heads);
         }
+
         if self.offline.is_unconfirmed() && !self.message_receivers().is_empty() {
             self.await_written(self.offline.last_sent, step)
         } else {
             self.requeue_unconfirmed(step)
         }
+
         self.deliver_offline(step);
         self.follow_groups(step);
         self.inherit_deferred(step);
@@ -414,11 +430,13 @@ impl Machine for Session {
     fn repeat_request(&mut self, request: RunningRequest, iq: Stanza, step: &mut Step<'_, Self>) {
         let first = step.out.effects.len();
         let address_kind = self.address_kind(iq.to.as_ref(), step);
+
         step.serve(request, |step| {
             if self.can_repeat(&iq) {
                 self.serve_request(address_kind, &iq, step);
             }
         });
+
         self.finish_step(first, step);
     }
 
@@ -447,6 +465,7 @@ impl Machine for Session {
         self.hide_doubted(step);
         self.release_deferred(step);
         self.notify_features(None, &Event::Timer, step);
+
         self.finish_step(first, step);
     }
 }

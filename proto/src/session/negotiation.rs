@@ -44,6 +44,7 @@ impl Session {
         if self.last_archive_id == 0 || step.queue != QueueState::Normal {
             return self.bind(socket, request, step);
         }
+
         let oldest = Page {
             limit: 1,
             ..Page::default()
@@ -70,11 +71,13 @@ impl Session {
         let is_known = ends.is_some() || self.last_archive_id == 0;
         let mut bound = el("bound", ns::BIND2)
             .children_of(is_known.then(|| archive::metadata_element(ends, step.date)));
+
         let requests = xml::parse(requests.as_bytes());
         for request in requests.iter().flat_map(Element::children) {
             let mut cx = Cx::new(AddressKind::Account, self, Some(sid), step);
             bound = bound.children_of(cx.step.features.handle_inline_bind(&mut cx, request));
         }
+
         if let Some((first, last)) = ends {
             let part = ReadsArchive(
                 first.max(archive::oldest_retained(&self.address, step)),
@@ -85,6 +88,7 @@ impl Session {
                 step,
             );
         }
+
         let mut text = Vec::new();
         writer::element(&bound, ns::CLIENT, &mut text);
         String::from_utf8(text).unwrap_or_default().into()
@@ -99,6 +103,7 @@ impl Session {
         else {
             return;
         };
+
         let same = self
             .resources
             .iter()
@@ -123,6 +128,7 @@ pub fn manage(cx: &mut Cx<'_, '_>, request: &Element) -> Option<Element> {
             SmEvent::Enable { resume, max } => cx.session.enable(sid, resume, max, cx.step),
             _ => None,
         });
+
     Some(match managed {
         Some(ToSocket::Enabled { id, max }) => enabled(id, max),
         _ => failed(None, Condition::BadRequest),

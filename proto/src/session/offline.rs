@@ -44,7 +44,8 @@ impl Offline {
         self.count = self.count.saturating_sub(count);
         // The same id again: there were fewer messages than counted.
         if id > self.last_sent {
-            (self.last_sent, self.unconfirmed_count) = (id, self.unconfirmed_count + count);
+            self.last_sent = id;
+            self.unconfirmed_count += count;
         }
     }
 
@@ -87,6 +88,7 @@ impl Session {
             }
             return class.may_be_discarded();
         }
+
         let domain = self.address.domain();
         // A message that returns from a disconnected client has a time stamp already.
         // So has a late message from another site.
@@ -95,23 +97,28 @@ impl Session {
         if !self.fits_offline_store(&stanza, step) {
             return self.overflow(&stanza, is_new, step);
         }
+
         if !has_stamp {
             stanza.push(&delay(domain.as_str(), step.date, Some("Offline Storage")));
         }
+
         let id = (step.date.0 * 1_000).max(self.offline.id_last + 1);
         let mut writes = vec![OFFLINE.append(&self.address, id, &stanza)];
         if self.offline.is_empty() {
             writes.push(WAITING.set(domain.as_str(), &self.address, &()));
         }
         writes.extend(self.count_sender(&stanza, step));
+
         self.commit(Change::OfflineStored(id), step);
         if is_new {
             self.notify_features(None, &Event::StoredOffline(&stanza, id), step);
         }
+
         self.transient.delivery.unwritten.push_back((id, stanza));
         step.persist_then(writes, move |session, step| {
             session.offline_written(id, step)
         });
+
         true
     }
 
@@ -123,9 +130,11 @@ impl Session {
             self.refuse_message(message, Condition::ServiceUnavailable.text(text), step);
             return false;
         };
+
         if is_new {
             self.notify_features(None, &Event::StoredOffline(message, id), step);
         }
+
         true
     }
 }

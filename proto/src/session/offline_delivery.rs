@@ -46,18 +46,33 @@ pub(super) struct OfflineDelivery {
     pub(super) retry_at: Option<ClusterTime>,
     /// The time of the first of the failed queries.
     failed_since: ClusterTime,
-    /// The delivery waits until a client has read most of its messages. These clients get the
-    /// messages up to that id.
-    paused: Option<(Vec<SessionId>, u64)>,
+    /// The delivery waits until a client has read most of its messages.
+    paused: Option<PausedDelivery>,
     /// The number of bytes that were sent since all messages were last confirmed.
     bytes: usize,
     /// The mean size of a message on the last page, in bytes.
     message_bytes: usize,
-    /// Clients without stream management, each with the id of the last message that its connection
-    /// must report as written.
-    awaited: Vec<(SessionId, u64)>,
+    /// The reports that connections without stream management still owe.
+    awaited: Vec<AwaitedReport>,
     /// The id of the message that is being delivered.
     pub(super) id: u64,
+}
+
+/// The arguments with which a paused delivery continues.
+#[derive(Clone, Debug)]
+struct PausedDelivery {
+    /// The clients that were available when the delivery started.
+    first: Vec<SessionId>,
+    /// Messages up to this id go only to the clients in `first`.
+    until: u64,
+}
+
+/// A report that a connection must send when it has written stored messages.
+#[derive(Clone, Debug)]
+struct AwaitedReport {
+    sid: SessionId,
+    /// The id of the last message that the report covers.
+    id: u64,
 }
 
 impl OfflineDelivery {
@@ -98,21 +113,24 @@ impl Session {
         }
     }
 
-    /// Continues the delivery: these clients get the messages up to that id.
+    /// Reads the next page, or pauses until a client can take more. Messages up to the id `until` go
+    /// only to the clients in `first`, and later messages go to all readers.
     fn deliver_offline_to(&mut self, first: Vec<SessionId>, until: u64, step: &mut Step<'_, Self>) {
         self.transient.delivery.is_active = self.offline.count > 0 && !first.is_empty();
         if !self.transient.delivery.is_active {
             return;
         }
+
         let after = self.offline.last_sent;
         let takes_more = first.iter().any(|sid| self.has_small_backlog(*sid));
         let reads_unwritten = takes_more && self.are_all_unwritten();
         let delivery = &mut self.transient.delivery;
         delivery.reads_unwritten = reads_unwritten;
         if !takes_more || delivery.reads_unwritten {
-            delivery.paused = Some((first, until));
+            delivery.paused = Some(PausedDelivery { first, until });
             return;
         }
+
         let page = Page {
             after: Some(after),
             limit: self.transient.delivery.page_messages(),
@@ -133,7 +151,7 @@ impl Session {
     /// returns during an outage of the store gets messages without delay.
     pub(super) fn deliver_unwritten(&mut self, step: &mut Step<'_, Self>) {
         while std::mem::take(&mut self.transient.delivery.reads_unwritten)
-            && let Some((first, until)) = self.transient.delivery.paused.take()
+            && let Some(PausedDelivery { first, until }) = self.transient.delivery.paused.take()
         {
             let after = self.offline.last_sent;
             let delivery = &self.transient.delivery;
@@ -141,6 +159,7 @@ impl Session {
                 .unwritten_after(after)
                 .take(delivery.page_messages());
             let page: Vec<_> = page.map(|(id, message)| (*id, message.to_xml())).collect();
+
             self.page_read(after, &page, first, until, step);
         }
     }
@@ -161,6 +180,7 @@ impl Session {
         if unwritten.is_empty() {
             unwritten.shrink_to_fit();
         }
+
         self.deliver_offline(step);
     }
 
@@ -192,14 +212,17 @@ impl Session {
         let readers = self.message_receivers();
         let delivery = &mut self.transient.delivery;
         delivery.is_active = false;
+
         if delivery.retry_at.is_none() {
             delivery.failed_since = step.now;
         }
+
         let waited = Duration::from_millis(step.now.0.saturating_sub(delivery.failed_since.0));
         delivery.retry_at = Some(step.now.after(RETRY.pause_after(waited, step.random)));
         if !delivery.is_overtaken() || readers.is_empty() {
             return;
         }
+
         let delivered =
             delivery.unwritten.len() - delivery.unwritten_after(self.offline.last_sent).len();
         for (id, message) in delivery.unwritten.split_off(delivered) {
@@ -222,23 +245,25 @@ impl Session {
         until: u64,
         step: &mut Step<'_, Self>,
     ) {
-        (
-            self.transient.delivery.is_active,
-            self.transient.delivery.retry_at,
-        ) = (false, None);
+        self.transient.delivery.is_active = false;
+        self.transient.delivery.retry_at = None;
+
         let all = self.message_receivers();
         let first: Vec<SessionId> = first.into_iter().filter(|sid| all.contains(sid)).collect();
         if first.is_empty() || self.offline.last_sent != after {
             return self.deliver_offline(step); // the readers or the position changed during the query
         }
+
         let Some((last, _)) = messages.last() else {
             if self.transient.is_storing() {
                 return; // the delivery continues when the write completes
             }
+
             let count = self.offline.count;
             let taken = self.offline.last_sent;
             return self.commit(Change::OfflineSent(count, taken), step);
         };
+
         let last = *last;
         self.commit(Change::OfflineSent(messages.len() as u64, last), step);
         self.deliver_page(messages, &first, until, step);
@@ -254,6 +279,8 @@ impl Session {
         managed.map_or(self.transient.delivery.bytes, |managed| managed.bytes) < AHEAD_BYTES
     }
 
+    /// Delivers a page of stored messages, which is not empty. Messages up to the id `until` go to
+    /// the clients in `first`, and later ones to all readers.
     fn deliver_page(
         &mut self,
         messages: &[(u64, Vec<u8>)],
@@ -264,11 +291,15 @@ impl Session {
         let bytes = messages.iter().map(|(_, text)| text.len()).sum::<usize>();
         self.transient.delivery.bytes += bytes;
         self.transient.delivery.message_bytes = (bytes / messages.len()).max(1);
+
         let all = self.message_receivers();
         for (id, text) in messages {
             let Some(message) = codecs::stanza(&OFFLINE, &self.address, id, text) else {
                 continue;
             };
+
+            // `write` copies this id into the client's queue, so that an acknowledgement confirms
+            // the stored message.
             self.transient.delivery.id = *id;
             self.with_shared_delivery(step, |session, step| {
                 for sid in if *id <= until { first } else { &all } {
@@ -278,6 +309,7 @@ impl Session {
                 }
             });
         }
+
         self.transient.delivery.id = 0;
     }
 
@@ -288,15 +320,19 @@ impl Session {
             let Some(resource) = self.resource(sid) else {
                 continue;
             };
+
             let socket = resource.socket;
             let is_managed = resource.managed.is_some();
             if !is_managed {
-                self.transient.delivery.awaited.retain(|(of, _)| *of != sid);
-                self.transient.delivery.awaited.push((sid, id));
+                let awaited = &mut self.transient.delivery.awaited;
+                awaited.retain(|report| report.sid != sid);
+                awaited.push(AwaitedReport { sid, id });
             }
+
             // A managed client is asked for an acknowledgement.
             step.socket(socket, ToSocket::ReportWritten(id));
         }
+
         // Filters may have removed all messages.
         if !self.is_awaited() {
             self.confirm_offline(id, step);
@@ -308,7 +344,7 @@ impl Session {
         self.transient
             .delivery
             .awaited
-            .retain(|(of, until)| *of != sid || *until > id);
+            .retain(|report| report.sid != sid || report.id > id);
         self.confirm_offline(id, step);
     }
 
@@ -332,6 +368,7 @@ impl Session {
         {
             self.commit(Change::OfflineConfirmed(self.offline.last_sent), step);
         }
+
         let confirmed = self.offline.confirmed;
         if confirmed > confirmed_before {
             let mut writes = vec![OFFLINE.trim(&self.address, confirmed)];
@@ -340,10 +377,12 @@ impl Session {
             }
             step.persist(writes);
         }
+
         if !self.offline.is_unconfirmed() {
             self.transient.delivery.bytes = 0;
         }
-        if let Some((mut first, until)) = self.transient.delivery.paused.take() {
+
+        if let Some(PausedDelivery { mut first, until }) = self.transient.delivery.paused.take() {
             first.retain(|sid| {
                 self.resource(*sid)
                     .is_some_and(super::Resource::wants_messages)
@@ -352,6 +391,7 @@ impl Session {
                 self.transient.delivery.is_active = false;
                 return self.deliver_offline(step);
             }
+
             self.deliver_offline_to(first, until, step);
         }
     }
@@ -360,7 +400,7 @@ impl Session {
     fn is_awaited(&self) -> bool {
         let confirmed = self.offline.confirmed;
         let is_there =
-            |(sid, id): &(SessionId, u64)| *id > confirmed && self.resource(*sid).is_some();
+            |report: &AwaitedReport| report.id > confirmed && self.resource(report.sid).is_some();
         let holds = |resource: &super::Resource| {
             let managed = resource.managed.as_ref();
             managed.is_some_and(|managed| {
@@ -370,6 +410,7 @@ impl Session {
                     .any(|queued| queued.offline_id > confirmed)
             })
         };
+
         self.transient.delivery.awaited.iter().any(is_there) || self.resources.iter().any(holds)
     }
 
@@ -379,12 +420,15 @@ impl Session {
             // Another client may be able to read more than this one.
             return self.continue_delivery(self.offline.confirmed, step);
         }
+
         self.commit(Change::OfflineRequeued(self.offline.confirmed), step);
         let delivery = &mut self.transient.delivery;
-        (delivery.bytes, delivery.awaited) = (0, Vec::new());
+        delivery.bytes = 0;
+        delivery.awaited = Vec::new();
         if delivery.paused.take().is_some() {
             delivery.is_active = false;
         }
+
         self.deliver_offline(step);
     }
 
@@ -397,6 +441,7 @@ impl Session {
         let Some(&ReadsArchive(first, last)) = part else {
             return false;
         };
+
         archive::id_in(message, &self.address).is_some_and(|id| (first..=last).contains(&id))
     }
 

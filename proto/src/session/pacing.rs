@@ -88,6 +88,7 @@ impl Session {
         if stanza.is_answer() {
             return Some(stanza);
         }
+
         let is_bulk = is_join(&stanza) || is_archive_query(&stanza);
         let is_in_debt = self.is_far_over_budget(sid, &stanza, step);
         let waits = is_in_debt
@@ -100,10 +101,13 @@ impl Session {
             self.defer(sid, &stanza, is_in_debt, step);
             return None;
         }
+
         self.expect_answer(sid, &stanza, step);
         Some(stanza)
     }
 
+    /// Adds a stanza to the deferred work of a client, or refuses it if the account has too
+    /// much deferred work.
     fn defer(
         &mut self,
         sid: SessionId,
@@ -120,14 +124,16 @@ impl Session {
         } else {
             0
         };
-        let (count, bytes, all_points) =
-            all.fold((1, stanza.content_bytes(), points), |sum, deferred| {
-                (
-                    sum.0 + deferred.stanzas.len(),
-                    sum.1 + deferred.bytes,
-                    sum.2 + deferred.points,
-                )
-            });
+
+        let mut count = 1;
+        let mut bytes = stanza.content_bytes();
+        let mut all_points = points;
+        for deferred in all {
+            count += deferred.stanzas.len();
+            bytes += deferred.bytes;
+            all_points += deferred.points;
+        }
+
         let count_max = step.options.limits.work_per_minute_max / POINTS_PER_DEFERRED;
         let fits = count <= count_max
             && bytes <= DEFERRED_BYTES_MAX
@@ -135,6 +141,7 @@ impl Session {
         if let Err(error) = self.charge_deferral(sid, stanza, fits, step) {
             return self.bounce(sid, stanza, error, step);
         }
+
         let precedes = match stanza
             .to
             .as_ref()
@@ -147,6 +154,7 @@ impl Session {
             None if is_archive_query(stanza) => Precedes::Nothing,
             None => Precedes::Requests,
         };
+
         let xml = String::from_utf8_lossy(&stanza.to_xml()).into_owned();
         self.change_deferred(
             sid,
@@ -157,6 +165,7 @@ impl Session {
             }),
             step,
         );
+
         self.transient.windows.entry(sid).wake_at(step.now);
     }
 
@@ -172,10 +181,12 @@ impl Session {
         }
     }
 
+    /// Removes the stanza at `index` from the deferred work, and handles it.
     fn handle_deferred(&mut self, sid: SessionId, index: usize, step: &mut Step<'_, Self>) {
         let stanza = self
             .deferred(sid)
             .and_then(|deferred| deferred.stanza(index));
+
         self.change_deferred(sid, &DeferredChange::Remove(index), step);
         if let Some(stanza) = stanza {
             self.expect_answer(sid, &stanza, step);
@@ -203,6 +214,7 @@ impl Session {
                 "waiting requests were refused, because their client has lost its access"
             );
         }
+
         let error = Condition::NotAuthorized.text(
             "This was not done, because your session was ended. Please log in and repeat it.",
         );
@@ -216,10 +228,12 @@ impl Session {
         let Some(deferred) = self.deferred(sid) else {
             return vec![];
         };
+
         let count = deferred.stanzas.len();
         let stanzas = (0..count)
             .filter_map(|index| deferred.stanza(index))
             .collect();
+
         for _ in 0..count {
             self.change_deferred(sid, &DeferredChange::Remove(0), step);
         }
@@ -233,6 +247,7 @@ impl Session {
             Some(id) if is_archive_query(stanza) => Expected::Answer(id.clone()),
             _ => return,
         };
+
         let from = stanza
             .to
             .as_ref()
@@ -254,6 +269,7 @@ impl Session {
             self.release_stanzas(sid, step);
             self.release_contacts(sid, step);
             self.release_probes(sid, step);
+
             let is_bound = self.resource(sid).is_some();
             let has_work = self.deferred(sid).is_some();
             self.transient.windows.end_release(sid, is_bound, has_work);
@@ -269,9 +285,12 @@ impl Session {
         {
             self.transient.windows.entry(client.sid);
         }
+
         self.release_deferred(step);
     }
 
+    /// Handles a client's deferred stanzas in order, while its window and the budget
+    /// for work allow it.
     fn release_stanzas(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         while self
             .deferred(sid)
@@ -284,6 +303,7 @@ impl Session {
             if !self.has_window(sid, step) {
                 return;
             }
+
             let next = self.deferred(sid).and_then(|deferred| deferred.stanza(0));
             match next
                 .map(|next| self.work_delay(sid, &next, step))
@@ -316,9 +336,11 @@ impl Session {
         else {
             return false;
         };
+
         if let Some(managed) = managed {
             return managed.bytes <= self.unacked_bytes_max(step) / UNACKED_DIVISOR;
         }
+
         let socket = *socket;
         if self
             .transient
@@ -328,6 +350,7 @@ impl Session {
         {
             return true;
         }
+
         if !std::mem::replace(&mut self.transient.windows.entry(sid).awaits_report, true) {
             step.socket(socket, ToSocket::ReportWritten(REPORT_ID));
         }
@@ -339,6 +362,7 @@ impl Session {
         let Some(deferred) = self.deferred(sid) else {
             return false;
         };
+
         (0..deferred.stanzas.len())
             .filter_map(|index| deferred.stanza(index))
             .any(|stanza| {

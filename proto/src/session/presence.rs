@@ -34,6 +34,7 @@ impl Session {
         if let Some(verb) = Verb::of(kind) {
             return self.subscription_out(sid, verb, stanza, step);
         }
+
         match (kind, stanza.to.is_some()) {
             (PresenceType::Available, false) => self.broadcast_available(sid, stanza, step),
             (PresenceType::Unavailable, false) => {
@@ -55,25 +56,32 @@ impl Session {
         let is_initial = self
             .resource(sid)
             .is_some_and(|resource| !resource.is_available());
+
         self.commit(
             Change::Presence(sid, Some((stanza.clone(), priority))),
             step,
         );
+
         let contacts = self.presence_subscribers(step);
         self.fan_out_presence(&stanza, contacts, step);
+
         // The user's resources get the presence of each other and their own (§4.2.2).
         self.deliver_to_own_resources(&stanza, None, step);
+
         if is_initial {
             let probe = self.probe_of(sid, step);
             self.probe_contacts(sid, probe, ProbeScope::All, step);
             self.repeat_requests(step);
             self.send_own_presences(sid, step);
+
             let requests: Vec<_> = self.requests.values().cloned().collect();
             for request in requests {
                 self.deliver(sid, request, step); // §3.1.3: until it is answered
             }
+
             self.notify_features(Some(sid), &Event::Available(&stanza), step);
         }
+
         self.deliver_offline(step);
     }
 
@@ -81,11 +89,13 @@ impl Session {
     pub(super) fn probe_of(&mut self, sid: SessionId, step: &mut Step<'_, Self>) -> Stanza {
         let mut probe = Stanza::presence(PresenceType::Probe);
         probe.from = self.resource(sid).map(|client| client.jid.clone().into());
+
         let mut cx = Cx {
             sid: Some(sid),
             ..Cx::of_account(self, step)
         };
         cx.step.features.filter(Filter::Probe, &mut cx, &mut probe);
+
         probe
     }
 
@@ -100,12 +110,14 @@ impl Session {
         let Some(resource) = self.resource(sid) else {
             return;
         };
+
         let was_available = resource.is_available();
         let mut to = if was_available {
             self.presence_subscribers(step)
         } else {
             vec![]
         };
+
         // Receivers of directed presence who do not get it as a contact or as a resource of
         // the user (§4.6.3).
         let gets_broadcast = |jid: &&Jid| was_available && self.receives_broadcasts(jid);
@@ -119,15 +131,18 @@ impl Session {
         };
         let (rooms, others): (Vec<_>, Vec<_>) = directed.partition(may_confirm);
         to.extend(others);
+
         self.fan_out_presence(stanza, to, step);
         if !rooms.is_empty() {
             let mut for_rooms = stanza.clone();
             for_rooms.id = Some(ENDED_SESSION_ID.into());
             fanout(&for_rooms, rooms, step);
         }
+
         if was_available {
             self.deliver_to_own_resources(stanza, (!by_itself).then_some(sid), step);
         }
+
         self.commit(Change::Presence(sid, None), step);
         self.forget_shown(step);
         if was_available {
@@ -140,6 +155,7 @@ impl Session {
     pub(super) fn close(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         self.finish_deferred(sid, step);
         self.notify_features(Some(sid), &Event::Closing, step);
+
         let Some(resource) = self.resource(sid) else {
             return;
         };
@@ -148,13 +164,17 @@ impl Session {
                 Stanza::presence(PresenceType::Unavailable).with_from(resource.jid.clone());
             self.broadcast_unavailable(sid, &unavailable, false, step);
         }
+
         let managed = self
             .resource(sid)
             .and_then(|resource| resource.managed.as_ref());
         let unacked = managed
             .map(|managed| managed.queue.iter().cloned().collect())
             .unwrap_or_default();
+
         self.notify_features(Some(sid), &Event::Closed, step);
+        // The resource is removed first, so that its unacknowledged stanzas go to other clients or
+        // to the offline store.
         self.commit(Change::Unbound(sid), step);
         self.redeliver(unacked, step);
         self.requeue_unconfirmed(step);
@@ -180,13 +200,16 @@ impl Session {
         let (Some(from), Some(to)) = (&probe.from, &probe.to) else {
             return;
         };
+
         if is_check(probe) && step.options.conference(from.domain().as_str()).is_some() {
             return self.answer_room_check(from, to, step);
         }
+
         if !self.exists || !self.receives_broadcasts(from) {
             let no = Stanza::presence(PresenceType::Unsubscribed).with_from(self.address.clone());
             return step.route(no.with_to(from.to_bare()));
         }
+
         let asked = |resource: &&Resource| {
             to.resource()
                 .is_none_or(|name| resource.jid.resource() == name)
@@ -199,6 +222,7 @@ impl Session {
         if presences.is_empty() {
             presences.push(Stanza::presence(PresenceType::Unavailable).with_from(to.clone()));
         }
+
         for presence in presences {
             self.route_presence(presence.with_to(from.clone()), step);
         }
@@ -213,6 +237,7 @@ impl Session {
             .filter(|it| lost(it))
             .cloned()
             .collect();
+
         for contact in gone {
             self.deliver_to_own_resources(
                 &Stanza::presence(PresenceType::Unavailable).with_from(contact),
@@ -227,6 +252,7 @@ impl Session {
         if self.hides_presence(&contact.to_bare(), step) {
             return;
         }
+
         for presence in self
             .available()
             .filter_map(|resource| resource.presence.clone())
@@ -259,6 +285,7 @@ impl Session {
             .filter(|(_, item)| item.ask)
             .map(|(contact, _)| contact);
         let seeing = asked.filter(|contact| !self.hides_presence(contact, step));
+
         let request = Stanza::presence(PresenceType::Subscribe).with_from(self.address.clone());
         fanout(
             &request,
@@ -279,6 +306,7 @@ impl Session {
             .filter(|resource| Some(resource.sid) != without)
             .map(|resource| (resource.sid, resource.jid.clone()))
             .collect();
+
         for (sid, jid) in own {
             self.deliver(sid, stanza.clone().with_to(jid), step);
         }
@@ -289,11 +317,13 @@ impl Session {
         let Some(me) = self.resource(sid).map(|resource| resource.jid.clone()) else {
             return;
         };
+
         let others: Vec<_> = self
             .available()
             .filter(|resource| resource.sid != sid)
             .filter_map(|resource| resource.presence.clone())
             .collect();
+
         for presence in others {
             self.deliver(sid, presence.with_to(me.clone()), step);
         }

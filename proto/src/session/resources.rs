@@ -56,6 +56,7 @@ impl Session {
             .features
             .get::<Nodes>()
             .map_or(0, |nodes| nodes.memory() / RECORD_BYTES);
+
         self.roster.len_max() + unacked + nodes
     }
 }
@@ -137,6 +138,7 @@ impl Session {
         {
             return step.socket(socket, ToSocket::HeldBy(holder));
         }
+
         match ask {
             SessionRequest::Bind { .. }
                 if step.queue == QueueState::Overfull
@@ -160,6 +162,7 @@ impl Session {
                     inline,
                     oldest: None,
                 };
+
                 if request.inline.is_some() {
                     self.bind_inline(socket, request, step)
                 } else {
@@ -194,9 +197,12 @@ impl Session {
                 }),
             SessionRequest::Server(_) | SessionRequest::Component => None,
         };
+
         holder.map(|resource| resource.socket)
     }
 
+    /// Binds a resource for a connection, or refuses if the account does not exist. A repeated
+    /// request gets the same answer again.
     pub(super) fn bind(
         &mut self,
         socket: SocketId,
@@ -213,6 +219,7 @@ impl Session {
             let jid = resource.jid.clone();
             return self.confirm_bind(socket, sid, jid, &request, step);
         }
+
         let name = request.resource.as_deref();
         if self.exists || request.anonymous {
             return match self.choose_jid(name, step) {
@@ -220,6 +227,7 @@ impl Session {
                 Err(error) => refuse(socket, error, step),
             };
         }
+
         // The client has logged in, so the account may have been created after this
         // machine was loaded.
         step.query(
@@ -254,6 +262,8 @@ impl Session {
         }
     }
 
+    /// Creates the session for `jid` and confirms it to the connection. Sessions that it evicts or
+    /// replaces end first.
     fn add_resource(
         &mut self,
         jid: FullJid,
@@ -277,6 +287,7 @@ impl Session {
                 step,
             );
         }
+
         // Session numbers rise over all owners of the account. So a late input for an old session
         // never matches a new one.
         let sid = self.sid_last.next_at(step.date.0);
@@ -291,15 +302,18 @@ impl Session {
             managed: None,
             features: States::default(),
         };
+
         self.commit(Change::Bound(resource, request.anonymous), step);
         self.follow_groups(step);
         self.confirm_bind(socket, sid, jid, request, step);
         if request.inline.is_some() {
             self.end_previous_session(sid, step);
         }
+
         self.notify_features(Some(sid), &Event::Bound, step);
     }
 
+    /// Tells the connection its session, with the answers to the requests that came with the login.
     fn confirm_bind(
         &mut self,
         socket: SocketId,
@@ -320,9 +334,11 @@ impl Session {
         let Some(resource) = self.resource(sid) else {
             return;
         };
+
         if resource.is_attached() {
             step.socket(resource.socket, ToSocket::End(reason));
         }
+
         self.close(sid, step);
     }
 }

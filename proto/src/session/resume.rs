@@ -38,6 +38,7 @@ impl Session {
         else {
             return;
         };
+
         match (&resource.managed, event) {
             (_, SmEvent::Active(is_active)) => {
                 self.notify_features(Some(sid), &Event::ClientState(is_active), step);
@@ -70,6 +71,7 @@ impl Session {
         }
     }
 
+    /// Handles a stanza, an acknowledgement, or a request for one, from a connected managed client.
     fn handle_managed_event(&mut self, sid: SessionId, event: SmEvent, step: &mut Step<'_, Self>) {
         let Some(resource) = self
             .resources
@@ -81,6 +83,7 @@ impl Session {
         let (socket, Some(managed)) = (resource.socket, &mut resource.managed) else {
             return;
         };
+
         match event {
             SmEvent::Stanza(number, stanza) => {
                 if managed.accept(number, socket, step) {
@@ -88,7 +91,9 @@ impl Session {
                 }
             }
             SmEvent::Answered(number, answer) => {
-                if let (true, Some(answer)) = (managed.accept(number, socket, step), answer) {
+                if managed.accept(number, socket, step)
+                    && let Some(answer) = answer
+                {
                     self.deliver(sid, answer, step);
                 }
             }
@@ -101,7 +106,8 @@ impl Session {
         }
     }
 
-    /// All effects of the client's stanzas up to that number are safe, so they count as handled.
+    /// Counts the client's stanzas up to `number` as handled. The caller has seen that all
+    /// their effects are safe.
     pub fn mark_handled(&mut self, sid: SessionId, number: u32, step: &mut Step<'_, Self>) {
         if self
             .managed(sid)
@@ -123,10 +129,12 @@ impl Session {
         let resource = self
             .resource(sid)
             .filter(|resource| resource.socket == socket);
+
         let continues = resource.is_some_and(|resource| match &resource.managed {
             Some(managed) => managed.reattach(last_written, socket, step),
             None => last_written.is_none(),
         });
+
         if !continues {
             step.socket(socket, sm_queue::interruption());
         }
@@ -144,6 +152,7 @@ impl Session {
         if let Some(managed) = &self.resource(sid)?.managed {
             return Some(self.enabled(sid, managed, step));
         }
+
         let limit = u32::try_from(step.options.limits.resume_seconds_max).unwrap_or(u32::MAX);
         let limit = if self.anonymous {
             limit.min(GUEST_SECONDS_MAX)
@@ -155,11 +164,13 @@ impl Session {
         } else {
             0
         };
+
         let managed = SmQueue {
             nonce: step.random,
             resume_seconds_max,
             ..SmQueue::default()
         };
+
         let answer = self.enabled(sid, &managed, step);
         self.commit(Change::Managed(sid, managed), step);
         Some(answer)
@@ -177,16 +188,20 @@ impl Session {
                 id
             }
         });
+
         ToSocket::Enabled {
             id,
             max: managed.resume_seconds_max,
         }
     }
 
+    /// Handles a client's acknowledgement of the stanzas up to `h`. An `h` above the number of sent
+    /// stanzas ends the session.
     fn acked(&mut self, sid: SessionId, h: u32, step: &mut Step<'_, Self>) {
         let Some((socket, managed)) = self.managed(sid) else {
             return;
         };
+
         match managed.newly_acked(h) {
             Ok(0) => {}
             Ok(count) => {
@@ -204,6 +219,7 @@ impl Session {
                             .resource(sid)
                             .is_some_and(|client| client.features.next_timer().is_none());
                 }
+
                 let confirmed = self.offline.confirmed;
                 self.commit(Change::Acked(sid, h), step);
                 self.continue_delivery(confirmed, step);
@@ -221,6 +237,7 @@ impl Session {
     /// A connection has logged in and requests to resume a session (§5).
     pub(super) fn resume(&mut self, socket: SocketId, id: &str, h: u32, step: &mut Step<'_, Self>) {
         self.expire_all(step);
+
         let found = stream_management::parse_resumption_id(id).and_then(|(sid, nonce)| {
             let resource = self.resource(sid)?;
             let managed = resource.managed.as_ref()?;
@@ -240,6 +257,7 @@ impl Session {
                     .iter()
                     .find(|ended| (ended.sid, ended.nonce) == (sid, nonce))
             };
+
             let h = stream_management::parse_resumption_id(id)
                 .and_then(known)
                 .map(|ended| ended.handled);
@@ -259,22 +277,26 @@ impl Session {
 
         let sid = resource.sid;
         let bytes = managed.bytes;
+
         if !self.may_replay(bytes, step) {
             let reason = "your session was resumed too often; please wait some seconds";
             let reason = StreamError::with_text(StreamCondition::ResourceConstraint, reason);
             return step.socket(socket, ToSocket::End(reason));
         }
+
         let Some((resource, managed)) = self
             .resource(sid)
             .and_then(|resource| Some((resource, resource.managed.as_ref()?)))
         else {
             return;
         };
+
         if resource.socket != socket && managed.is_attached() {
             let reason =
                 StreamError::with_text(StreamCondition::Conflict, "resumed by another connection");
             step.socket(resource.socket, ToSocket::End(reason));
         }
+
         // No connection has written the stanzas that were queued after the detachment. A client
         // that counts them has seen newer state than this session has, and its count would
         // remove them undelivered.
@@ -288,6 +310,7 @@ impl Session {
             );
             return self.close(sid, step);
         }
+
         let confirmed = self.offline.confirmed;
         self.commit(Change::Attached(sid, socket, h), step);
         self.remove_withheld(sid, step);
@@ -305,11 +328,13 @@ impl Session {
         let (socket, Some(managed)) = (resource.socket, &resource.managed) else {
             return;
         };
+
         let domain = self.address.domain().as_str();
         let clocks = step.clocks();
         let late = |queued: &UnackedStanza| {
             with_delay(queued.stanza.clone(), domain, clocks.date_of(queued.at))
         };
+
         managed.replay((sid, resource.jid.clone()), socket, late, step);
         tracing::debug!(
             sid = sid.0,
@@ -320,7 +345,8 @@ impl Session {
         );
     }
 
-    /// A connection is closed.
+    /// Handles a closed connection. A managed session waits for its client if `resumable` is set. Any
+    /// other session ends.
     pub(super) fn closed(&mut self, socket: SocketId, resumable: bool, step: &mut Step<'_, Self>) {
         let Some(resource) = self
             .resources
@@ -329,6 +355,7 @@ impl Session {
         else {
             return;
         };
+
         let sid = resource.sid;
         match resource
             .managed
@@ -341,7 +368,7 @@ impl Session {
         }
     }
 
-    /// All connections of that node are lost.
+    /// Treats each connection of a dead node as closed, so that its client can resume elsewhere.
     pub(super) fn node_lost(&mut self, node: Incarnation, step: &mut Step<'_, Self>) {
         let lost = self
             .resources
@@ -360,23 +387,19 @@ impl Session {
         if !managed.is_resumable() {
             return self.close(sid, step);
         }
+
         let seconds = u64::from(managed.resume_seconds_max);
-        let more = if seconds < JITTER_FROM_SECONDS {
+        let jitter_millis = if seconds < JITTER_FROM_SECONDS {
             0
         } else {
             step.random % JITTER_MILLIS_MAX.min(seconds * 100)
         };
-        let until = ClusterTime(step.now.0 + seconds * 1_000 + more);
-        self.commit(
-            Change::Detached(
-                sid,
-                Detached {
-                    until,
-                    sent: managed.sent,
-                },
-            ),
-            step,
-        );
+        let detached = Detached {
+            until: ClusterTime(step.now.0 + seconds * 1_000 + jitter_millis),
+            sent: managed.sent,
+        };
+
+        self.commit(Change::Detached(sid, detached), step);
         self.notify_features(Some(sid), &Event::Detached, step);
     }
 
@@ -385,9 +408,11 @@ impl Session {
         let Some((socket, managed)) = self.managed(sid) else {
             return;
         };
+
         if managed.is_attached() {
             step.socket(socket, sm_queue::overflow());
         }
+
         self.record_expiry(sid, step);
         self.close(sid, step);
     }
@@ -398,6 +423,7 @@ impl Session {
         let Some((_, managed)) = self.managed(sid) else {
             return;
         };
+
         if managed.is_resumable() {
             let until = ClusterTime(step.now.0 + step.options.limits.resume_seconds_max * 1_000);
             let nonce = managed.nonce;
@@ -417,12 +443,14 @@ impl Session {
     /// Ends sessions whose time limit has passed, and removes old entries of ended ones.
     pub(super) fn expire_all(&mut self, step: &mut Step<'_, Self>) {
         self.expire_requests(step);
+
         let due = self
             .detached()
             .filter(|(_, detached)| detached.until <= step.now);
         for sid in due.map(|(sid, _)| sid).collect::<Vec<_>>() {
             self.expire(sid, step);
         }
+
         if self.expired.iter().any(|ended| ended.until <= step.now) {
             self.commit(Change::ExpiredPruned(step.now), step);
         }
@@ -438,6 +466,7 @@ impl Session {
             .filter_map(|resource| resource.features.next_timer());
         let features = features.chain(self.features.next_timer());
         let ended = self.expired.iter().map(|ended| ended.until);
+
         detached
             .chain(ended)
             .chain(requests)
@@ -463,6 +492,7 @@ impl Session {
         })
     }
 
+    /// The connection and the queue of a session, if it has stream management.
     pub(super) fn managed(&self, sid: SessionId) -> Option<(SocketId, &SmQueue)> {
         let resource = self.resource(sid)?;
         Some((resource.socket, resource.managed.as_deref()?))
@@ -474,5 +504,6 @@ pub(super) fn with_delay(mut stanza: Stanza, domain: &str, at: Timestamp) -> Sta
     if matches!(stanza.kind, Kind::Message(_)) && !stanza.facts.contains(Facts::DELAY) {
         stanza.push(&super::offline::delay(domain, at, None));
     }
+
     stanza
 }

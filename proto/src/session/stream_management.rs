@@ -89,6 +89,7 @@ pub(crate) fn guest_of(id: &str, domain: &str, secret: &[u8; 32]) -> Option<Bare
     let is_signed = guest_id(session, &guest, secret)
         .as_bytes()
         .ct_eq(id.as_bytes());
+
     bool::from(is_signed).then_some(guest)
 }
 
@@ -100,6 +101,7 @@ pub fn parse_resumption_id(id: &str) -> Option<(SessionId, u64)> {
         .ok()?
         .try_into()
         .ok()?;
+
     let both = u128::from_be_bytes(bytes);
     Some((
         SessionId(u64::try_from(both >> 64).ok()?),

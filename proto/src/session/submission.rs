@@ -51,6 +51,7 @@ pub fn envelope(account: &BareJid, mut message: Stanza) -> Stanza {
     let head = el(SUBMIT, ns::INSPECTION)
         .with_some("to", message.to.as_ref().map(|to| to.as_str()))
         .with_some("type", message.kind.type_name());
+
     message.kind = Kind::Message(MessageType::Chat);
     message
         .with(&head)
@@ -68,10 +69,12 @@ impl Session {
         {
             return None;
         }
+
         let head = stanza.child(SUBMIT, ns::INSPECTION)?;
         let mut message = stanza.clone();
         let to = Jid::stored(head.attr("to")?).ok()?;
         let to = env.options.respelled(&to).unwrap_or(to);
+
         message.set_children(
             stanza
                 .children()
@@ -79,11 +82,13 @@ impl Session {
                 .filter(|child| !child.is(SUBMIT, ns::INSPECTION)),
         );
         message.kind = Kind::parse("message", head.attr("type"))?;
+
         let is_for_room = message.kind == Kind::Message(MessageType::Groupchat)
             || env.options.conference(to.domain().as_str()).is_some();
         if is_for_room && let Some(device) = self.device_in(&to.to_bare(), env) {
             message.from = Some(device.into());
         }
+
         Some(message.with_to(to))
     }
 
@@ -99,14 +104,15 @@ impl Session {
             .or_else(|| (env.features.sleep_hooks()?.device_in)(self, room))
     }
 
-    /// Whether a stanza belongs to a new attempt after a refusal, although its
-    /// idempotency key is known.
+    /// Whether a stanza must be handled although its idempotency key is known. That holds for an
+    /// envelope whose message was refused before, and for a refusal that is not recorded yet.
     pub fn is_new_attempt(&self, stanza: &Stanza) -> bool {
         let is_refused = || {
             self.features
                 .get::<RefusedSubmissions>()
                 .is_some_and(|it| it.0.contains(&id_hash(stanza)))
         };
+
         stanza.trace.is_awaited()
             && match stanza.kind {
                 Kind::Message(MessageType::Error) => !is_refused(),
@@ -130,12 +136,14 @@ impl Session {
                 is_added,
             )))
         };
+
         let Some(message) = self.submitted(stanza, step) else {
             if stanza.kind == Kind::Message(MessageType::Error) {
                 self.commit(refused(true), step);
             }
             return false;
         };
+
         // A room of this server also takes the messages of absent members.
         let is_absent = message.kind == Kind::Message(MessageType::Groupchat)
             && message.from == stanza.from
@@ -143,6 +151,7 @@ impl Session {
                 .to
                 .as_ref()
                 .is_none_or(|to| step.options.conference(to.domain().as_str()).is_none());
+
         let sent = if !self.exists {
             Err(Condition::ItemNotFound.text("The sender does not exist."))
         } else if is_absent {
@@ -151,6 +160,7 @@ impl Session {
             write_queue::check(&message, step.queue, || ())
                 .and_then(|()| self.send_as_account(message.clone(), step))
         };
+
         match sent {
             // The change also replicates the idempotency key.
             Ok(()) => self.commit(refused(false), step),
@@ -159,6 +169,7 @@ impl Session {
             // No client has seen the message, so only the waiting request gets the error.
             Err(error) => step.refuse(&message.with_from(self.address.to_domain()), error),
         }
+
         true
     }
 }

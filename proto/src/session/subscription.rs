@@ -57,49 +57,36 @@ impl Verb {
 impl State {
     /// The transition for an outbound stanza (RFC 6121 §A.2).
     pub fn sends(self, verb: Verb) -> Step {
-        let (state, is_forwarded) = match verb {
-            Verb::Subscribe => (
-                Self {
-                    ask: !self.to,
-                    ..self
-                },
-                true,
-            ),
-            Verb::Unsubscribe => (
-                Self {
-                    to: false,
-                    ask: false,
-                    ..self
-                },
-                true,
-            ),
-            Verb::Subscribed if self.pending_in => (
-                Self {
-                    from: true,
-                    pending_in: false,
-                    approved: false,
-                    ..self
-                },
-                true,
-            ),
+        let mut state = self;
+        let is_forwarded = match verb {
+            Verb::Subscribe => {
+                state.ask = !self.to;
+                true
+            }
+            Verb::Unsubscribe => {
+                state.to = false;
+                state.ask = false;
+                true
+            }
+            Verb::Subscribed if self.pending_in => {
+                state.from = true;
+                state.pending_in = false;
+                state.approved = false;
+                true
+            }
             // Without a request this is a pre-approval (§3.4.2), which is not sent to the contact.
-            Verb::Subscribed => (
-                Self {
-                    approved: !self.from,
-                    ..self
-                },
-                false,
-            ),
-            Verb::Unsubscribed => (
-                Self {
-                    from: false,
-                    pending_in: false,
-                    approved: false,
-                    ..self
-                },
-                self.from || self.pending_in,
-            ),
+            Verb::Subscribed => {
+                state.approved = !self.from;
+                false
+            }
+            Verb::Unsubscribed => {
+                state.from = false;
+                state.pending_in = false;
+                state.approved = false;
+                self.from || self.pending_in
+            }
         };
+
         Step {
             state,
             is_forwarded,
@@ -110,49 +97,37 @@ impl State {
     /// The transition for an inbound stanza (RFC 6121 §A.3).
     pub fn receives(self, verb: Verb) -> Step {
         let approves = verb == Verb::Subscribe && (self.from || self.approved);
-        let (state, is_forwarded) = match verb {
-            Verb::Subscribe if self.from => (self, false),
-            Verb::Subscribe if self.approved => (
-                Self {
-                    from: true,
-                    pending_in: false,
-                    approved: false,
-                    ..self
-                },
-                false,
-            ),
-            Verb::Subscribe => (
-                Self {
-                    pending_in: true,
-                    ..self
-                },
-                !self.pending_in,
-            ),
-            Verb::Unsubscribe => (
-                Self {
-                    from: false,
-                    pending_in: false,
-                    ..self
-                },
-                self.from || self.pending_in,
-            ),
-            Verb::Subscribed => (
-                Self {
-                    to: self.to || self.ask,
-                    ask: false,
-                    ..self
-                },
-                self.ask,
-            ),
-            Verb::Unsubscribed => (
-                Self {
-                    to: false,
-                    ask: false,
-                    ..self
-                },
-                self.to || self.ask,
-            ),
+
+        let mut state = self;
+        let is_forwarded = match verb {
+            Verb::Subscribe if self.from => false,
+            Verb::Subscribe if self.approved => {
+                state.from = true;
+                state.pending_in = false;
+                state.approved = false;
+                false
+            }
+            Verb::Subscribe => {
+                state.pending_in = true;
+                !self.pending_in
+            }
+            Verb::Unsubscribe => {
+                state.from = false;
+                state.pending_in = false;
+                self.from || self.pending_in
+            }
+            Verb::Subscribed => {
+                state.to = self.to || self.ask;
+                state.ask = false;
+                self.ask
+            }
+            Verb::Unsubscribed => {
+                state.to = false;
+                state.ask = false;
+                self.to || self.ask
+            }
         };
+
         Step {
             state,
             is_forwarded,

@@ -34,11 +34,14 @@ impl Session {
             number,
             ..SharedDelivery::default()
         });
+
         let result = deliver(self, step);
+
         let share = std::mem::replace(&mut self.transient.share, outer);
         if share.is_some_and(|share| share.read && share.queued) {
             self.commit(Change::SharedReceived(number), step);
         }
+
         result
     }
 
@@ -51,6 +54,7 @@ impl Session {
         let Some(resource) = self.resources.iter().find(|resource| resource.sid == sid) else {
             return;
         };
+
         let copy_group = self
             .transient
             .share
@@ -60,11 +64,13 @@ impl Session {
             if let Some(copy_group) = copy_group {
                 copy_group.read |= !resource.is_closing();
             }
+
             let socket = resource.socket;
             let bytes = stanza.bytes();
             step.socket(socket, ToSocket::Stanza(stanza));
             return self.count_backlog(sid, socket, bytes, step);
         };
+
         managed.send(&stanza, resource.socket, step);
         let copy_group = copy_group.map_or(0, |copy_group| {
             copy_group.queued = true;
@@ -83,6 +89,7 @@ impl Session {
             ),
             step,
         );
+
         if self.is_queue_overflowing(sid, step) && !self.transient.overflowing.contains(&sid) {
             self.transient.overflowing.push(sid);
         }
@@ -91,12 +98,13 @@ impl Session {
     /// Like [`Session::write`], for a stanza that was held back. Its acknowledgement does not
     /// confirm the message that is being delivered in this step.
     pub fn write_held(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
-        let current = (
-            self.transient.share.take(),
-            std::mem::take(&mut self.transient.delivery.id),
-        );
+        let share = self.transient.share.take();
+        let offline_id = std::mem::take(&mut self.transient.delivery.id);
+
         self.write(sid, stanza, step);
-        (self.transient.share, self.transient.delivery.id) = current;
+
+        self.transient.share = share;
+        self.transient.delivery.id = offline_id;
     }
 
     /// Removes the stanzas that a resuming client may not get any more. The client has received
@@ -105,12 +113,14 @@ impl Session {
         let Some((_, managed)) = self.managed(sid) else {
             return;
         };
+
         let is_withheld =
             |queued: &&UnackedStanza| step.features.withholds(self, &queued.stanza, step);
         let (withheld, others): (Vec<_>, Vec<_>) = managed.queue.iter().partition(is_withheld);
         if withheld.is_empty() {
             return;
         }
+
         for request in withheld
             .iter()
             .map(|queued| &queued.stanza)
@@ -118,6 +128,7 @@ impl Session {
         {
             step.refuse(request, Condition::ServiceUnavailable);
         }
+
         let mut shorter = SmQueue {
             sent: managed.acked(),
             queue: VecDeque::new(),
@@ -127,6 +138,7 @@ impl Session {
         for queued in others {
             shorter.push(queued.clone());
         }
+
         self.commit(Change::Managed(sid, shorter), step);
     }
 
@@ -140,9 +152,11 @@ impl Session {
         sm_queue::bytes_max(clients, &env.options.limits)
     }
 
+    /// Whether a client's queue exceeds its limit, even without the stanzas of strangers.
     fn is_queue_overflowing(&self, sid: SessionId, env: &Env<'_>) -> bool {
         let bytes_max = self.unacked_bytes_max(env);
         self.managed(sid).is_some_and(|(_, managed)| {
+            // The first check is cheap. The second one visits the whole queue.
             managed.overflows(bytes_max, (0, 0), env)
                 && managed.overflows(bytes_max, self.share_of_strangers(managed, env), env)
         })
@@ -161,6 +175,7 @@ impl Session {
         if is_flooded {
             return (0, 0);
         }
+
         let stanzas = managed
             .queue
             .iter()
@@ -169,6 +184,7 @@ impl Session {
         let (count, bytes) = stanzas.fold((0, 0), |(count, bytes), stanza| {
             (count + 1, bytes + stanza.bytes())
         });
+
         (
             count.min(env.options.limits.resume_queue_max),
             bytes.min(self.unacked_bytes_max(env)),
@@ -207,6 +223,7 @@ impl Session {
                     .filter_map(|resource| resource.managed.as_ref());
                 managed.any(|managed| managed.holds(share))
             };
+
             let is_result = queued.stanza.facts.contains(Facts::RESULT);
             // A stored message is still in the store.
             if queued.is_delivered_elsewhere()
@@ -216,6 +233,7 @@ impl Session {
             {
                 continue;
             }
+
             let UnackedStanza { stanza, at, .. } = queued;
             let stanza = if stanza.facts.contains(Facts::CARBON) {
                 // The client that the copy was addressed to has ended too.
@@ -226,6 +244,7 @@ impl Session {
             } else {
                 stanza
             };
+
             match self.delivery_kind(&stanza, step) {
                 Kind::Message(_) if step.features.withholds(self, &stanza, step) => {}
                 Kind::Message(MessageType::Normal | MessageType::Chat) => {
@@ -260,6 +279,7 @@ impl Session {
             let is_first = queued.copy_group == 0 || copy_groups.insert(queued.copy_group);
             is_first.then(|| with_delay(stanza, domain, clocks.date_of(queued.at)))
         };
+
         let queues = self
             .resources
             .iter()

@@ -50,6 +50,7 @@ impl Session {
     ) -> bool {
         let now = Duration::from_millis(env.now.0);
         let limits = &env.options.limits;
+
         self.is_for_room(stanza, address_kind)
             && !self
                 .transient
@@ -77,6 +78,7 @@ impl Session {
         let limits = &env.options.limits;
         let address_kind = self.address_kind(stanza.to.as_ref(), env);
         let budget = &self.transient.budget;
+
         let cost = self.work_cost(sid, stanza, address_kind);
         let delay = budget
             .work
@@ -86,6 +88,7 @@ impl Session {
             .as_ref()
             .map(|extra| extra.reserve)
             .unwrap_or_default();
+
         match self.is_for_room(stanza, address_kind) {
             // The charge resets the budget.
             _ if delay > WAIT_MAX => Duration::ZERO,
@@ -138,6 +141,7 @@ impl Session {
         if !fits {
             return self.throttle_or_refuse(sid, "work_per_minute_max", Duration::MAX, step);
         }
+
         self.charge_work(1 + stanza.content_bytes() as u64 / 1_024, step);
         match self.transient.budget.work.wait_time(
             0,
@@ -165,6 +169,7 @@ impl Session {
         if self.is_exempt(env) {
             return Ok(());
         }
+
         let cost = self.work_cost(sid, stanza, address_kind);
         let budget = &mut self.transient.budget;
         budget.work.charge(
@@ -173,6 +178,7 @@ impl Session {
             Duration::from_millis(env.now.0),
         );
         budget.extra.get_or_insert_default().repaid_at = budget.work.full_at();
+
         Ok(())
     }
 
@@ -189,7 +195,8 @@ impl Session {
     pub(in crate::session) fn expire_reserve(&mut self, env: &Env<'_>) {
         if self.reserve_timer().is_some_and(|due| due <= env.now) {
             let extra = self.transient.budget.extra.get_or_insert_default();
-            (extra.reserve, extra.repaid_at) = (TokenBucket::default(), Duration::ZERO);
+            extra.reserve = TokenBucket::default();
+            extra.repaid_at = Duration::ZERO;
         }
     }
 }

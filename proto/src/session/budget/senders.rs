@@ -60,6 +60,7 @@ impl Session {
                 &work_rate(&step.options.limits),
                 now,
             );
+
         if !may {
             step.out.budget_excess = Some(self.transient.budget.excess(
                 self.address.clone(),
@@ -68,6 +69,7 @@ impl Session {
                 step,
             ));
         }
+
         may
     }
 
@@ -99,10 +101,12 @@ impl Session {
         {
             return None;
         }
+
         let now = Duration::from_millis(step.now.0);
         let rate = message_rate(&step.options.limits);
         let budget = self.budget_of(self.relation(answer.to.as_ref()));
         budget.unanswered = budget.unanswered.checked_sub(1)?;
+
         if budget.answers.wait_time(0, &rate, now) > MINUTE {
             step.out.budget_excess = Some(self.transient.budget.excess(
                 answer.to.as_ref()?.to_bare(),
@@ -112,6 +116,7 @@ impl Session {
             ));
             return Some(Err(Condition::ResourceConstraint.into()));
         }
+
         budget
             .answers
             .charge(answer.content_bytes() as u64, &rate, now);
@@ -134,6 +139,7 @@ impl Session {
         {
             return true;
         }
+
         step.out.budget_excess = Some(self.transient.budget.excess(
             by.clone(),
             "room_sent_bytes_per_minute_max",
@@ -176,6 +182,7 @@ impl Session {
             }
             _ => 0,
         };
+
         // An answer cannot be refused with an error, and a connected client may wait for it.
         let is_awaited = || {
             stanza.is_answer()
@@ -185,6 +192,7 @@ impl Session {
                     .any(|client| client.is_attached() && stanza.to.as_ref() == Some(&client.jid))
         };
         let is_full = self.has_full_queue(step) && !is_awaited();
+
         // The account itself asks its user to approve the subscription of a
         // stranger (XEP-0060 §8.6).
         let is_form = || {
@@ -203,29 +211,29 @@ impl Session {
         {
             return true;
         }
+
         let relation = self.relation(stanza.from.as_ref());
         let now = Duration::from_millis(step.now.0);
         let is_request = stanza.is_request() && relation != Relation::Contact;
         let limits = &step.options.limits;
         let budget = self.budget_of(relation);
-        let limit = match () {
-            () if is_full && relation == Relation::Stranger => "resume_queue_max",
-            () if is_request
-                && !budget
-                    .answers
-                    .wait_time(1, &message_rate(limits), now)
-                    .is_zero() =>
-            {
-                "sent_bytes_per_minute_max"
-            }
-            () if copies > 0 && !budget.copies.take(copies, &work_rate(limits), now) => {
-                "work_per_minute_max"
-            }
-            () => {
-                budget.unanswered = budget.unanswered.saturating_add(is_request.into());
-                return true;
-            }
+
+        let limit = if is_full && relation == Relation::Stranger {
+            "resume_queue_max"
+        } else if is_request
+            && !budget
+                .answers
+                .wait_time(1, &message_rate(limits), now)
+                .is_zero()
+        {
+            "sent_bytes_per_minute_max"
+        } else if copies > 0 && !budget.copies.take(copies, &work_rate(limits), now) {
+            "work_per_minute_max"
+        } else {
+            budget.unanswered = budget.unanswered.saturating_add(is_request.into());
+            return true;
         };
+
         step.out.budget_excess = Some(self.transient.budget.excess(
             self.address.clone(),
             limit,
@@ -248,9 +256,11 @@ impl Session {
         if bytes < ITEMS_FREE {
             return Duration::ZERO;
         }
+
         let Some(bucket) = self.user_bucket(contact.as_str(), now) else {
             return MINUTE;
         };
+
         if bucket.take(cost, &LAST_ITEMS_RATE, now) {
             Duration::ZERO
         } else {
@@ -279,6 +289,7 @@ impl Session {
         if users.len() >= USERS_MAX {
             users.retain(|_, bucket| !bucket.is_full(now));
         }
+
         let is_known = users.len() < USERS_MAX || users.contains_key(user);
         is_known.then(|| users.entry(user.to_owned()).or_default())
     }
