@@ -63,6 +63,7 @@ impl Room {
             .from
             .as_ref()
             .filter(|_| is_request || stanza.facts.contains(Facts::MUC));
+
         if let Some(user) = from.map(Requester::of)
             && self.own_affiliation(&user) < self.reader_affiliation_min()
             && env

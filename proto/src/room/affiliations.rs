@@ -168,6 +168,7 @@ impl Room {
         if let Some(entry) = own.filter(|entry| !entry.self_registered) {
             return entry.affiliation;
         }
+
         // A ban can apply to a whole domain (XEP-0045 §9.2).
         let domain = user.to_domain();
         match self.affiliations.get(&domain) {
@@ -206,6 +207,7 @@ impl Room {
                 .clone(),
             _ => jid.into_bare(),
         };
+
         let is_member = self.listed_affiliation(&user) >= Affiliation::Member;
         (is_member && self.occupants.of_user(&user).next().is_none()).then_some(user)
     }
@@ -243,11 +245,13 @@ impl Room {
         if let Some(nick) = entry.as_ref().and_then(|entry| entry.nick.as_ref()) {
             self.reserved.add(nick, &user);
         }
+
         self.affiliations_hash.take();
         let old = match entry {
             Some(entry) => self.affiliations.insert(user.clone(), entry),
             None => self.affiliations.remove(&user),
         };
+
         if let Some(nick) = old.and_then(|old| old.nick) {
             self.reserved.remove(&nick, &user);
         }

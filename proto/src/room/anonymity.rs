@@ -31,17 +31,18 @@ pub(super) fn hide_sender(stanza: &mut Stanza, user: &BareJid, alias: &Jid) {
     stanza.remove(Facts::STANZA_ID, |child| {
         child.is("stanza-id", ns::SID) && child.attr("by").is_some_and(|by| names(by, user))
     });
+
     // Most stanzas do not contain the domain, and are not parsed.
     if memchr::memmem::find(&stanza.inner, user.domain().as_str().as_bytes()).is_none() {
         return;
     }
+
     let mut children = stanza.children();
-    if children
+    let replaced: usize = children
         .iter_mut()
         .map(|child| replace(child, user, alias))
-        .sum::<usize>()
-        > 0
-    {
+        .sum();
+    if replaced > 0 {
         stanza.set_children(&children);
     }
 }
@@ -56,6 +57,7 @@ pub(super) fn hide_answerer(answer: &mut Stanza, user: &BareJid, alias: &Jid, en
             .relayed(child.name(), &child.ns())?
             .anonymous)(child))
     };
+
     if answer.kind == Kind::Iq(IqType::Error) {
         let error = condition_only(answer.child("error", ns::CLIENT).as_ref());
         answer.set_children([&error]);
@@ -75,6 +77,7 @@ pub(super) fn hide_stamps(message: &mut Stanza) {
     let Some(alias) = message.from.clone() else {
         return;
     };
+
     let mut children = message.children();
     hide_stamps_in(children.iter_mut(), &alias);
     message.set_children(&children);
@@ -93,12 +96,14 @@ pub(super) fn hide_stamps_in<'a>(children: impl Iterator<Item = &'a mut Element>
     }
 }
 
+/// Whether `text` is an address of the user, or of the user's server.
 fn names(text: &str, user: &BareJid) -> bool {
     Jid::new(text).is_ok_and(|jid| {
         jid.domain() == user.domain() && (jid.node().is_none() || jid.node() == user.node())
     })
 }
 
+/// Replaces the addresses of `user` by `alias` in the attributes of an element and its descendants.
 /// Returns the number of replaced attributes.
 pub(super) fn replace(element: &mut Element, user: &BareJid, alias: &Jid) -> usize {
     let mut count = 0;
@@ -108,6 +113,7 @@ pub(super) fn replace(element: &mut Element, user: &BareJid, alias: &Jid) -> usi
             count += 1;
         }
     }
+
     count
         + element
             .children_mut()
@@ -123,6 +129,7 @@ fn condition_only(error: Option<&Element>) -> Element {
             .children()
             .find_map(|child| Condition::parse(child.name()))
     });
+
     el("error", ns::CLIENT)
         .with(
             "type",

@@ -61,10 +61,12 @@ pub(super) fn add_author(
     writer::attribute("jid", jid.as_str(), &mut x);
     writer::attribute("role", role.name(), &mut x);
     x.extend_from_slice(b"/>");
+
     if is_anonymous {
         x.extend_from_slice(ANONYMOUS_MARK);
     }
     x.extend_from_slice(b"</x>");
+
     message.splice(&x, Facts::MUC_USER);
 }
 
@@ -75,6 +77,7 @@ impl Room {
         let Some(author) = self.author_of(message) else {
             return archived;
         };
+
         add_author(
             &mut archived,
             &author.shown().jid,
@@ -82,6 +85,7 @@ impl Room {
             author.role,
             !self.sees_jids(Role::None),
         );
+
         archived
     }
 
@@ -102,6 +106,7 @@ impl Room {
                 .to_element();
             return;
         }
+
         let mark = message
             .get_child_mut("x", ns::MUC_USER)
             .and_then(|x| x.remove_child("status", ns::MUC_USER));
@@ -112,6 +117,7 @@ impl Room {
         if is_moderator || mark.is_none() && self.sees_jids(Role::None) {
             return;
         }
+
         message.remove_child("x", ns::MUC_USER);
         if let Some(Ok(alias)) = message.attr("from").map(jid::Jid::stored) {
             hide_stamps_in(message.children_mut(), &alias);
@@ -143,10 +149,12 @@ impl Room {
                     .is_some_and(|after| oldest.id <= after.saturating_add(1))
             }
         });
+
         if is_recent || !self.config.persistent {
             let entries = self.history.page(&page);
             return then(self, Ok(entries), step);
         }
+
         // The secret key distinguishes this room from a later room with the same address.
         let identity = self.digest(b"");
         step.query(
@@ -170,6 +178,7 @@ impl Room {
             let write = |(id, new): &(u64, Stanza)| HISTORY.append(&self.address, *id, new);
             step.persist(messages.iter().map(write).collect());
         }
+
         let ids = self
             .subject
             .message
@@ -177,6 +186,7 @@ impl Room {
             .flat_map(Stanza::children)
             .filter(|it| it.is("stanza-id", ns::SID));
         let subject_id = ids.last().and_then(|id| id.attr("id")?.parse().ok());
+
         for (id, stanza) in messages {
             if let Some(at) = self
                 .history
@@ -186,6 +196,7 @@ impl Room {
             {
                 self.commit(Change::Replaced(HistoryEntry { id, at, stanza }), step);
             }
+
             if subject_id == Some(id) {
                 self.commit(Change::Subject(Subject::default()), step);
                 self.persist_subject(step);
@@ -196,6 +207,7 @@ impl Room {
                 );
             }
         }
+
         self.notify_features(&RoomEvent::Replaced, step);
     }
 

@@ -22,10 +22,12 @@ impl Room {
     pub fn backlog_pause(&mut self, env: &Env<'_>) -> Duration {
         let BacklogBudget(bucket) = self.transient.value();
         let now = Duration::from_millis(env.now.0);
+
         let pause = bucket.wait_time(1, &STANZAS, now);
         if pause < OVERDUE_AFTER {
             bucket.charge(1, &STANZAS, now);
         }
+
         pause.min(OVERDUE_AFTER)
     }
 }

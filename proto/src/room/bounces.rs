@@ -14,10 +14,16 @@ const PRIVATE_MAX: usize = 256;
 /// An error for a private message arrives within this time, in milliseconds.
 const ANSWER_MS_MAX: u64 = 60_000;
 
-/// The last private messages to users of other domains, oldest first: a digest of the receiver and
-/// the id, and the time.
+/// The last private messages to users of other domains, oldest first.
 #[derive(Clone, Debug, Default)]
-struct PrivateMessages(VecDeque<(String, ClusterTime)>);
+struct PrivateMessages(VecDeque<PrivateMessage>);
+
+#[derive(Clone, Debug)]
+struct PrivateMessage {
+    /// A digest of the receiver and the id of the message.
+    digest: String,
+    sent_at: ClusterTime,
+}
 
 /// The time at which this owner took over the room. It does not know the private
 /// messages before that time.
@@ -39,6 +45,7 @@ impl Room {
         let Some(error) = stanza.child("error", ns::CLIENT) else {
             return false;
         };
+
         let mut conditions = error.children().filter(|child| child.ns() == ns::STANZAS);
         let user = from.to_bare();
         match conditions.find_map(|child| Condition::parse(child.name())) {
@@ -84,10 +91,14 @@ impl Room {
         if !is_local(to, env) {
             let digest = self.private_digest(to, message);
             let PrivateMessages(sent) = self.transient.value();
+
             if sent.len() == PRIVATE_MAX {
                 sent.pop_front();
             }
-            sent.push_back((digest, env.now));
+            sent.push_back(PrivateMessage {
+                digest,
+                sent_at: env.now,
+            });
         }
     }
 
@@ -97,19 +108,21 @@ impl Room {
         let is_new_owner = self
             .transient
             .existing::<Takeover>()
-            .is_some_and(|at| at.0.0 + ANSWER_MS_MAX > env.now.0);
+            .is_some_and(|Takeover(at)| at.0 + ANSWER_MS_MAX > env.now.0);
         if is_new_owner && !is_local(from, env) {
             return true;
         }
+
         let digest = self.private_digest(from, error);
         let Some(PrivateMessages(sent)) = self.transient.existing() else {
             return false;
         };
+
         let recent = || {
             sent.iter()
-                .filter(|(_, at)| at.0 + ANSWER_MS_MAX > env.now.0)
+                .filter(|message| message.sent_at.0 + ANSWER_MS_MAX > env.now.0)
         };
-        recent().count() == PRIVATE_MAX || recent().any(|(sent, _)| *sent == digest)
+        recent().count() == PRIVATE_MAX || recent().any(|message| message.digest == digest)
     }
 
     fn private_digest(&self, user: &BareJid, stanza: &Stanza) -> String {

@@ -16,6 +16,7 @@ impl Session {
         if stanza.inner.is_empty() {
             return None;
         }
+
         let preauth = stanza.child("preauth", ns::PARS)?;
         let token = Token::parse(preauth.attr("token")?, self.address.domain().as_str())?;
         (token.owner == self.address).then_some(token)
@@ -36,6 +37,7 @@ impl Session {
                 .iter()
                 .filter(|child| !child.is("preauth", ns::PARS)),
         );
+
         step.query(
             INVITATIONS.get(&token.owner, &token.id),
             move |session, found, step| {
@@ -53,6 +55,7 @@ impl Session {
                                 None => session.subscribe_mutually(contact, step),
                             };
                         }
+
                         step.operate(
                             contact.clone(),
                             Operation::Redeem(token),
@@ -86,12 +89,14 @@ impl Session {
             ..before
         };
         let item = self.item_for_state(&contact, after);
+
         self.approve(&contact, step);
         self.send_presence_to(&contact, step);
         if !before.to {
             let ask = Stanza::presence(PresenceType::Subscribe).with_from(self.address.clone());
             step.route(ask.with_to(contact.clone()));
         }
+
         self.persist_contact(contact, item, None, step);
     }
 }

@@ -28,6 +28,7 @@ impl Session {
     pub fn queued_messages(&self, clocks: Clocks) -> Option<QueuedMessages> {
         let mut messages = 0;
         let mut since = clocks.now;
+
         for managed in self
             .resources
             .iter()
@@ -38,11 +39,13 @@ impl Session {
                 .queue
                 .iter()
                 .take_while(|queued| !managed.is_attached() || is_late(queued.at));
+
             for queued in late.filter(|queued| matches!(queued.stanza.kind, Kind::Message(_))) {
                 messages += 1;
                 since = since.min(queued.at);
             }
         }
+
         (messages > 0).then(|| QueuedMessages {
             jid: self.address.to_string(),
             messages,

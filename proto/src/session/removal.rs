@@ -38,6 +38,7 @@ impl Session {
         if let Some(change) = generation(credentials) {
             self.commit(Change::Feature(change), step);
         }
+
         // An account from a directory is created with the nodes of its profile.
         step.query(States::select(&self.address), |session, states, step| {
             if let (Ok(states), None) = (states, session.features.get::<Nodes>())
@@ -80,6 +81,7 @@ impl Session {
             StreamCondition::Reset,
             "this account is reloaded; please connect again",
         );
+
         for sid in self.sids() {
             self.refuse_deferred(sid, step);
             // The client cannot resume, so it must learn now which stanzas it need not repeat.
@@ -89,6 +91,7 @@ impl Session {
             {
                 step.socket(socket, ToSocket::Ack(managed.inbound_handled));
             }
+
             self.end(sid, reason.clone(), step);
         }
     }
@@ -102,6 +105,7 @@ impl Session {
         } else {
             step.options.explanation(domain)
         };
+
         if let Some(text) = text {
             self.end_suspended(&text, step);
         }
@@ -117,6 +121,7 @@ impl Session {
                 step,
             );
         }
+
         self.notify_features(None, &Event::Evicted(None), step);
     }
 
@@ -139,8 +144,11 @@ impl Session {
         self.notify_features(None, &Event::Revoked(&revocation), step);
     }
 
+    /// Ends the sessions that a revocation covers. Their deferred stanzas are refused first,
+    /// because the end of a session would execute them.
     fn end_revoked(&mut self, revocation: &Revocation, step: &mut Step<'_, Self>) {
         let reason = StreamError::with_text(StreamCondition::NotAuthorized, "please log in again");
+
         for sid in self.sids() {
             if self
                 .resource(sid)
@@ -170,6 +178,7 @@ impl Session {
                 step,
             );
         }
+
         self.notify_features(None, &Event::Evicted(Some(name)), step);
     }
 
@@ -177,6 +186,7 @@ impl Session {
     /// its data is removed.
     pub(super) fn remove(&mut self, step: &mut Step<'_, Self>) {
         self.notify_features(None, &Event::Revoked(&Revocation::default()), step);
+
         let reason = StreamError::with_text(
             StreamCondition::NotAuthorized,
             "this account does not exist any more",
@@ -185,6 +195,7 @@ impl Session {
             self.refuse_deferred(sid, step);
             self.end(sid, reason.clone(), step);
         }
+
         let mut cancellations = vec![];
         for (contact, item) in self.roster.personal_items() {
             if item.to || item.ask {
@@ -199,6 +210,7 @@ impl Session {
                 .keys()
                 .map(|contact| (PresenceType::Unsubscribed, contact.clone())),
         );
+
         for (kind, contact) in cancellations {
             step.route(
                 Stanza::presence(kind)
@@ -206,6 +218,7 @@ impl Session {
                     .with_to(contact),
             );
         }
+
         // The keys of the password were removed before (`records::closing`). Keys that exist now
         // belong to a new account.
         let mut writes: Vec<_> = records::erasure_writes(&self.address).collect();
@@ -222,6 +235,7 @@ impl Session {
                 false,
             ));
         }
+
         writes.push(references::confirmation(&self.address, &self.address));
         step.persist(writes);
         self.commit(Change::Removed, step);

@@ -26,6 +26,7 @@ impl Session {
                 self.reconnect(restored, step)
             }
         }
+
         step.persist(vec![
             PendingOrder::RestoreContact(restored.clone()).confirmation(&self.address),
         ]);
@@ -41,6 +42,7 @@ impl Session {
         if step.features.hides_presence(self, account) {
             return;
         }
+
         if self.roster.personal(account).is_none() && !self.is_roster_full(step) {
             let request = self.requests.get(account).filter(|_| !item.from).cloned();
             self.persist_contact(account.clone(), Some(item.clone()), request, step);
@@ -51,6 +53,7 @@ impl Session {
             self.approve(account, step);
             self.send_presence_to(account, step);
         }
+
         if state.to || state.ask {
             let request = Stanza::presence(PresenceType::Subscribe).with_from(self.address.clone());
             step.route(request.with_to(account.clone()));

@@ -28,6 +28,14 @@ impl State for SeparatedContacts {
     }
 }
 
+/// The contacts for which the rules have changed since the last comparison.
+pub(super) struct SeparationChanges {
+    /// The rules now forbid presence with these contacts.
+    separated: Vec<BareJid>,
+    /// These contacts are no longer separated from the account.
+    restored: Vec<BareJid>,
+}
+
 impl Session {
     /// Decides on traffic from or to this account.
     pub fn decide(&self, traffic: Traffic<'_>, env: &Env<'_>) -> Decision {
@@ -35,6 +43,7 @@ impl Session {
         let is_contact = self
             .is_contact(&traffic, env)
             .filter(|is| *is || !traffic.stanza.is_some_and(Stanza::is_answer));
+
         Traffic {
             is_contact,
             ..traffic
@@ -54,6 +63,7 @@ impl Session {
                 || self.roster.is_shared(other)
                 || is_sender && self.requests.contains_key(other)
         };
+
         match env.options.host(other.domain().as_str()) {
             Some(kind) => (kind == HostKind::Users).then(|| is_known(&other)),
             // The users of a gateway in the roster are contacts (XEP-0100).
@@ -73,6 +83,7 @@ impl Session {
             Some(HostKind::Rooms) => TrafficKind::Room,
             _ => TrafficKind::Presence,
         };
+
         !env.options.rules.is_empty()
             && self
                 .decide(Traffic::new(kind(), &self.address, other), env)
@@ -80,7 +91,7 @@ impl Session {
     }
 
     /// Updates [`SeparatedContacts`]. Returns the added contacts and the removed ones.
-    pub(super) fn record_separated(&mut self, step: &mut Step<'_, Self>) -> [Vec<BareJid>; 2] {
+    pub(super) fn record_separated(&mut self, step: &mut Step<'_, Self>) -> SeparationChanges {
         let old = self
             .features
             .get::<SeparatedContacts>()
@@ -95,10 +106,11 @@ impl Session {
             .filter(|it| self.is_separated_from(it, step))
             .cloned()
             .collect();
-        let changed = [
-            new.difference(&old).cloned().collect(),
-            old.difference(&new).cloned().collect(),
-        ];
+
+        let changed = SeparationChanges {
+            separated: new.difference(&old).cloned().collect(),
+            restored: old.difference(&new).cloned().collect(),
+        };
         if new != old {
             self.commit(
                 Change::Feature(FeatureChange::new::<SeparatedContacts>(&SeparatedContacts(
@@ -107,19 +119,26 @@ impl Session {
                 step,
             );
         }
+
         changed
     }
 
     /// Ends the presence that the rules forbid now, and restores the presence that they permit
     /// again. Subscriptions stay.
     pub(super) fn follow_rules(&mut self, step: &mut Step<'_, Self>) {
-        let [mut separated, mut restored] = self.record_separated(step);
+        let SeparationChanges {
+            mut separated,
+            mut restored,
+        } = self.record_separated(step);
+
         separated.retain(|contact| !step.features.hides_presence(self, contact));
+
         let subscribers = separated
             .iter()
             .filter(|it| self.roster.is_from(it))
             .map(|it| it.clone().into());
         self.send_unavailable_to_all(subscribers.collect(), step);
+
         // A contact of this domain follows the same change, and sends its own unavailable presence.
         separated.retain(|contact| {
             self.roster.is_to(contact) && contact.domain() != self.address.domain()
@@ -131,6 +150,7 @@ impl Session {
                 step,
             );
         }
+
         restored.retain(|contact| self.roster.contains(contact));
         self.announce_contacts(
             restored
@@ -139,13 +159,16 @@ impl Session {
                 .collect(),
             step,
         );
+
         restored.retain(|contact| self.roster.is_from(contact));
         for contact in restored.iter() {
             self.send_presence_to(contact, step);
         }
+
         if !step.options.rules.is_empty() {
             let env = step.env;
             self.end_directed_presence(|session, to| session.is_separated_from(to, &env), step);
+
             let is_stopped = |from: &&BareJid| {
                 self.decide(
                     Traffic::new(TrafficKind::Subscription, from, &self.address),

@@ -32,18 +32,24 @@ pub(super) struct GroupProgress {
     early: Option<Box<EarlyProbes>>,
 }
 
-/// Probes of senders that the account does not have as contacts yet, oldest first, with the
-/// end of their wait.
+/// Probes of senders that the account does not have as contacts yet, oldest first.
 #[derive(Clone, Debug, Default)]
 struct EarlyProbes {
-    probes: Vec<(ClusterTime, Stanza)>,
+    probes: Vec<EarlyProbe>,
     bytes: usize,
+}
+
+#[derive(Clone, Debug)]
+struct EarlyProbe {
+    /// The probe is answered at this time, even if its sender is still no contact.
+    until: ClusterTime,
+    probe: Stanza,
 }
 
 impl GroupProgress {
     pub(super) fn next_timer(&self) -> Option<ClusterTime> {
         self.due
-            .or_else(|| Some(self.early.as_ref()?.probes.first()?.0))
+            .or_else(|| Some(self.early.as_ref()?.probes.first()?.until))
     }
 }
 
@@ -55,6 +61,7 @@ impl Session {
         if generation == self.transient.groups.generation {
             return;
         }
+
         if self.resources.is_empty() && self.transient.groups.early.is_none() {
             self.transient.groups.generation = generation;
             return self.roster.share_offline(
@@ -62,6 +69,7 @@ impl Session {
                 env.options.groups.visible(&self.address, env.options),
             );
         }
+
         self.transient.groups.due.get_or_insert(env.now);
     }
 
@@ -80,13 +88,15 @@ impl Session {
 
     /// Gives the roster the shared contacts that the groups have now.
     pub(super) fn follow_groups(&mut self, step: &mut Step<'_, Self>) {
-        (self.transient.groups.generation, self.transient.groups.due) =
-            (step.options.generation(), None);
+        self.transient.groups.generation = step.options.generation();
+        self.transient.groups.due = None;
+
         let lists = step.options.groups.visible(&self.address, step.options);
         if self.resources.is_empty() {
             self.roster.share_offline(&self.address, lists);
             return self.release_early_probes(step);
         }
+
         self.follow_rules(step);
         if let Some(updates) = self.roster.updates(&lists) {
             let is_watched = self
@@ -98,9 +108,11 @@ impl Session {
             } else {
                 vec![]
             };
+
             self.commit(Change::Shared(updates), step);
             // New contacts have seen no presence that would have to end.
             self.record_separated(step);
+
             let is_former =
                 |contact| !self.roster.is_from(contact) && !self.hides_presence(contact, step);
             let former = changed
@@ -110,11 +122,13 @@ impl Session {
                 former.map(|(contact, _)| contact.clone().into()).collect(),
                 step,
             );
+
             let changed = changed
                 .into_iter()
                 .map(|(contact, before)| (contact, !before.to));
             self.announce_contacts(changed.collect(), step);
         }
+
         self.release_early_probes(step);
         self.notify_features(None, &Event::Groups, step);
     }
@@ -149,11 +163,13 @@ impl Session {
         if !waits {
             return self.receive(stanza, step);
         }
+
         let early = self.transient.groups.early.get_or_insert_default();
         early.bytes += stanza.bytes();
-        early
-            .probes
-            .push((ClusterTime(step.now.0 + PROBE_WAIT_MILLIS), stanza));
+        early.probes.push(EarlyProbe {
+            until: ClusterTime(step.now.0 + PROBE_WAIT_MILLIS),
+            probe: stanza,
+        });
     }
 
     /// Answers the waiting probes of contacts, and those whose wait has ended.
@@ -161,7 +177,8 @@ impl Session {
         let Some(mut early) = self.transient.groups.early.take() else {
             return;
         };
-        let is_ready = |(until, probe): &mut (ClusterTime, Stanza)| {
+
+        let is_ready = |EarlyProbe { until, probe }: &mut EarlyProbe| {
             *until <= step.now
                 || probe
                     .from
@@ -169,10 +186,12 @@ impl Session {
                     .is_some_and(|from| self.receives_broadcasts(from))
         };
         let ready: Vec<_> = early.probes.extract_if(.., is_ready).collect();
-        for (_, probe) in ready {
+
+        for EarlyProbe { probe, .. } in ready {
             early.bytes -= probe.bytes();
             self.receive(probe, step);
         }
+
         self.transient.groups.early = Some(early).filter(|early| !early.probes.is_empty());
     }
 }

@@ -121,6 +121,7 @@ impl Resource {
 }
 
 impl Session {
+    /// Does this account's part of one step of the repair after a cut from `site`.
     pub(super) fn repair(
         &mut self,
         Repair { site, step: phase }: Repair,
@@ -157,6 +158,7 @@ impl Session {
             .any(|client| client.has_skipped_probes(site))
     }
 
+    /// Sends the probes that clients skipped while the link to that site was down.
     fn send_skipped_probes(&mut self, site: SiteId, step: &mut Step<'_, Self>) {
         let clients = self
             .resources
@@ -179,11 +181,13 @@ impl Session {
         let env = step.env;
         let options = step.options;
         let is_there = |to: &Jid| is_local(&to.to_bare(), options) && options.is_at(to, site);
+
         if let Some(presence) = &client.presence {
             let mut subscribers = self.presence_subscribers(step);
             subscribers.retain(is_there);
             self.fan_out_presence(presence, subscribers, step);
         }
+
         let is_visible = |to: &&Jid| !self.hides_presence(&to.to_bare(), &env);
         for to in client
             .directed
@@ -202,6 +206,7 @@ impl Session {
                 step,
             );
         }
+
         let rooms = client
             .occupant_addresses()
             .filter(|to| step.options.may_be_room_of(to, site));
@@ -224,6 +229,7 @@ impl Session {
     ) {
         let is_occupant =
             |to: &Jid| to.is_full() && step.options.conference(to.domain().as_str()).is_some();
+
         let mut lost = vec![];
         for client in &self.resources {
             let addresses = client
@@ -232,10 +238,12 @@ impl Session {
                 .filter(|to| is_occupant(to) && is_lost(&to.to_bare()));
             lost.extend(addresses.map(|to| (client.sid, client.jid.clone(), to.clone())));
         }
+
         for (sid, client, occupant) in lost {
             if exists {
                 step.route(left_presence(client.clone().into(), occupant.clone()));
             }
+
             // Features that follow the rooms of a client see this presence, too.
             self.handle_inbound(
                 room::room_lost_presence(occupant.clone()).with_to(client),
@@ -254,6 +262,7 @@ impl Session {
         let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
             return false;
         };
+
         env.options.sites.is_enabled()
             && self
                 .resources
@@ -278,6 +287,7 @@ impl Session {
         else {
             return;
         };
+
         let rooms = client
             .directed
             .iter()
@@ -312,14 +322,17 @@ impl Session {
         else {
             return true;
         };
+
         let is_available = kind == PresenceType::Available;
         if step.options.conference(from.domain().as_str()).is_none() {
             self.track_client(from, is_available, step);
             return true;
         }
+
         let Some(client) = sids.first().and_then(|sid| self.resource(*sid)) else {
             return true;
         };
+
         let sid = client.sid;
         let room = from.to_bare();
         let was_joined = client.has_joined(&room);
@@ -340,6 +353,7 @@ impl Session {
         {
             step.route(check(client.jid.clone(), REMOVED_ID).with_to(from.clone()));
         }
+
         if is_joined != was_joined {
             // A room may never have confirmed a departure. So the limit of directed presence
             // bounds this state.
@@ -354,11 +368,13 @@ impl Session {
                 .map(|it| (it.clone(), false))
                 .chain([(room, is_joined)])
                 .collect();
+
             self.begin_joined_rooms(sid, step);
             for change in changes.iter() {
                 self.change_client::<JoinedRooms>(sid, change, step);
             }
         }
+
         is_available || was_joined || presence.id.as_deref() != Some(CHECK_ID)
     }
 
@@ -376,9 +392,11 @@ impl Session {
         if !is_local(&to.to_bare(), step.options) || step.options.is_here(to) {
             return;
         }
+
         let is_kept =
             client.directed.contains(to) && presence.content_bytes() <= DIRECTED_BYTES_MAX;
         let xml = is_kept.then(|| String::from_utf8_lossy(&presence.to_xml()).into_owned());
+
         let known = client
             .features
             .get::<SentPresence>()
@@ -388,6 +406,7 @@ impl Session {
             .filter(|to| !client.directed.contains(to))
             .map(|to| (to.clone(), None));
         let changes: Vec<_> = ended.chain([(to.clone(), xml)]).collect();
+
         for change in changes.iter() {
             self.change_client::<SentPresence>(sid, change, step);
         }
@@ -414,6 +433,7 @@ impl Session {
         {
             self.change_client::<SkippedProbes>(sid, &(site, true), step);
         }
+
         true
     }
 
@@ -430,7 +450,7 @@ impl Session {
     }
 }
 
-/// XEP-0045 §7.6.
+/// Whether a room's presence announces a change of nickname (XEP-0045 §7.6).
 fn changes_nickname(presence: &Stanza) -> bool {
     presence
         .child("x", ns::MUC_USER)

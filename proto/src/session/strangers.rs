@@ -58,6 +58,7 @@ impl Session {
         let Some(other) = other else {
             return Relation::Contact;
         };
+
         let is_server = other.node().is_none() && other.domain() == self.address.domain();
         if is_server
             || (other.is_full() && self.is_own(other))
@@ -65,6 +66,7 @@ impl Session {
         {
             return Relation::Contact;
         }
+
         let mut directed = self.resources.iter().flat_map(|client| &client.directed);
         if directed.any(|to| to.node() == other.node() && to.domain() == other.domain()) {
             Relation::Room
@@ -106,6 +108,7 @@ impl Session {
         } else {
             Some(self.origin_with_share(message, step)?.to_owned())
         };
+
         self.commit(
             Change::Feature(FeatureChange::new::<OfflineSenders>(&change)),
             step,
@@ -122,6 +125,7 @@ impl Session {
             .and_then(|senders| senders.0.get(origin))
             .copied()
             .unwrap_or_default();
+
         (count < max as u64 / OFFLINE_DIVISOR
             && senders.is_none_or(|senders| senders.0.len() < max))
         .then_some(origin)
@@ -132,6 +136,7 @@ impl Session {
     pub(super) fn fits_subscription_request(&self, from: &Jid, env: &Env<'_>) -> bool {
         let origin = env.options.quota_key(from);
         let count_max = env.options.limits.roster_items_max;
+
         let mut all = 0;
         let mut own = 0;
         for (sender, request) in &self.requests {
@@ -142,6 +147,7 @@ impl Session {
                 0
             };
         }
+
         match self.relation(Some(from)) {
             Relation::Contact => all <= REQUESTS_BYTES_MAX + REQUESTS_BYTES_MAX / 2,
             Relation::Room | Relation::Stranger => {

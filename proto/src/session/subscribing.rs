@@ -51,8 +51,10 @@ impl Session {
             let error = Condition::NotAllowed.text("This is your own address.");
             return self.bounce(sid, &stanza, error, step);
         }
+
         stanza.to = Some(contact.clone().into());
         let before = self.subscription_state(&contact);
+
         // Clients request and approve subscriptions by themselves. That must not make the
         // subscription of a group permanent.
         let is_redundant =
@@ -60,16 +62,19 @@ impl Session {
         if is_redundant && self.roster.is_shared(&contact) {
             return;
         }
+
         let transition = before.sends(verb);
         let item = self.item_for_state(&contact, transition.state);
         if item.is_some() && self.roster.personal(&contact).is_none() && self.is_roster_full(step) {
             return self.bounce(sid, &stanza, roster_full(step), step);
         }
+
         let request = if transition.state.pending_in {
             self.requests.get(&contact).cloned()
         } else {
             None
         };
+
         if verb == Verb::Unsubscribed && before.from {
             self.withdraw_presence(&contact, step);
         }
@@ -79,6 +84,7 @@ impl Session {
         if verb == Verb::Subscribed && transition.is_forwarded {
             self.send_presence_to(&contact, step);
         }
+
         self.persist_contact(contact, item, request, step);
     }
 
@@ -88,9 +94,11 @@ impl Session {
         for sid in self.sids() {
             self.deliver(sid, error.clone(), step);
         }
+
         let Some(contact) = error.from.as_ref().map(jid::Jid::to_bare) else {
             return;
         };
+
         let state = self.subscription_state(&contact);
         let is_temporary =
             |error: &minidom::Element| error.attr("type") == Some(ErrorType::Wait.name());
@@ -102,6 +110,7 @@ impl Session {
         {
             return; // after a temporary error, the next login repeats the request
         }
+
         // The roster has no trace of a request that was not delivered, unless the user named the
         // contact or put it into a group.
         let item = self.item_for_state(
@@ -113,6 +122,7 @@ impl Session {
         );
         let item = item.filter(|item| *item != Item::default());
         let request = self.requests.get(&contact).cloned();
+
         self.persist_contact(contact, item, request, step);
     }
 
@@ -124,10 +134,12 @@ impl Session {
         let (Some(verb), Some(from)) = (Verb::of(kind), &stanza.from) else {
             return;
         };
+
         let contact = from.to_bare();
         if contact == self.address {
             return;
         }
+
         let mut stanza = stanza.clone().with_to(self.address.clone());
         stanza.from = Some(contact.clone().into());
         if verb == Verb::Subscribe
@@ -135,6 +147,7 @@ impl Session {
         {
             return self.redeem(token, stanza, contact, step);
         }
+
         let before = self.subscription_state(&contact);
         let transition = before.receives(verb);
         if transition.state == before {
@@ -143,12 +156,16 @@ impl Session {
                 self.approve(&contact, step)
             };
         }
+
         let is_new_request = transition.state.pending_in && !before.pending_in;
         if is_new_request {
             if stanza.bytes() > REQUEST_BYTES_MAX {
-                (stanza.extra, stanza.id, stanza.lang) = (None, None, None);
+                stanza.extra = None;
+                stanza.id = None;
+                stanza.lang = None;
                 stanza.set_children([]);
             }
+
             if !self.fits_subscription_request(&contact, step) {
                 let text =
                     "Too many requests wait for the answer of this user. Please try again later.";
@@ -160,6 +177,7 @@ impl Session {
                 );
             }
         }
+
         let item = self.item_for_state(&contact, transition.state);
         let request = transition.state.pending_in.then(|| {
             self.requests
@@ -167,6 +185,7 @@ impl Session {
                 .cloned()
                 .unwrap_or_else(|| stanza.clone())
         });
+
         if verb == Verb::Unsubscribe && before.from {
             self.withdraw_presence(&contact, step);
         }
@@ -180,6 +199,7 @@ impl Session {
             self.approve(&contact, step);
             self.send_presence_to(&contact, step);
         }
+
         self.persist_contact(contact, item, request, step);
     }
 
@@ -204,6 +224,7 @@ impl Session {
             .iter()
             .filter(|resource| resource.is_available() || (is_for_roster && resource.interested))
             .map(|resource| resource.sid);
+
         for sid in receivers.collect::<Vec<_>>() {
             self.deliver(sid, stanza.clone(), step);
         }
@@ -215,6 +236,7 @@ impl Session {
         if known.is_none() && !(state.to || state.from || state.ask || state.approved) {
             return None;
         }
+
         let State {
             to,
             from,
@@ -239,6 +261,7 @@ pub(super) fn roster_full(env: &Env<'_>) -> StanzaError {
     let text = format!(
         "Your contact list is full: it may have {items} contacts, and {bytes} bytes of names and groups."
     );
+
     Condition::ResourceConstraint
         .text(text)
         .of_type(ErrorType::Cancel)

@@ -25,6 +25,7 @@ pub fn comparison(account: &BareJid, contact: &BareJid, own: State, seen: Option
     let state = el("state", ns::SUBSCRIPTION)
         .with("own", encode(own))
         .with_some("seen", seen.map(encode));
+
     Stanza::iq(IqType::Result, "comparison", Some(&state))
         .with_from(account.clone())
         .with_to(contact.clone())
@@ -90,6 +91,7 @@ impl Session {
                 .payload
                 .as_ref()
                 .is_some_and(|payload| *payload.ns == *ns::SUBSCRIPTION);
+
         if is_comparison
             && let Some(state) = stanza.child("state", ns::SUBSCRIPTION)
             && let Some(contact) = stanza
@@ -102,9 +104,15 @@ impl Session {
         {
             self.answer_comparison(&contact, theirs, state.attr("seen").map(decode), step);
         }
+
         is_comparison
     }
 
+    /// Reacts to a contact's comparison if the two states disagree. `theirs` is the contact's
+    /// state, and `seen` is the state of this account that the contact corrects.
+    ///
+    /// The account at the site with the later recovery adopts the contact's state, or first asks
+    /// for it. The other account answers with its own state.
     fn answer_comparison(
         &mut self,
         contact: &BareJid,
@@ -115,12 +123,14 @@ impl Session {
         let (Some(table), Some(arrival)) = (step.options.sites.table(), step.env.arrival) else {
             return;
         };
+
         // This removes the flags that a comparison does not carry.
         let own = decode(&encode(self.subscription_state(contact)));
         let home = step.options.home(contact);
         if own == counterpart(theirs) || home == table.me {
             return;
         }
+
         let recovery = |site: SiteId| (table.get(site).map_or(0, |it| it.generation), site);
         match (recovery(table.me) > recovery(home), seen) {
             (false, None) => self.compare_subscription(contact, Some(theirs), step),
@@ -151,20 +161,24 @@ impl Session {
                 .with_from(account.clone())
                 .with_to(contact.clone())
         };
+
         let may_add =
             is_trusted && (self.roster.personal(contact).is_some() || !self.is_roster_full(step));
         let mut new = State {
             approved: old.approved && !wanted.from,
             ..wanted
         };
+
         if new.from && !(may_add || old.from || old.approved) {
             new.from = false;
             step.route(presence(PresenceType::Unsubscribed));
         }
         if (new.to || new.ask) && !(may_add || old.to || old.ask) {
-            (new.to, new.ask) = (false, false);
+            new.to = false;
+            new.ask = false;
             step.route(presence(PresenceType::Unsubscribe));
         }
+
         let request = self
             .requests
             .get(contact)
@@ -176,11 +190,13 @@ impl Session {
             request,
             step,
         );
+
         match (old.from, new.from) {
             (false, true) => self.send_presence_to(contact, step),
             (true, false) => self.withdraw_presence(contact, step),
             _ => {}
         }
+
         if new.to
             && !old.to
             && self.available().next().is_some()
@@ -188,6 +204,7 @@ impl Session {
         {
             step.route(presence(PresenceType::Probe));
         }
+
         if new.pending_in && !old.pending_in {
             // The filters and the limits for requests apply.
             let request = Stanza::presence(PresenceType::Subscribe).with_from(contact.clone());

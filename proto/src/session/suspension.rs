@@ -47,6 +47,7 @@ impl Session {
                         step,
                     );
                 }
+
                 if let Some(text) = explanation {
                     session.end_suspended(&text, step);
                 }

@@ -82,17 +82,19 @@ impl Session {
         &self.transient.features
     }
 
-    /// Removes the state that a snapshot lacks. The result puts it into a copy from a snapshot.
-    /// `None`: probes wait for a group.
+    /// Takes out the state that a snapshot lacks, and returns a closure that puts it into a session
+    /// which was restored from a snapshot. Returns `None` while probes wait for a group.
     pub fn take_transient(&mut self) -> Option<impl FnOnce(&mut Self) + use<>> {
         if self.transient.groups.next_timer().is_some() {
             return None;
         }
+
         // The next step reads the shared contacts again.
         let transient = TransientState {
             groups: GroupProgress::default(),
             ..std::mem::take(&mut self.transient)
         };
+
         Some(move |session: &mut Self| session.transient = transient)
     }
 
@@ -102,6 +104,7 @@ impl Session {
         self.deliver_unwritten(step);
         self.end_overflowing(step);
         self.charge_fanout(&step.out.effects[first..], step);
+
         let is_plain = |effect: &Effect<Self>| match effect {
             Effect::Route(stanza) => self.sid_of_answered(stanza).is_none(),
             Effect::Fanout { .. } | Effect::Socket(..) | Effect::Order(..) | Effect::Connect(_) => {
@@ -113,6 +116,7 @@ impl Session {
         if step.out.effects[first..].iter().all(is_plain) {
             return;
         }
+
         for effect in step.out.effects.split_off(first) {
             let effect = match effect {
                 Effect::Route(stanza) => match self.sid_of_answered(&stanza) {
@@ -135,6 +139,7 @@ impl Session {
             };
             step.out.effects.push(effect);
         }
+
         self.end_overflowing(step);
     }
 
@@ -153,6 +158,7 @@ impl Session {
         self.transient.pending_queries += 1;
         Box::new(move |session, answer, step| {
             session.transient.pending_queries = session.transient.pending_queries.saturating_sub(1);
+
             let first = step.out.effects.len();
             then(session, answer, step);
             session.finish_step(first, step);

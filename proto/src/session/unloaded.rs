@@ -31,6 +31,7 @@ impl Unloaded {
         let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
             return Self::Load;
         };
+
         let answer = match stanza.kind {
             Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => None,
             Kind::Message(MessageType::Headline)
@@ -49,6 +50,7 @@ impl Unloaded {
             }
             _ => return Self::Load,
         };
+
         let is_from_account =
             from.node().is_some() && options.domain(from.domain().as_str()).is_some();
         if is_from_account
@@ -62,10 +64,13 @@ impl Unloaded {
     }
 }
 
+/// Whether the probed account `to` sees `from` in a shared group with more than
+/// [`LOADED_GROUP_MAX`] members.
 fn share_large_group(from: &Jid, to: &Jid, options: &Options) -> bool {
     if options.groups.generation() == 0 || to.is_full() || from.domain() != to.domain() {
         return false;
     }
+
     let lists = options.groups.visible(&to.to_bare(), options);
     let sender = from.to_bare();
     lists

@@ -50,7 +50,7 @@ impl Session {
         out: &Out<Self>,
         clients: &[Client],
     ) -> Option<Vec<(Client, UnreplicatedOutput)>> {
-        let has_copy = |sid: &SessionId| clients.iter().any(|client| client.0 == *sid);
+        let has_copy = |sid: &SessionId| clients.iter().any(|(client, _)| client == sid);
         let mut derivable = 0..out.derivable;
         let may_wait = out.changes.iter().all(|change| match change {
             Change::Sent(sid, queued) => has_copy(sid) && queued.ends_with_session(),
@@ -59,24 +59,31 @@ impl Session {
             Change::ClientFeature(..) => derivable.next().is_some(),
             _ => false,
         });
+
         let output_of = |&client: &Client| {
+            let (own_sid, _) = client;
+            let (_, managed) = self.managed(own_sid)?;
             let mut output = UnreplicatedOutput::default();
-            let mut number = self.managed(client.0)?.1.sent;
+
+            // The changes are applied already, so the numbers count down from the newest stanza.
+            let mut number = managed.sent;
             for change in out.changes.iter().rev() {
                 match change {
-                    Change::Sent(sid, queued) if *sid == client.0 => {
+                    Change::Sent(sid, queued) if *sid == own_sid => {
                         output.stanzas.push((number, queued.stanza.clone()));
                         number = number.wrapping_sub(1);
                     }
-                    Change::InboundHandled(sid, h) if *sid == client.0 => {
+                    Change::InboundHandled(sid, h) if *sid == own_sid => {
                         _ = output.handled.get_or_insert(*h)
                     }
                     _ => {}
                 }
             }
+
             output.stanzas.reverse();
             (output.handled.is_some() || !output.stanzas.is_empty()).then_some((client, output))
         };
+
         may_wait.then(|| clients.iter().filter_map(output_of).collect())
     }
 
@@ -88,12 +95,15 @@ impl Session {
                 deferred
                     .retain(|older| !matches!(older, Change::InboundHandled(of, _) if *of == sid));
             }
+
             // The replica never gets a change that its owner can derive.
             if !matches!(change, Change::ClientFeature(..)) {
                 deferred.push(change);
             }
+
             return 0;
         };
+
         let sent = deferred
             .iter()
             .filter(|older| matches!(older, Change::Sent(of, _) if *of == sid))
@@ -101,6 +111,7 @@ impl Session {
         let unacked = self
             .managed(sid)
             .map_or(0, |(_, managed)| managed.queue.len());
+
         let mut acked = unacked..sent;
         let mut bytes = 0;
         deferred.retain(|older| match older {
@@ -111,6 +122,7 @@ impl Session {
             }
             _ => true,
         });
+
         // The replica must skip the numbers of the removed stanzas before it numbers the others.
         deferred.insert(0, change);
         deferred.shrink_to_fit();
@@ -133,10 +145,12 @@ impl Session {
                 lost.push(sid);
             }
         }
+
         for client in &mut self.resources {
             let Some(managed) = &mut client.managed else {
                 continue;
             };
+
             if lost.contains(&client.sid) {
                 managed.resume_seconds_max = 0;
             } else if features.is_inactive(client) {
@@ -145,6 +159,7 @@ impl Session {
                     .apply(FeatureChange::new::<StalePresence>(&true));
             }
         }
+
         Box::new(move |session, (), step| {
             if session.offline.confirmed > confirmed {
                 session.continue_delivery(confirmed, step);
@@ -152,15 +167,18 @@ impl Session {
             for sid in lost {
                 session.close(sid, step);
             }
+
             session.finish_step(0, step);
         })
     }
 
-    /// `None`: stanzas are missing between the replica and the copy.
+    /// Adds the counters and stanzas that the socket's node has kept to a client's queue. Returns
+    /// `None` if stanzas are missing between the replica and the copy.
     fn apply_copy(&mut self, sid: SessionId, copy: SocketCopy) -> Option<()> {
         if let Some(h) = copy.acked {
             self.apply(Change::Acked(sid, h));
         }
+
         let managed = self
             .resources
             .iter_mut()
@@ -173,6 +191,7 @@ impl Session {
         {
             managed.set_inbound_handled(handled);
         }
+
         for (number, at, stanza) in copy.stanzas {
             if number == managed.sent.wrapping_add(1) {
                 managed.push(UnackedStanza {
@@ -185,6 +204,7 @@ impl Session {
                 return None;
             }
         }
+
         Some(())
     }
 
@@ -197,6 +217,7 @@ impl Session {
                 && self.roster.is_to(&contact)
                 && !self.hides_presence(&contact, env)
         };
+
         !step.out.is_unrecorded
             && stanza.kind == Kind::Presence(PresenceType::Available)
             && !stanza.facts.contains(Facts::MUC_USER)
@@ -217,11 +238,13 @@ impl Session {
         else {
             return;
         };
+
         let probe = client.is_available().then(|| {
             Stanza::presence(PresenceType::Probe)
                 .with_from(client.jid.clone())
                 .with(&last::request(last::AT_LOGIN, []))
         });
+
         self.commit(
             Change::ClientFeature(sid, FeatureChange::new::<StalePresence>(&false)),
             step,

@@ -76,6 +76,7 @@ impl Session {
         iq.from
             .as_ref()
             .filter(|from| step.options.is_host_address(from))?;
+
         let answer = match serde_json::from_str(&iq.child(PAYLOAD, ns::INSPECTION)?.text()).ok()? {
             VerifierRequest::Keep(sid, verifier) => {
                 let change = FeatureChange::new::<KeptVerifier>(&KeptVerifier(Some(verifier)));
@@ -84,6 +85,7 @@ impl Session {
             }
             VerifierRequest::Find(query) => Some(self.find_verifier(&query)),
         };
+
         Some(
             iq.result(
                 answer
@@ -116,6 +118,7 @@ impl Session {
             else {
                 continue;
             };
+
             let is_named = query
                 .session
                 .as_ref()
@@ -128,6 +131,7 @@ impl Session {
                 (WantedVerifier::Scram(wanted), Verifier::Scram(hash, _)) if wanted == hash => true,
                 _ => continue,
             };
+
             if matches && (is_named.is_some() || !managed.is_attached()) {
                 return VerifierAnswer::Found(kept.clone());
             } else if matches {
@@ -136,6 +140,7 @@ impl Session {
                 answer = VerifierAnswer::Mismatch;
             }
         }
+
         answer
     }
 }

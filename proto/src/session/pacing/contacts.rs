@@ -9,8 +9,8 @@ use super::window::{Expected, WINDOW, Window};
 use crate::machine::{SessionId, Step};
 
 impl Session {
-    /// Pushes the items of these contacts to the clients. Available clients also probe the
-    /// contacts that have `true`.
+    /// Pushes the roster items of these contacts to the clients. If the flag of a contact is `true`,
+    /// available clients also probe that contact.
     pub(in crate::session) fn announce_contacts(
         &mut self,
         contacts: Vec<(BareJid, bool)>,
@@ -21,6 +21,7 @@ impl Session {
             .iter()
             .filter(|it| !contacts.is_empty() && (it.interested || it.is_available()));
         let sids: Vec<_> = clients.map(|client| client.sid).collect();
+
         let change = DeferredChange::Contacts(contacts);
         for sid in sids {
             self.change_deferred(sid, &change, step);
@@ -55,10 +56,12 @@ impl Session {
             let next: Vec<_> = next
                 .map(|(contact, is_probed)| (contact.clone(), *is_probed))
                 .collect();
+
             self.change_deferred(sid, &DeferredChange::Announced(next.len()), step);
             for ((contact, _), remaining) in next.iter().zip((0..len).rev()) {
                 self.push_to_client(sid, contact, remaining, step);
             }
+
             let is_visible = |contact: &BareJid| {
                 self.roster.is_to(contact) && !self.hides_presence(contact, step)
             };
@@ -69,6 +72,8 @@ impl Session {
         }
     }
 
+    /// Probes these contacts for an available client. Each probe takes a place in the client's
+    /// window until it is answered.
     fn probe_new_contacts(
         &mut self,
         sid: SessionId,
@@ -82,11 +87,13 @@ impl Session {
         {
             return;
         }
+
         let probe = self.probe_of(sid, step);
         let window = self.transient.windows.entry(sid);
         for contact in contacts.iter() {
             window.expect(contact.clone(), Expected::Presence, step);
         }
+
         self.send_probe(sid, self.marked(probe), contacts, step);
     }
 }

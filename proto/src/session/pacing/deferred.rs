@@ -93,6 +93,7 @@ impl State for DeferredWork {
                 let Some(stanza) = self.stanzas.remove(index) else {
                     return;
                 };
+
                 self.bytes -= stanza.xml.len();
                 self.points = self.points.saturating_sub(stanza.points);
             }
@@ -129,6 +130,7 @@ impl DeferredWork {
         // Unavailable presence also leaves all rooms (RFC 6121 §4.6.3).
         let leaves =
             stanza.kind == Kind::Presence(PresenceType::Unavailable) && stanza.to.is_none();
+
         self.stanzas
             .iter()
             .any(|deferred| match &deferred.precedes {
@@ -152,6 +154,7 @@ impl DeferredWork {
                 _ => {}
             }
         }
+
         None
     }
 }

@@ -46,6 +46,7 @@ impl Session {
         let (hosted, others): (Vec<_>, Vec<_>) = contacts
             .into_iter()
             .partition(|contact| is_hosted(contact, step));
+
         let mut plain = Stanza::presence(PresenceType::Probe);
         plain.from.clone_from(&probe.from);
         for (stanza, to) in [(plain, others), (probe, hosted)]
@@ -72,6 +73,7 @@ impl Session {
             let contacts = self.next_contacts(None, &scope, WINDOW, step);
             return self.send_probe(sid, probe, contacts, step);
         }
+
         let xml = String::from_utf8_lossy(&probe.to_xml()).into_owned();
         self.change_deferred(
             sid,
@@ -82,6 +84,7 @@ impl Session {
             }),
             step,
         );
+
         self.transient.windows.entry(sid).wake_at(step.now);
         self.release_probes(sid, step);
     }
@@ -111,6 +114,7 @@ impl Session {
             }
             ProbeScope::Site(site) => env.options.is_at(contact, *site),
         };
+
         let contacts = self.roster.addresses(after, |item| item.to).into_iter();
         let contacts = contacts.filter(|it| is_in_scope(it) && !self.hides_presence(it, env));
         contacts.take(count).cloned().collect()
@@ -132,6 +136,7 @@ impl Session {
             if !self.has_read_enough(sid, step) {
                 return;
             }
+
             let Some(probe) = Stanza::parse(next.xml.as_bytes())
                 .ok()
                 .filter(|_| is_available)
@@ -139,9 +144,11 @@ impl Session {
                 self.change_deferred(sid, &DeferredChange::Probed(None), step);
                 continue;
             };
+
             let contacts = self.next_contacts(next.after.as_ref(), &next.scope, free, step);
             let last = contacts.last().filter(|_| contacts.len() == free).cloned();
             self.change_deferred(sid, &DeferredChange::Probed(last), step);
+
             let expected = match next.scope {
                 ProbeScope::All | ProbeScope::Site(_) => Expected::Presence,
                 ProbeScope::HostedExcept(_) => Expected::Optional,
@@ -150,6 +157,7 @@ impl Session {
             for contact in contacts.iter() {
                 window.expect(contact.clone(), expected.clone(), step);
             }
+
             self.send_probe(sid, probe, contacts, step);
         }
     }

@@ -69,22 +69,23 @@ impl Window {
         if matches!(location, Location::At(site) if env.options.sites.is_down(site)) {
             return;
         }
+
         let is_hosted = env.options.host(from.domain().as_str()).is_some();
         let load = match expected {
             Expected::Presence | Expected::Optional => 1,
             Expected::JoinComplete if is_hosted => JOIN_LOAD,
             Expected::JoinComplete | Expected::Answer(_) => QUERY_LOAD,
         };
+
         let is_certain =
             is_hosted && location == Location::Here && !matches!(expected, Expected::Optional);
-        let until = ClusterTime(
-            env.now.0
-                + if is_certain {
-                    CERTAIN_ANSWER_MILLIS
-                } else {
-                    UNCERTAIN_ANSWER_MILLIS
-                },
-        );
+        let timeout_millis = if is_certain {
+            CERTAIN_ANSWER_MILLIS
+        } else {
+            UNCERTAIN_ANSWER_MILLIS
+        };
+        let until = ClusterTime(env.now.0 + timeout_millis);
+
         self.open.push(OpenRequest {
             from,
             expected,
@@ -136,6 +137,7 @@ impl Windows {
                 });
                 self.0.len() - 1
             });
+
         &mut self.0[index]
     }
 
@@ -144,6 +146,7 @@ impl Windows {
         self.0.retain(|window| {
             window.sid != sid || is_bound && (has_work || !window.open.is_empty())
         });
+
         if self.0.is_empty() {
             self.0 = Vec::new();
         }
@@ -154,6 +157,7 @@ impl Windows {
         let Some(window) = self.0.iter_mut().find(|window| window.sid == sid) else {
             return;
         };
+
         window.unreported += stanza.bytes();
         let Some(from) = &stanza.from else { return };
         let is_completed = |request: &OpenRequest| {
@@ -169,6 +173,7 @@ impl Windows {
                     Expected::Answer(id) => stanza.is_answer() && stanza.id.as_ref() == Some(id),
                 }
         };
+
         if let Some(index) = window.open.iter().position(is_completed) {
             window.open.remove(index);
             window.wake_at(now);
@@ -178,7 +183,8 @@ impl Windows {
     /// Handles the report of a connection that it has written its backlog.
     pub(in crate::session) fn written(&mut self, sid: SessionId) {
         if let Some(window) = self.0.iter_mut().find(|window| window.sid == sid) {
-            (window.unreported, window.awaits_report) = (0, false);
+            window.unreported = 0;
+            window.awaits_report = false;
         }
     }
 

@@ -94,11 +94,13 @@ impl Roster {
             .filter(|(_, item)| is_selected(item))
             .map(|(contact, _)| contact)
             .collect();
+
         if let Some(shared) = self.shared() {
             all.extend(shared.addresses(after));
             all.sort();
             all.dedup();
         }
+
         all
     }
 
@@ -175,6 +177,7 @@ impl Roster {
             }
             None => self.items.remove(contact),
         };
+
         self.digest ^= old.map_or(0, |old| old.digest(contact));
     }
 }
@@ -191,6 +194,7 @@ impl Item {
         ITEM_BYTES + self.name.as_ref().map_or(0, String::len) + groups
     }
 
+    /// A hash of the address and the whole item, from which the version of the roster is computed.
     fn digest(&self, contact: &BareJid) -> u64 {
         let mut hash = Sha256::new();
         let flags = [
@@ -202,6 +206,7 @@ impl Item {
         ]
         .map(u8::from);
         hash.update(flags);
+
         // Lengths keep two different items from looking alike.
         let texts = [contact.as_str(), self.name.as_deref().unwrap_or_default()];
         for text in texts
@@ -211,6 +216,7 @@ impl Item {
             hash.update((text.len() as u64).to_be_bytes());
             hash.update(text);
         }
+
         let digest: [u8; 32] = hash.finalize().into();
         u64::from_be_bytes(
             *digest

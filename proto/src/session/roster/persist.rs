@@ -44,14 +44,17 @@ impl Session {
         let Some(writes) = self.change_contact(&contact, &old, &new, step) else {
             return then(self, Ok(()), step);
         };
+
         step.on_repetition(|| Undo::Contact(contact.clone(), Box::new([old.clone(), new.clone()])));
         step.store(writes, move |session, reply, step| {
             let Err(error) = reply else {
                 return then(session, Ok(()), step);
             };
+
             if session.revert_contact(&contact, [old, new], step) {
                 session.push_roster_item(&contact, step);
             }
+
             then(session, Err(error), step);
         });
     }
@@ -73,28 +76,36 @@ impl Session {
         new: &StoredContact,
         step: &mut Step<'_, Self>,
     ) -> Option<Vec<Write>> {
+        let (old_item, old_request) = old;
+        let (new_item, new_request) = new;
         let mut writes = vec![];
-        if old.0 != new.0 {
-            writes.push(ROSTER.set_or_remove(&self.address, contact, new.0.as_ref()));
-            if old.0.is_some() != new.0.is_some() && references::is_local(contact, step.options) {
+
+        if old_item != new_item {
+            writes.push(ROSTER.set_or_remove(&self.address, contact, new_item.as_ref()));
+            if old_item.is_some() != new_item.is_some()
+                && references::is_local(contact, step.options)
+            {
                 writes.push(references::write(
                     contact,
                     &self.address,
                     references::CONTACT,
-                    new.0.is_some(),
+                    new_item.is_some(),
                 ));
             }
+
             let before = self.roster.item(contact).map(Cow::into_owned);
-            self.commit(Change::Item(contact.clone(), new.0.clone()), step);
+            self.commit(Change::Item(contact.clone(), new_item.clone()), step);
             self.notify_features(None, &Event::Subscription(contact, before.as_ref()), step);
             if !step.is_repeating() {
                 self.push_roster_item(contact, step);
             }
         }
-        if old.1 != new.1 {
-            writes.push(REQUESTS.set_or_remove(&self.address, contact, new.1.as_ref()));
-            self.commit(Change::Request(contact.clone(), new.1.clone()), step);
+
+        if old_request != new_request {
+            writes.push(REQUESTS.set_or_remove(&self.address, contact, new_request.as_ref()));
+            self.commit(Change::Request(contact.clone(), new_request.clone()), step);
         }
+
         (!writes.is_empty() && !self.anonymous).then_some(writes)
     }
 
@@ -106,18 +117,25 @@ impl Session {
         [old, new]: [StoredContact; 2],
         step: &mut Step<'_, Self>,
     ) -> bool {
-        let reverts_item = self.roster.personal(contact) == new.0.as_ref() && old.0 != new.0;
+        let (old_item, old_request) = old;
+        let (new_item, new_request) = new;
+
+        let reverts_item =
+            self.roster.personal(contact) == new_item.as_ref() && old_item != new_item;
         if reverts_item {
-            self.commit(Change::Item(contact.clone(), old.0), step);
+            self.commit(Change::Item(contact.clone(), old_item), step);
         }
-        if self.requests.get(contact) == new.1.as_ref() && old.1 != new.1 {
-            self.commit(Change::Request(contact.clone(), old.1), step);
+
+        if self.requests.get(contact) == new_request.as_ref() && old_request != new_request {
+            self.commit(Change::Request(contact.clone(), old_request), step);
         }
+
         reverts_item
     }
 }
 
-/// The stored data of a contact.
+/// The stored data of a contact: its roster item, and its subscription request that
+/// waits for an answer.
 type StoredContact = (Option<Item>, Option<Stanza>);
 
 impl FromIterator<(BareJid, Item)> for Roster {
@@ -130,6 +148,7 @@ impl FromIterator<(BareJid, Item)> for Roster {
             .items
             .iter()
             .fold(0, |digest, (contact, item)| digest ^ item.digest(contact));
+
         roster
     }
 }

@@ -43,16 +43,19 @@ impl Session {
             let text = "Only its owner may see or change a contact list.";
             return step.refuse(iq, Condition::Forbidden.text(text));
         }
+
         let Some(query) = iq.child("query", ns::ROSTER) else {
             return step.refuse(iq, Condition::BadRequest);
         };
         if iq.kind == Kind::Iq(IqType::Get) {
             return self.roster_get(sid, iq, &query, step);
         }
+
         if step.is_superseded() {
             let result = iq.result(None);
             return step.persist_then(vec![], move |_, step| step.route(result));
         }
+
         match parse_update(&query) {
             Err(error) => step.refuse(iq, error),
             Ok(RosterUpdate { contact, .. }) if contact == self.address => {
@@ -75,6 +78,7 @@ impl Session {
                 if is_full {
                     return step.refuse(iq, roster_full(step));
                 }
+
                 let was_from = item.from;
                 // A gateway adds the contacts of another network with their
                 // subscriptions (XEP-0356 §4).
@@ -84,6 +88,7 @@ impl Session {
                     (item.to, item.from) = subscription;
                     item.ask &= !item.to;
                 }
+
                 let changed = (is_privileged && item.from != was_from).then_some(item.from);
                 self.roster_set(contact.clone(), item, iq.clone(), step);
                 match changed {
@@ -106,6 +111,7 @@ impl Session {
         self.roster.bytes() >= env.options.limits.roster_bytes_max
     }
 
+    /// Answers a roster get. The client gets roster pushes from now on (§2.1.6).
     fn roster_get(
         &mut self,
         sid: Option<SessionId>,
@@ -120,10 +126,12 @@ impl Session {
         {
             self.commit(Change::Interested(sid), step);
         }
+
         let version = self.roster.version();
         if query.attr("ver") == Some(&version) {
             return step.route(iq.result(None)); // §2.6.3: the client has this version
         }
+
         let items = self
             .roster
             .iter()
@@ -134,6 +142,7 @@ impl Session {
         step.route(iq.result(Some(&roster)));
     }
 
+    /// Adds or changes an item, and answers the request when the store has written it (§2.3, §2.4).
     fn roster_set(&mut self, contact: BareJid, item: Item, iq: Stanza, step: &mut Step<'_, Self>) {
         // An empty item would keep a shared contact in the roster after the end of the group.
         let is_needed = item != Item::default() || self.roster.personal(&contact).is_some();
@@ -141,12 +150,14 @@ impl Session {
         if self.roster.personal(&contact) == item.as_ref() && !step.is_repeating() {
             self.push_roster_item(&contact, step); // §2.3.2: a set is pushed, whatever it changes
         }
+
         // A subscription answers the request for it.
         let request = self
             .requests
             .get(&contact)
             .filter(|_| !item.as_ref().is_some_and(|item| item.from))
             .cloned();
+
         self.save(contact, item, request, step, move |_, done, step| {
             answer(&iq, done, step)
         });
@@ -162,6 +173,7 @@ impl Session {
             };
             return step.refuse(&iq, error);
         }
+
         let state = self.subscription_state(&contact);
         let presence_of_type = |kind| {
             Stanza::presence(kind)
@@ -170,6 +182,7 @@ impl Session {
         };
         let unsubscribe = presence_of_type(PresenceType::Unsubscribe);
         let unsubscribed = presence_of_type(PresenceType::Unsubscribed);
+
         if state.to || state.ask {
             step.route(unsubscribe);
         }
@@ -179,6 +192,7 @@ impl Session {
         if state.from || state.pending_in {
             step.route(unsubscribed);
         }
+
         self.save(contact, None, None, step, move |_, done, step| {
             answer(&iq, done, step)
         });
@@ -208,6 +222,7 @@ impl Session {
         let Some(client) = self.resource(sid).filter(|client| client.interested) else {
             return;
         };
+
         let suffix = if remaining > 0 {
             format!(".{remaining}")
         } else {
@@ -222,6 +237,7 @@ impl Session {
             &format!("push-{:016x}{suffix}", step.random),
             Some(&query),
         );
+
         self.deliver(sid, push.with_to(client.jid.clone()), step);
     }
 }
@@ -254,6 +270,7 @@ fn parse_update(query: &Element) -> Result<RosterUpdate, StanzaError> {
     if !item.is("item", ns::ROSTER) {
         return Err(Condition::BadRequest.into());
     }
+
     let jid = item.attr("jid").ok_or(Condition::BadRequest)?;
     let contact = Jid::new(jid)?.into_bare();
     if item.attr("subscription") == Some("remove") {
@@ -262,6 +279,7 @@ fn parse_update(query: &Element) -> Result<RosterUpdate, StanzaError> {
             content: None,
         });
     }
+
     let name = item
         .attr("name")
         .filter(|name| !name.is_empty())
@@ -272,6 +290,7 @@ fn parse_update(query: &Element) -> Result<RosterUpdate, StanzaError> {
     {
         return Err(too_long());
     }
+
     let mut groups = BTreeSet::new();
     for group in item
         .children()
@@ -292,6 +311,7 @@ fn parse_update(query: &Element) -> Result<RosterUpdate, StanzaError> {
             return Err(Condition::BadRequest.text("This names a group twice."));
         }
     }
+
     Ok(RosterUpdate {
         contact,
         content: Some((name, groups)),
@@ -309,6 +329,7 @@ pub(crate) fn element(contact: &BareJid, item: Option<&Item>) -> Element {
     let Some(item) = item else {
         return element.with("subscription", "remove");
     };
+
     let subscription = match (item.to, item.from) {
         (false, false) => "none",
         (true, false) => "to",
@@ -319,6 +340,7 @@ pub(crate) fn element(contact: &BareJid, item: Option<&Item>) -> Element {
         .groups
         .iter()
         .map(|group| el("group", ns::ROSTER).text_of(group));
+
     element
         .with("subscription", subscription)
         .with_some("name", item.name.as_deref())

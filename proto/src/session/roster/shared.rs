@@ -70,6 +70,7 @@ impl SharedContacts {
                     .filter(|it| **it != self.own),
             );
         }
+
         addresses
     }
 
@@ -80,6 +81,7 @@ impl SharedContacts {
             from: true,
             ..Item::default()
         };
+
         for list in self.lists.iter().filter(|_| *contact != self.own) {
             let Some(member) = list.member(contact) else {
                 continue;
@@ -87,6 +89,7 @@ impl SharedContacts {
             item.groups.insert(list.name().to_owned());
             item.name = item.name.or_else(|| member.name.clone());
         }
+
         (!item.groups.is_empty()).then_some(item)
     }
 }
@@ -97,10 +100,12 @@ pub(super) fn merge(personal: Option<&Item>, shared: Option<Item>) -> Option<Cow
     let Some(mut item) = shared else {
         return personal.map(Cow::Borrowed);
     };
+
     if let Some(personal) = personal {
         item.name = personal.name.clone().or(item.name);
         item.groups.extend(personal.groups.iter().cloned());
     }
+
     Some(Cow::Owned(item))
 }
 
@@ -151,10 +156,12 @@ impl Roster {
             .shared()
             .and_then(|shared| shared.item(contact))
             .unwrap_or_default();
+
         let name = name
             .filter(|name| known.name.as_ref() == Some(name) || shared.name.as_ref() != Some(name));
         let is_personal =
             |group: &String| known.groups.contains(group) || !shared.groups.contains(group);
+
         Item {
             name,
             groups: groups.into_iter().filter(is_personal).collect(),
@@ -170,6 +177,7 @@ impl Roster {
             Some(index) => ListUpdate::Patched(index, new.patch_from(&old[index])),
             None => ListUpdate::New(new.clone()),
         };
+
         (old != lists).then(|| lists.iter().map(update).collect())
     }
 
@@ -186,11 +194,13 @@ impl Roster {
                 None => contacts.extend(list.addresses().cloned()),
             }
         }
+
         let left = self
             .lists()
             .iter()
             .filter(|old| !lists.iter().any(|list| is_same_group(old, list)));
         contacts.extend(left.flat_map(MemberList::addresses).cloned());
+
         let new = SharedContacts {
             own: own.clone(),
             lists: lists.to_vec(),
@@ -200,6 +210,7 @@ impl Roster {
             let is_changed = before != merge(self.personal(&contact), new.item(&contact));
             is_changed.then(|| (contact, before.unwrap_or_default().into_owned()))
         };
+
         contacts.into_iter().filter_map(difference).collect()
     }
 
@@ -215,6 +226,7 @@ impl Roster {
             ListUpdate::Patched(index, patch) => old.get(index).map(|old| old.patched(patch)),
             ListUpdate::New(list) => Some(list),
         };
+
         self.shared = SharedContacts::of(own, updates.into_iter().filter_map(list).collect());
     }
 

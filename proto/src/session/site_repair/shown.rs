@@ -63,6 +63,7 @@ impl State for ShownClients {
             }
             ShownChange::Next(next) => self.next = next,
         }
+
         self.next = self.next.filter(|_| !self.clients.is_empty());
     }
 
@@ -94,6 +95,7 @@ impl Session {
             let Some(ShownClients { clients, .. }) = self.shown() else {
                 return;
             };
+
             let mut gone: Vec<_> = clients
                 .get_key_value(from)
                 .map(|(jid, _)| jid.clone())
@@ -106,16 +108,19 @@ impl Session {
                         .map(|(jid, _)| jid.clone()),
                 );
             }
+
             if !gone.is_empty() {
                 self.change_shown(&ShownChange::Unavailable(gone), step);
             }
             return;
         }
+
         // The clients of a moving account are still at its old home.
         let site = step.options.home(from);
         if site == step.options.sites.me() {
             return;
         }
+
         let is_new = self
             .shown()
             .is_none_or(|shown| match shown.clients.get(from) {
@@ -142,6 +147,7 @@ impl Session {
         let all = self.shown().into_iter().flat_map(|shown| &shown.clients);
         let selected = all.filter(|(jid, (home, _))| *home == site && is_selected(&jid.to_bare()));
         let doubted: Vec<_> = selected.map(|(jid, _)| jid.clone()).collect();
+
         if !doubted.is_empty() {
             let at = ClusterTime(step.now.0 + if is_urgent { 0 } else { DOUBT_MILLIS });
             self.change_shown(&ShownChange::Doubted(doubted, at), step);
@@ -157,12 +163,14 @@ impl Session {
         else {
             return;
         };
+
         let mut doubted: Vec<_> = shown
             .clients
             .iter()
             .filter_map(|(jid, (_, at))| Some(((*at)?, jid)))
             .collect();
         doubted.sort();
+
         let count = doubted
             .iter()
             .take(HIDDEN_PER_STEP)
@@ -175,8 +183,10 @@ impl Session {
             .iter()
             .map(|(_, jid)| (*jid).clone())
             .collect();
+
         self.change_shown(&ShownChange::Unavailable(gone.clone()), step);
         self.change_shown(&ShownChange::Next(next), step);
+
         for client in gone {
             let presence = Stanza::presence(PresenceType::Unavailable).with_from(client);
             self.deliver_to_own_resources(&presence, None, step);
