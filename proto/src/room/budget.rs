@@ -104,6 +104,7 @@ impl Budget {
             .users
             .values()
             .all(|user| user.is_recovered(Duration::from_millis(now.0)));
+
         is_recovered.then(|| Self {
             users: BTreeMap::new(),
             ..std::mem::take(self)
@@ -151,6 +152,7 @@ impl Budget {
         if self.users.len() >= users_max(env) / 2 && is_new_second {
             self.users.retain(|_, share| !share.is_recovered(now));
         }
+
         // Invented users of another server must not fill the table.
         let has_own =
             self.users.len() < users_max(env) / 2 || self.users.contains_key(user.as_str());
@@ -159,6 +161,7 @@ impl Budget {
         } else {
             env.options.quota_key(user)
         };
+
         self.named(key, env)
     }
 
@@ -190,6 +193,7 @@ impl Budget {
         let now = Duration::from_millis(env.now.0);
         let share = self.of_user(&account, env);
         let is_logged = share.is_some_and(|share| share.logged.take(1, &LOGGED, now));
+
         Some(BudgetExcess {
             account,
             limit,
@@ -240,9 +244,11 @@ impl Room {
         } else {
             step.options.quota_key(user)
         };
+
         if is_wrong {
-            self.budget.guessed_until = Some(ClusterTime(step.now.0 + MINUTE.as_secs() * 1_000));
+            self.budget.guessed_until = Some(step.now.after(MINUTE));
         }
+
         if self
             .budget
             .of_user(user, step)
@@ -254,6 +260,7 @@ impl Room {
         {
             return Ok(());
         }
+
         step.out.budget_excess = self.budget.excess(user.clone(), "room_passwords", step);
         let text = "Too many wrong passwords were entered for this room. Please wait a minute.";
         Err(Condition::ResourceConstraint
@@ -277,6 +284,7 @@ impl Room {
             .session_count()
             .min(step.options.limits.room_presence_occupants_max)
             .max(self.occupants.visible_session_count()) as u64;
+
         let share = self.budget.of_sender(&user, step);
         if share.is_some_and(|(share, at)| share.presences.take(1, &PRESENCES_FREE, at))
             || self
@@ -286,6 +294,7 @@ impl Room {
         {
             return Ok(());
         }
+
         step.out.budget_excess = self.budget.excess(user, PRESENCES_LIMIT, step);
         let text =
             "You have entered this room, or changed your status, too often. Please wait a minute.";
@@ -308,12 +317,12 @@ impl Room {
         if people == 0 {
             return Ok(());
         }
+
         let now = Duration::from_millis(step.now.0);
         let rate = presences(step);
-        let (people, cost) = (
-            people as u64,
-            (people * self.occupants.session_count()) as u64,
-        );
+        let cost = (people * self.occupants.session_count()) as u64;
+        let people = people as u64;
+
         let own = self
             .budget
             .of_user(user, step)
@@ -323,6 +332,7 @@ impl Room {
         {
             return Ok(());
         }
+
         let minutes = self
             .group_budget(user, step)
             .changes
@@ -330,6 +340,7 @@ impl Room {
             .as_secs()
             / 60
             + 1;
+
         step.out.budget_excess = self.budget.excess(user.clone(), PRESENCES_LIMIT, step);
         let text = format!(
             "This room has reached its rate limit for changes of occupants. Please try again in {minutes} min."
@@ -353,6 +364,7 @@ impl Room {
             .iter()
             .map(|user| self.occupants.of_user(user).count())
             .sum();
+
         self.charge_changes(people, user, step)
     }
 
@@ -374,6 +386,7 @@ impl Room {
                 .count()
                 .max(usize::from(are_absent_told)),
         };
+
         items.iter().map(changed).sum()
     }
 
@@ -389,10 +402,12 @@ impl Room {
         let Some(from) = &iq.from else { return Ok(()) };
         let now = Duration::from_millis(step.now.0);
         let rate = reading(step);
+
         let share = self.budget.of_user(&from.to_bare(), step);
         if share.is_some_and(|share| share.reading.wait_time(1, &rate, now).is_zero()) {
             return Ok(());
         }
+
         step.out.budget_excess = self
             .budget
             .excess(from.to_bare(), "work_per_minute_max", step);
@@ -440,6 +455,7 @@ impl Room {
         let Some(from) = message.from.as_ref().filter(|_| bytes > SENT_BYTES_FREE) else {
             return Ok(());
         };
+
         let now = Duration::from_millis(step.now.0);
         let tokens = step.options.limits.room_sent_bytes_per_minute_max as u64;
         if bytes as u64 > tokens
@@ -449,6 +465,7 @@ impl Room {
                 Condition::PolicyViolation.text("This message is too long for so many occupants.")
             );
         }
+
         let share = self.budget.of_sender(&from.to_bare(), step);
         let tokens = tokens * SENT_PERIOD.as_secs() / MINUTE.as_secs();
         let rate = |tokens| Rate {
@@ -456,6 +473,7 @@ impl Room {
             period: SENT_PERIOD,
         };
         let is_large = message.content_bytes() > LARGE_BYTES && step.backlog_time().is_none();
+
         if share.is_some_and(|(share, at)| share.sent.take(bytes as u64, &rate(tokens / 2), at))
             && (!is_large
                 || self.group_budget(&from.to_bare(), step).sent.take(
@@ -466,6 +484,7 @@ impl Room {
         {
             return Ok(());
         }
+
         step.out.budget_excess =
             self.budget
                 .excess(from.to_bare(), "room_sent_bytes_per_minute_max", step);

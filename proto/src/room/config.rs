@@ -212,6 +212,7 @@ impl Config {
             .occupants_max_within(limits)
             .map_or("none".to_owned(), |max| max.to_string());
         let secret = Field::new(FieldKind::TextPrivate, field("roomsecret")).label("Password");
+
         Form::new(FormKind::Form, ns::MUC_ROOMCONFIG)
             .title("Room configuration")
             .instructions("Complete this form to change the configuration of the room.")
@@ -298,6 +299,7 @@ impl Config {
         {
             return Err(malformed("this is not the form of a room's configuration"));
         }
+
         let text = |name: &str, old: &str| match form.value(&format!("muc#roomconfig_{name}")) {
             Some(text) if text.len() > TEXT_BYTES_MAX => Err(too_long(name)),
             Some(text) => Ok(text.to_owned()),
@@ -307,6 +309,7 @@ impl Config {
             form.boolean(&format!("muc#roomconfig_{name}"))
                 .map(|value| value.unwrap_or(old))
         };
+
         let password = text("roomsecret", self.password.as_deref().unwrap_or_default())?;
         // Some clients set or empty the password without the switch.
         let has_password = flag("passwordprotectedroom", !password.is_empty())?;
@@ -314,6 +317,7 @@ impl Config {
             let text = "A room that asks for a password needs one. Please enter it.";
             return Err(Condition::NotAcceptable.text(text));
         }
+
         Ok(Self {
             name: text("roomname", &self.name)?,
             description: text("roomdesc", &self.description)?,
@@ -360,6 +364,7 @@ impl Config {
             .unwrap_or_default();
         let is_named = |role: &Role| named.iter().any(|name| name == role.name());
         let roles: Vec<_> = Role::OF_OCCUPANTS.into_iter().filter(is_named).collect();
+
         if roles.is_empty() {
             self.presence_broadcast.clone()
         } else {
@@ -373,6 +378,8 @@ impl Config {
             .map(|max| max.min(limits.room_occupants_max))
     }
 
+    /// The limit of occupants that a submitted form sets. If the form repeats the number that it
+    /// showed, the room keeps its own number, which can be higher.
     fn occupants_max_in(&self, form: &Form, limits: &Limits) -> Result<Option<usize>, StanzaError> {
         match form.value("muc#roomconfig_maxusers") {
             None => Ok(self.occupants_max),
@@ -397,6 +404,7 @@ impl Config {
         else {
             return Ok(None);
         };
+
         value
             .trim()
             .parse()
@@ -405,6 +413,7 @@ impl Config {
     }
 }
 
+/// The form field for the limit of occupants. It offers only numbers that the service allows.
 fn max_users(limits: &Limits) -> Field {
     let steps = [10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000];
     let mut options: Vec<(String, String)> = steps
@@ -413,6 +422,7 @@ fn max_users(limits: &Limits) -> Field {
         .map(|n| (n.to_string(), n.to_string()))
         .collect();
     options.push(("none".into(), "The limit of the service".into()));
+
     let options: Vec<(&str, &str)> = options
         .iter()
         .map(|(value, label)| (value.as_str(), label.as_str()))

@@ -20,6 +20,7 @@ impl Room {
         let Some(requested) = iq.child("room", ns::INSPECTION) else {
             return step.refuse(&iq, Condition::BadRequest);
         };
+
         let initial = Config::initial(step.options);
         let is = |name: &str, default: bool| {
             requested
@@ -33,9 +34,11 @@ impl Room {
             members_only: is("members-only", initial.members_only),
             ..initial.clone()
         };
+
         if config.name.len() > TEXT_BYTES_MAX {
             return step.refuse(&iq, too_long("name"));
         }
+
         if !is_begun {
             self.commit(
                 Change::Created {
@@ -46,6 +49,7 @@ impl Room {
             );
         }
         self.create_key(step);
+
         let owner = requested
             .attr("owner")
             .and_then(|owner| jid::BareJid::new(owner).ok());
@@ -56,15 +60,17 @@ impl Room {
             };
             self.set_affiliation(owner, Some(entry), None, step);
         }
+
         self.store_then(
             self.writes_for_whole_room(&config),
             iq,
             step,
             move |room, iq, step| {
                 room.reconfigure(config, None, step);
-                for owner in owner.iter() {
+                if let Some(owner) = &owner {
                     drop(room.assign_nick(owner, step));
                 }
+
                 step.route(iq.result(None));
             },
         );
@@ -86,11 +92,13 @@ impl Room {
                 "clients": occupant.sessions.len(),
             })
         };
+
         let people = |affiliation| {
             let entries = self.affiliations.iter();
             let these = entries.filter(move |(_, entry)| entry.affiliation == affiliation);
             these.map(|(user, _)| user.as_str()).collect::<Vec<_>>()
         };
+
         json!({
             "jid": self.address.as_str(),
             "name": self.config.name,

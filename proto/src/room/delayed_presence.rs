@@ -46,6 +46,7 @@ impl State for DelayedPresence {
             DelayedChange::Set(from, None) => drop(self.waiting.remove(&from)),
             DelayedChange::Retry(next) => self.next = next,
         }
+
         if self.waiting.is_empty() {
             self.next = ClusterTime::default();
         }
@@ -69,6 +70,7 @@ impl Room {
         let enters = stanza
             .child("x", ns::MUC)
             .or_else(|| self.delayed_presence(from)?.child("x", ns::MUC));
+
         let mut stanza = stanza.clone();
         let is_hidden = self
             .occupants
@@ -76,16 +78,20 @@ impl Room {
             .is_some_and(|it| it.is_hidden);
         if is_hidden || stanza.content_bytes() > LARGE_ROOM_PRESENCE_BYTES_MAX {
             stanza.set_children([]);
-            (stanza.extra, stanza.lang) = (None, None);
+            stanza.extra = None;
+            stanza.lang = None;
         }
+
         stanza.remove(Facts::MUC, |child| child.is("x", ns::MUC));
-        for x in enters.iter() {
+        if let Some(x) = &enters {
             stanza.push(x);
         }
+
         if stanza.content_bytes() > 2 * LARGE_ROOM_PRESENCE_BYTES_MAX {
             stanza.id = None;
             stanza.set_children(enters.map(|_| el("x", ns::MUC)).iter());
         }
+
         let xml = String::from_utf8_lossy(&stanza.to_xml()).into_owned();
         self.change_state::<DelayedPresence>(&DelayedChange::Set(from.clone(), Some(xml)), step);
         if is_first {
@@ -113,10 +119,12 @@ impl Room {
         else {
             return;
         };
+
         self.change_state::<DelayedPresence>(
             &DelayedChange::Retry(ClusterTime(step.now.0 + RETRY_MS)),
             step,
         );
+
         let mut allowed = self.changes_per_step();
         for from in senders {
             if self.occupants.by_session(&from).is_none() {

@@ -18,6 +18,7 @@ const RESERVED_NICK: &str = "x-roomuser-item";
 const TRAFFIC: &str = "http://jabber.org/protocol/muc#traffic";
 
 impl Room {
+    /// Answers a `disco#info` request to the room, or to one of its nodes.
     pub(super) fn disco_info(&self, iq: &Stanza, user: &Requester, step: &mut Step<'_, Self>) {
         let query = iq.child("query", ns::DISCO_INFO);
         match query.as_ref().and_then(|query| query.attr("node")) {
@@ -34,6 +35,8 @@ impl Room {
         }
     }
 
+    /// The identity and features of the room. Its name and details are shown only to a user who may
+    /// read its description.
     fn info(&self, user: &Requester, env: &Env<'_>) -> Element {
         let is_described = self.shows_description(user, env);
         let name = Some(&self.config.name)
@@ -42,12 +45,14 @@ impl Room {
         let name = name
             .or_else(|| self.address.node().map(|node| node.to_string()))
             .unwrap_or_default();
+
         let mut features = vec![ns::DISCO_INFO, ns::DISCO_ITEMS, ns::PING];
         features.extend(self.type_features());
         features.extend(env.features.announced(AddressKind::Room));
         features.extend(env.options.archive_search.then_some(ns::FULL_TEXT));
         features.sort_unstable();
         features.dedup();
+
         let feature = |name: &str| el("feature", ns::DISCO_INFO).with("var", name);
         el("query", ns::DISCO_INFO)
             .child(identity(&name))
@@ -65,6 +70,7 @@ impl Room {
     fn type_features(&self) -> [&'static str; 6] {
         let config = &self.config;
         let either = |yes: bool, one, other| if yes { one } else { other };
+
         [
             either(
                 config.password.is_some(),
@@ -83,6 +89,8 @@ impl Room {
         ]
     }
 
+    /// The extended information about the room (XEP-0128). `with_content` adds the subject and the
+    /// number of occupants.
     fn details(&self, with_content: bool, env: &Env<'_>) -> Form {
         let config = &self.config;
         let text = |name: &str, label: &str, value: String| {
@@ -95,6 +103,7 @@ impl Room {
             .message
             .as_ref()
             .and_then(|message| message.child_text("subject"));
+
         let mut form = Form::new(FormKind::Result, ns::MUC_ROOMINFO)
             .field(text(
                 "description",
@@ -128,6 +137,7 @@ impl Room {
                     .label("Messages shown to those who enter")
                     .value(config.history_max.to_string()),
             );
+
         if with_content {
             form = form
                 .field(text(
@@ -141,6 +151,7 @@ impl Room {
                     self.occupants.len().to_string(),
                 ));
         }
+
         form.fields.extend(
             env.features
                 .room()
@@ -155,6 +166,7 @@ impl Room {
                 config.lang.clone(),
             ));
         }
+
         form
     }
 
@@ -170,6 +182,7 @@ impl Room {
             Some(ns::COMMANDS) => return step.route(iq.result(Some(&self.commands(step)))),
             Some(_) => return step.refuse(iq, no_node()),
         }
+
         let mut query = el("query", ns::DISCO_ITEMS);
         if self.sender(iq).is_some() || (self.is_open_to_all() && self.shows_content(user, step)) {
             let item = |jid: &jid::FullJid| el("item", ns::DISCO_ITEMS).with("jid", jid.as_str());
@@ -180,6 +193,7 @@ impl Room {
                     .map(|occupant| item(&occupant.jid).with("name", occupant.nick())),
             );
         }
+
         step.route(iq.result(Some(&query)));
     }
 
@@ -190,6 +204,7 @@ impl Room {
                 .with("node", node)
                 .with("name", name)
         };
+
         el("query", ns::DISCO_ITEMS)
             .with("node", ns::COMMANDS)
             .children_of(env.features.room().commands.iter().copied().map(item))
@@ -202,6 +217,7 @@ impl Room {
             .as_ref()
             .and_then(|from| self.affiliations.get(&from.to_bare()));
         let nick = entry.and_then(|entry| entry.nick.as_deref());
+
         el("query", ns::DISCO_INFO)
             .with("node", RESERVED_NICK)
             .children_of(nick.map(identity))

@@ -27,6 +27,7 @@ impl Room {
         let affiliation = entry
             .as_ref()
             .map_or(Affiliation::None, |entry| entry.affiliation);
+
         if let Some(by) = by.filter(|by| self.own_affiliation(by) < Affiliation::Admin)
             && self.config.members_only
             && step
@@ -40,11 +41,13 @@ impl Room {
                 &request,
             );
         }
+
         crate::events::rooms::on_affiliation(self, user, affiliation, by, step);
         self.commit(Change::Affiliation(user.clone(), entry), step);
         if self.own_affiliation(user) < Affiliation::Member {
             self.release_nicks(user, step);
         }
+
         self.notify_features(&RoomEvent::AffiliationChanged(user), step);
     }
 
@@ -109,10 +112,12 @@ impl Room {
         if self.writing.is_busy() {
             return self.defer_request(request, step);
         }
+
         let change = FeatureChange::new::<S>(change);
         if self.config.persistent {
             writes.push(self.feature_write(S::NAME, self.features.json_after(&change)));
         }
+
         self.store_then(writes, request, step, move |room, request, step| {
             room.commit(Change::Feature(change), step);
             then(room, request, step);

@@ -40,10 +40,12 @@ impl Room {
             .by_nickname(nick)
             .filter(|it| it.is_hidden && !self.hides(it.role, step));
         let Some(hidden) = hidden else { return };
+
         let occupant = Occupant {
             is_hidden: false,
             ..hidden.clone()
         };
+
         self.commit(Change::Entered(occupant.clone()), step);
         self.send_presence(
             &occupant,
@@ -52,6 +54,7 @@ impl Room {
             Audience::Others,
             step,
         );
+
         for session in &occupant.sessions {
             self.send_occupant_list(&occupant, &session.jid, step);
         }

@@ -54,6 +54,7 @@ impl HistoryEntry {
     fn delayed(&self, room: &BareJid, is_anonymous: bool) -> Stanza {
         let mut stanza = self.stanza.clone();
         remove_author(&mut stanza);
+
         if self.at != archive::time_of(self.id) {
             // The date inside the entry is not for clients.
             let mut message = stanza.to_element();
@@ -63,6 +64,7 @@ impl HistoryEntry {
         if is_anonymous {
             hide_stamps(&mut stanza);
         }
+
         stanza.with(&delay(room, self.at))
     }
 }
@@ -81,6 +83,7 @@ impl HistoryRequest {
         let Some(history) = x.and_then(|x| x.get_child("history", ns::MUC)) else {
             return Self::default();
         };
+
         let number = |name: &str| {
             history
                 .attr(name)
@@ -91,6 +94,7 @@ impl HistoryRequest {
         let seconds = number("seconds")
             .map(|seconds| Timestamp(now.0.saturating_sub(seconds.saturating_mul(1_000))));
         let since = history.attr("since").and_then(datetime::parse);
+
         Self {
             chars_max: size("maxchars"),
             stanzas_max: size("maxstanzas"),
@@ -106,6 +110,7 @@ impl History {
             last_id: entries.last().map_or(0, |(id, _)| *id),
             ..Self::default()
         };
+
         let read = |(id, xml): (u64, Vec<u8>)| {
             let stanza = codecs::stanza(&HISTORY, room, id, &xml)?;
             Some(HistoryEntry {
@@ -114,6 +119,7 @@ impl History {
                 stanza,
             })
         };
+
         history.messages = entries.into_iter().filter_map(read).collect();
         history
     }
@@ -134,12 +140,14 @@ impl History {
         let stanzas_max = wanted
             .stanzas_max
             .map_or(stanzas_max, |requested| requested.min(stanzas_max));
+
         // The newcomer gets the subject by itself (XEP-0045 §7.2.15).
         let messages = self
             .messages
             .iter()
             .rev()
             .filter(|entry| !changes_subject(&entry.stanza));
+
         let mut chars = 0usize;
         let fits = |entry: &&HistoryEntry| {
             // The limit counts the characters of the complete stanza, not bytes (XEP-0045 §7.2.14).
@@ -152,12 +160,14 @@ impl History {
             wanted.chars_max.is_none_or(|max| chars <= max && max > 0)
         };
         let recent = |entry: &&HistoryEntry| wanted.since.is_none_or(|since| entry.at >= since);
+
         let mut chosen: Vec<_> = messages
             .take(stanzas_max)
             .filter(recent)
             .take_while(fits)
             .collect();
         chosen.reverse();
+
         chosen
     }
 
@@ -194,6 +204,7 @@ impl History {
             let Some(entry) = self.messages.pop_front() else {
                 break;
             };
+
             bytes -= entry.stanza.bytes();
             self.surplus += 1;
         }
@@ -205,12 +216,14 @@ impl History {
             page.after.is_none_or(|after| entry.id > after)
                 && page.before.is_none_or(|before| entry.id < before)
         };
+
         let wanted: Vec<_> = self.messages.iter().filter(is_wanted).collect();
         let skipped = if page.newest {
             wanted.len().saturating_sub(page.limit)
         } else {
             0
         };
+
         let wanted = wanted.into_iter().skip(skipped).take(page.limit);
         wanted
             .map(|entry| (entry.id, entry.stanza.to_xml()))
@@ -251,11 +264,13 @@ impl Room {
         if !self.is_archivable(message) {
             return;
         }
+
         let message = &self.with_author(&archive::dated(message, &self.address, id, step.date));
         if self.config.persistent {
             step.persist(vec![HISTORY.append(&self.address, id, message)]);
             archive::enforce_limits(self, self.history.last_id(), id, step);
         }
+
         let at = if archive::is_ahead(id, step.date) {
             step.date
         } else {
@@ -266,6 +281,7 @@ impl Room {
             at,
             stanza: message.clone(),
         };
+
         self.commit(Change::MessageAdded(entry), step);
         self.trim(step);
     }
@@ -285,6 +301,7 @@ impl Room {
         let history_max = choice
             .unwrap_or(step.options.rooms.history_max)
             .min(step.options.limits.room_history_max);
+
         let can_change =
             self.exists && !self.locked && !self.writing.is_damaged && !self.writing.is_busy();
         if history_max != self.config.history_max && can_change {
@@ -296,6 +313,7 @@ impl Room {
                 choice.map(|max| max.to_string()).unwrap_or_default(),
             );
             self.persist_state::<Settings>(&settings, step);
+
             self.commit(
                 Change::Configured(Config {
                     history_max,
@@ -325,6 +343,7 @@ impl Room {
         if self.history.surplus < SURPLUS_MAX {
             return;
         }
+
         // The archive keeps messages that new occupants no longer get.
         if self.config.persistent
             && step.options.archive == Preference::Never
@@ -337,6 +356,7 @@ impl Room {
                 .map_or(self.history.last_id + 1, |entry| entry.id);
             step.persist(vec![HISTORY.trim(&self.address, kept.saturating_sub(1))]);
         }
+
         self.commit(Change::Trimmed, step);
     }
 
@@ -350,6 +370,7 @@ impl Room {
         let oldest =
             archive::Limits::of(step.options, &self.address).oldest(archive::next_id(0, step.date));
         wanted.since = wanted.since.max(Some(archive::time_of(oldest)));
+
         let is_anonymous = !self.sees_jids(Role::None);
         for entry in
             self.history

@@ -45,6 +45,7 @@ impl ImportedRoom {
     ) -> Vec<String> {
         let config = &mut self.0.config;
         let mut refused = vec![];
+
         // The password alone turns the protection on.
         for field in fields.filter(|field| field.var != "muc#roomconfig_passwordprotectedroom") {
             let name = field.var.clone();
@@ -56,6 +57,7 @@ impl ImportedRoom {
                 Err(_) => refused.push(name),
             }
         }
+
         config.members_only |= refused.iter().any(|name| name.ends_with("_roomsecret"));
         refused
     }
@@ -88,6 +90,7 @@ impl ImportedRoom {
         if options.is_administrator(owner, self.0.address.domain().as_str()) {
             return vec![];
         }
+
         self.0
             .features
             .apply(FeatureChange::new::<QuotaOwner>(&Some(owner.clone())));
@@ -115,8 +118,10 @@ impl ImportedRoom {
     /// Removes the `<x/>` of a message, and the real address of its author if the
     /// room is anonymous.
     pub fn clean(message: &mut Stanza, author: Option<&Jid>, is_anonymous: bool) {
-        (message.kind, message.to) = (Kind::Message(MessageType::Groupchat), None);
+        message.kind = Kind::Message(MessageType::Groupchat);
+        message.to = None;
         message.remove(Facts::MUC_USER, |child| child.is("x", ns::MUC_USER));
+
         if let (Some(author), Some(alias), true) = (author, message.from.clone(), is_anonymous) {
             hide_sender(message, &author.to_bare(), &alias);
         }

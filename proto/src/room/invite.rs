@@ -65,6 +65,7 @@ impl Room {
             .0
             .iter()
             .filter(|it| it.invitee == *user || it.inviter == *user);
+
         for invitation in open.cloned().collect::<Vec<_>>() {
             self.commit(Change::InvitationClosed(invitation), step);
             self.persist_document(step);
@@ -76,6 +77,7 @@ impl Room {
         if let Some(decline) = x.get_child("decline", ns::MUC_USER) {
             return self.decline(&stanza, decline, step);
         }
+
         let invites: Vec<_> = x
             .children()
             .filter(|child| child.is("invite", ns::MUC_USER))
@@ -94,12 +96,15 @@ impl Room {
                 Condition::PolicyViolation.text("The id of this invitation is too long."),
             );
         }
+
         match self.invitees(&stanza, &invites, step) {
             Ok(invitees) => self.invite(stanza, invitees, step),
             Err(error) => step.refuse(&stanza, error),
         }
     }
 
+    /// Checks that the sender may send these invitations. Returns each invited address with its
+    /// `<invite/>` element.
     fn invitees(
         &self,
         stanza: &Stanza,
@@ -107,6 +112,7 @@ impl Room {
         env: &Env<'_>,
     ) -> Result<Vec<(Jid, Element)>, StanzaError> {
         let sender = self.sender(stanza).ok_or_else(not_inside)?;
+
         // Unless configured otherwise, only users who can edit the member list can invite others to
         // a members-only room (§9.5).
         let may = !self.config.members_only
@@ -115,6 +121,7 @@ impl Room {
         if !may {
             return Err(Condition::Forbidden.text("You may not invite users to this room."));
         }
+
         let to = |invite: &Element| {
             let to = Jid::new(
                 invite
@@ -127,10 +134,12 @@ impl Room {
             }
             Ok((to, invite.clone()))
         };
+
         let invitees = invites
             .iter()
             .map(to)
             .collect::<Result<Vec<_>, StanzaError>>()?;
+
         let room_left = env
             .options
             .limits
@@ -139,9 +148,11 @@ impl Room {
         if self.config.members_only && invitees.len() > room_left {
             return Err(lists_full());
         }
+
         Ok(invitees)
     }
 
+    /// Sends checked invitations. In a members-only room, the new memberships are stored first.
     fn invite(&mut self, stanza: Stanza, invitees: Vec<(Jid, Element)>, step: &mut Step<'_, Self>) {
         // An invitation to a members-only room makes the invited user a member (§9.5). Other
         // invitations do not.
@@ -151,11 +162,13 @@ impl Room {
         if !strangers.is_empty() && self.writing.is_busy() {
             return self.defer_request(stanza, step);
         }
+
         if let Some(from) = &stanza.from
             && let Err(error) = self.charge_changes(strangers.len(), &from.to_bare(), step)
         {
             return step.refuse(&stanza, error);
         }
+
         let granted_by = stanza.from.as_ref().map(Jid::to_bare);
         let entry = Entry {
             affiliation: Affiliation::Member,
@@ -166,12 +179,14 @@ impl Room {
         let writes = writes
             .flat_map(|user| self.entry_writes(user, Some(&entry)))
             .collect();
+
         self.store_then(writes, stanza, step, move |room, stanza, step| {
             for user in strangers {
                 let version = room.version_if_wanted();
                 room.set_affiliation(&user, Some(entry.clone()), entry.granted_by.as_ref(), step);
                 room.broadcast_absent_affiliation(&user, Affiliation::None, version, step);
             }
+
             let Some(from) = &stanza.from else { return };
             for (to, invite) in invitees {
                 room.send_invitation(to, from, invite.children(), stanza.id.clone(), step);
@@ -194,6 +209,7 @@ impl Room {
         };
         self.commit(Change::Invited(invitation), step);
         self.persist_document(step);
+
         let shown = self.shown_inviter(from);
         let mut invite = el("invite", ns::MUC_USER)
             .with("from", shown.as_str())
@@ -201,6 +217,7 @@ impl Room {
         if !self.sees_jids(Role::None) {
             replace(&mut invite, &from.to_bare(), &shown);
         }
+
         let password = self.config.password.as_ref();
         let password = password.map(|password| el("password", ns::MUC_USER).text_of(password));
         let x = el("x", ns::MUC_USER).child(invite).children_of(password);
@@ -209,6 +226,7 @@ impl Room {
             .with_to(to.clone())
             .with(&x);
         message.id = id;
+
         if shown != *from {
             author::add(&mut message, &shown);
         }
@@ -217,6 +235,7 @@ impl Room {
         } else {
             author::add_once(&mut message, from, &to, step.options)
         }
+
         self.note_private(&to.to_bare(), &message, step);
         events::rooms::on_invitation(self, &message, from, step);
         self.send_for(from, message, step);
@@ -228,6 +247,7 @@ impl Room {
         if self.sees_jids(Role::None) {
             return inviter.clone();
         }
+
         let user = inviter.to_bare();
         let occupant = self
             .occupants
@@ -253,6 +273,7 @@ impl Room {
         let Some(inviter) = self.inviter(&invitee, &to, step) else {
             return;
         };
+
         let decline = el("decline", ns::MUC_USER)
             .with("from", invitee.as_str())
             .children_of(decline.children().cloned());
@@ -261,9 +282,10 @@ impl Room {
             .with_to(inviter.clone())
             .with(&el("x", ns::MUC_USER).child(decline));
         message.id = stanza.id.clone();
-        for from in stanza.from.iter() {
+        if let Some(from) = &stanza.from {
             author::add(&mut message, from);
         }
+
         self.note_private(&inviter, &message, step);
         events::rooms::on_invitation(self, &message, &invitee, step);
         self.send_for(&invitee, message, step);
@@ -278,6 +300,7 @@ impl Room {
         if affiliation == Affiliation::Outcast {
             return None;
         }
+
         let is_alias = to.to_bare() == self.address;
         let named = if is_alias {
             to.resource()
@@ -286,6 +309,7 @@ impl Room {
         } else {
             Some(to.to_bare())
         };
+
         let open = self
             .invitations
             .0
@@ -298,10 +322,12 @@ impl Room {
         {
             return named;
         }
+
         // The inviter may have left or changed its nickname, and some clients name only the room.
         if let Some(latest) = inviters.next_back().filter(|_| is_alias) {
             return Some(latest.clone());
         }
+
         named.filter(|inviter| {
             self.has_user(inviter)
                 && self.shows_content(&Requester::of(invitee), env)
@@ -322,6 +348,7 @@ impl Room {
         let Some(invitee) = stanza.from.as_ref().map(Jid::to_bare) else {
             return;
         };
+
         let invitation = self
             .invitations
             .0
@@ -331,6 +358,7 @@ impl Room {
         let Some(invitation) = invitation.cloned() else {
             return;
         };
+
         let back = el("invite", ns::MUC_USER).with("to", invitee.as_str());
         let text = "This user cannot be invited: the address does not exist, or it accepts no invitations.";
         let mut error = Stanza::message(MessageType::Error)
@@ -338,11 +366,13 @@ impl Room {
             .with(&el("x", ns::MUC_USER).child(back))
             .with(&Condition::ItemNotFound.text(text).to_element());
         error.id = stanza.id.clone();
+
         let inviters = self
             .occupants
             .of_user(&invitation.inviter)
             .flat_map(Occupant::receivers)
             .collect();
+
         super::broadcast::deliver(error, inviters, step);
         self.close_invitation(invitation, step);
     }

@@ -73,6 +73,7 @@ impl Room {
             .as_ref()
             .filter(|from| from.is_bare())
             .map(Jid::to_bare);
+
         let request = || {
             let keep = iq.child("keep", ns::OCCUPANTS)?;
             let account = account.filter(|account| is_local(account, step.options))?;
@@ -80,6 +81,7 @@ impl Room {
             let mut join = Stanza::presence(PresenceType::Available);
             join.set_children(keep.children());
             let occupant = self.occupants.by_session(&jid)?.jid.clone();
+
             Some((
                 jid,
                 KeptSession {
@@ -88,9 +90,11 @@ impl Room {
                 },
             ))
         };
+
         let Some((jid, session)) = request() else {
             return step.refuse(iq, not_inside());
         };
+
         self.set_kept_session(&jid, Some(session), step);
         step.route(iq.result(None));
     }
@@ -100,6 +104,7 @@ impl Room {
         let Some(join) = self.kept_session(jid).map(|session| session.join.clone()) else {
             return;
         };
+
         let occupant = self
             .occupants
             .by_session(jid)
@@ -148,11 +153,13 @@ impl Room {
         let Some(KeptSessions(all)) = self.features.get().cloned() else {
             return;
         };
+
         let least = if self.config.members_only {
             Affiliation::Member
         } else {
             Affiliation::None
         };
+
         for (jid, KeptSession { occupant, join }) in all {
             let user = Requester::of(&jid);
             let affiliation = self.affiliation(&user, step);
@@ -166,8 +173,10 @@ impl Room {
                 self.set_kept_session(&jid, None, step);
                 continue;
             };
+
             self.notify_features(&RoomEvent::Joining(&user, &join), step);
             self.set_restored(&jid, !step.options.is_here(&jid), step);
+
             let role = affiliation.default_role(&self.config);
             let other_device = self.occupants.by_nickname(occupant.resource().as_str());
             let is_hidden = other_device.map_or(self.hides(role, step), |it| it.is_hidden);
@@ -175,6 +184,7 @@ impl Room {
                 jid,
                 presence: Stanza::presence(PresenceType::Available),
             }];
+
             self.commit(
                 Change::Entered(Occupant {
                     jid: occupant,

@@ -133,11 +133,13 @@ impl Room {
             }
             _ => return self.apply(change),
         };
+
         self.apply(change);
         for jid in sessions.iter() {
             self.set_lost(jid, None, step);
         }
         self.store_sessions(&sessions, step);
+
         // A session that has ended with its own site has sent no unavailable presence. Its account
         // answers this check with one.
         if was_empty && !self.occupants.is_empty() {
@@ -155,11 +157,13 @@ impl Room {
                 .and_then(|session| serde_json::to_string(&session).ok());
             self.feature_write(&format!("{}\n{jid}", LostSessions::NAME), json)
         };
+
         let writes: Vec<_> = sessions
             .iter()
             .filter(|jid| self.stores_session(jid, step))
             .map(write)
             .collect();
+
         if !writes.is_empty() {
             step.persist(writes);
         }
@@ -225,6 +229,7 @@ impl Room {
     fn lost_sender(&self, stanza: &Stanza, env: &Env<'_>) -> Option<Occupant> {
         let LostSessions(lost) = self.features.get()?;
         let (jid, stored) = lost.get_key_value(stanza.from.as_ref()?)?;
+
         let user = Requester::of(jid);
         let affiliation = self.affiliation(&user, env);
         let least = if self.config.members_only {
@@ -236,8 +241,10 @@ impl Room {
         {
             return None;
         }
+
         self.nick_is_free(&nickname(&stored.occupant).ok()?, &user)
             .ok()?;
+
         let role = if affiliation == stored.affiliation {
             stored.role
         } else {
@@ -247,6 +254,7 @@ impl Room {
             jid: jid.clone(),
             presence: Stanza::presence(PresenceType::Available),
         }];
+
         Some(Occupant {
             jid: stored.occupant.clone(),
             user: user.account,
@@ -270,15 +278,18 @@ impl Room {
         let Some(occupant) = self.lost_sender(&stanza, step).filter(|_| is_for_occupants) else {
             return self.message(kind, stanza, step);
         };
+
         let jid = occupant.shown().jid.clone();
         let first = step.out.effects.len();
         let entered = Change::Entered(occupant);
         let left = Change::Left(jid.clone());
+
         step.record(&entered);
         self.apply(entered);
         self.message(kind, stanza, step);
         step.record(&left);
         self.apply(left);
+
         // The room may have reflected the message before a recovery, although its site has not
         // confirmed the entry.
         if step.arrival.map(|arrival| arrival.written_at) < step.options.sites.recovered_at() {

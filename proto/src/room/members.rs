@@ -43,9 +43,11 @@ impl State for KeptNicks {
         for nick in self.by_user.remove(&user).iter().flatten() {
             self.index.remove(nick, &user);
         }
+
         for nick in nicks.iter() {
             self.index.add(nick, &user);
         }
+
         self.by_user
             .extend((!nicks.is_empty()).then_some((user, nicks)));
     }
@@ -57,6 +59,7 @@ impl State for KeptNicks {
                 serde_json::from_str(json).ok()?,
             ))
         };
+
         Some(Self {
             by_user: fields.iter().map(read).collect::<Option<_>>()?,
             ..Self::default()
@@ -87,6 +90,7 @@ impl Room {
             self.all_kept_nicks()
                 .flat_map(|(user, all)| all.iter().map(move |it| (it.as_str(), user)))
         };
+
         let users = self
             .features
             .get::<KeptNicks>()
@@ -115,16 +119,18 @@ impl Room {
         {
             return;
         }
+
         let mut nicks = self.kept_nicks(user).cloned().unwrap_or_default();
-        if nicks.len()
-            >= if *user == self.address {
-                BOT_NICKS_MAX
-            } else {
-                MEMBER_NICKS_MAX
-            }
-        {
+        let nicks_max = if *user == self.address {
+            BOT_NICKS_MAX
+        } else {
+            MEMBER_NICKS_MAX
+        };
+        if nicks.len() >= nicks_max {
+            // The first nickname always stays, so the second one is the oldest that can go.
             nicks.remove(1);
         }
+
         nicks.push(nick.to_owned());
         let json = json!(nicks).to_string();
         self.persist_field::<KeptNicks>(&(user.clone(), nicks), user.as_str(), Some(json), step);
@@ -154,6 +160,7 @@ impl Room {
             .node()
             .filter(|_| is_local(user, step.options) && self.may_keep_nicks(user));
         let name = name.ok_or_else(not_inside)?.as_str();
+
         let count = self
             .features
             .get::<KeptNicks>()
@@ -165,6 +172,7 @@ impl Room {
             let former = former.ok_or_else(lists_full)?.0.clone();
             self.release_nicks(&former, step);
         }
+
         let present = self.occupants.of_user(user).map(Occupant::nick);
         let registered = self
             .affiliations
@@ -175,6 +183,7 @@ impl Room {
             .and_then(|nicks| nicks.last())
             .map(String::as_str);
         let numbered = format!("{name}-{:04}", step.random % 10_000);
+
         let jid = (present
             .chain(registered)
             .chain(kept)
@@ -186,6 +195,7 @@ impl Room {
                 .is_ok()
         })
         .ok_or_else(nickname_taken)?;
+
         self.keep_nick(user, jid.resource().as_str(), step);
         Ok(jid)
     }
@@ -203,21 +213,25 @@ impl Room {
     ) -> Result<Occupant, StanzaError> {
         let from = message.from.as_ref().ok_or_else(not_inside)?;
         let user = Requester::of(from);
+
         let is_of_app =
             from.is_bare() || self.kept_nicks(&user).is_some() && self.notified_count(step) > 0;
         if !is_of_app || !self.shows_content(&user, step) {
             return Err(not_inside());
         }
+
         let jid = self.assign_nick(&user, step)?;
         let affiliation = self.affiliation(&user, step);
         // A moderator can have taken the voice of another device.
         let roles = self.occupants.of_user(&user).map(|occupant| occupant.role);
         let role = roles.fold(affiliation.default_role(&self.config), Ord::min);
+
         let client = FullJid::try_from(from.clone()).or_else(|_| user.with_resource_str("api"))?;
         let sessions = vec![OccupantSession {
             jid: client,
             presence: Stanza::presence(PresenceType::Available),
         }];
+
         Ok(Occupant {
             jid,
             user: user.account,

@@ -17,6 +17,7 @@ pub(crate) fn has_foreign_stanza(room: &BareJid, table: &str, value: &[u8]) -> b
     let is_foreign =
         |xml: &[u8]| Stanza::parse(xml).is_ok_and(|stanza| !is_message_of(room, &stanza));
     let subject = || serde_json::from_slice::<StoredRoom>(value).ok()?.subject;
+
     (table == HISTORY.name && is_foreign(value))
         || (table == ROOM.name && subject().is_some_and(|xml| is_foreign(xml.as_bytes())))
 }
@@ -26,6 +27,7 @@ impl Room {
     /// for another address.
     pub fn read_moved(address: &BareJid, json: &[u8]) -> Option<Box<Self>> {
         let room: Box<Self> = jid::untrusted(|| serde_json::from_slice(json)).ok()?;
+
         let is_own = room.address == *address
             && room
                 .occupants
@@ -40,6 +42,7 @@ impl Room {
                 .message
                 .iter()
                 .all(|message| is_message_of(address, message));
+
         is_own.then_some(room)
     }
 }

@@ -19,13 +19,15 @@ pub(super) fn comparable(nick: &str) -> Nickname {
     if nick.is_ascii() {
         return Nickname::new(nick);
     }
+
     let [from, to] = LOOK_ALIKES;
     let latin = |letter| {
         from.chars()
             .zip(to.chars())
-            .find(|it| it.0 == letter)
-            .map_or(letter, |it| it.1)
+            .find(|(look_alike, _)| *look_alike == letter)
+            .map_or(letter, |(_, replacement)| replacement)
     };
+
     Nickname::new(&jid::fold_text(nick).chars().map(latin).collect::<String>())
 }
 
@@ -50,6 +52,7 @@ impl NickIndex {
             }
             index
         });
+
         index.get(nick).map(Vec::as_slice).unwrap_or_default()
     }
 
@@ -72,6 +75,7 @@ impl NickIndex {
         let Some(users) = index.get_mut(&nick) else {
             return;
         };
+
         if let Some(place) = users.iter().position(|other| other == user) {
             users.swap_remove(place);
         }

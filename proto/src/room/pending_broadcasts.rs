@@ -67,6 +67,7 @@ impl State for PendingBroadcasts {
         for _ in 0..step.told {
             drop(self.people.pop_first());
         }
+
         self.people.extend(step.added);
         self.next = if self.people.is_empty() {
             ClusterTime::default()
@@ -99,6 +100,7 @@ impl OccupantUpdate {
             affiliation: self.occupant.affiliation,
             codes: self.notice.codes,
         };
+
         (nick, (self.occupant.role == Role::None).then_some(gone))
     }
 }
@@ -112,6 +114,7 @@ impl Room {
         for change in updates.by_ref().take(self.changes_per_step()) {
             self.broadcast_change(&change, step);
         }
+
         let concerns_others = |change: &OccupantUpdate| {
             change.was_shown || self.config.broadcasts(change.occupant.role)
         };
@@ -119,6 +122,7 @@ impl Room {
             .filter(concerns_others)
             .map(OccupantUpdate::for_later)
             .collect();
+
         if !added.is_empty() {
             let next = self
                 .features
@@ -146,10 +150,12 @@ impl Room {
         else {
             return;
         };
+
         let next = broadcasts.people.iter().take(self.changes_per_step());
         let told = next
             .map(|(nick, gone)| self.broadcast_queued(nick, gone.as_ref(), step))
             .count();
+
         let next = ClusterTime(step.now.0 + STEP_MS);
         self.change_state::<PendingBroadcasts>(
             &BroadcastStep {
@@ -165,6 +171,8 @@ impl Room {
         (STEP_PRESENCES / self.occupants.visible_session_count().max(1)).max(1)
     }
 
+    /// Tells the other occupants about one change. They get unavailable presence if the occupant
+    /// has left, or if its new role hides it.
     fn broadcast_change(
         &self,
         OccupantUpdate {
@@ -181,9 +189,11 @@ impl Room {
             }
             return;
         }
+
         if *was_shown && !self.config.broadcasts(occupant.role) {
             self.hide(occupant, step);
         }
+
         self.send_presence(
             occupant,
             &occupant.shown().presence,
@@ -191,6 +201,7 @@ impl Room {
             Audience::Others,
             step,
         );
+
         if *gains_real_jids {
             self.show_addresses(occupant, step);
         }
@@ -234,6 +245,7 @@ impl Room {
                 let Ok(occupant) = self.address.with_resource_str(nick) else {
                     return;
                 };
+
                 let sessions = vec![OccupantSession {
                     jid: jid.clone(),
                     presence: unavailable(),
@@ -248,6 +260,7 @@ impl Room {
                     sessions,
                     is_hidden: false,
                 };
+
                 self.send_presence(
                     &who,
                     &unavailable(),

@@ -38,11 +38,13 @@ impl Room {
                 {
                     return Err(Condition::Conflict.text("This nickname belongs to another user."));
                 }
+
                 self.check_affiliation_change(target, *affiliation, user, env)
             }
         }
     }
 
+    /// Checks whether the sender of `iq` may give the occupant `nick` this role.
     fn check_role_change(
         &self,
         nick: &str,
@@ -54,11 +56,13 @@ impl Room {
         if !self.is_moderator(iq, user, env) {
             return Err(Condition::Forbidden.text("Only moderators may do that."));
         }
+
         let target = self.occupants.by_nickname(nick).ok_or_else(no_occupant)?;
         let own = self.affiliation(user, env);
         let theirs = self.occupant_affiliation(target, env);
         let is_admin = own >= Affiliation::Admin;
         let itself = target.user == user.account;
+
         let allowed = match (target.role, role) {
             (old, new) if old == new => true,
             // Only administrators can remove moderators (§8.2, §5.1.3).
@@ -75,9 +79,11 @@ impl Room {
             }
             (_, Role::Participant) => true,
         };
+
         if allowed { Ok(()) } else { Err(higher_rank()) }
     }
 
+    /// Checks whether `user` may give `target` the affiliation `new`.
     fn check_affiliation_change(
         &self,
         target: &BareJid,
@@ -87,6 +93,7 @@ impl Room {
     ) -> Result<(), StanzaError> {
         let own = self.affiliation(user, env);
         let old = self.own_affiliation(target);
+
         if own < Affiliation::Admin {
             return Err(admins_only());
         }
@@ -94,6 +101,7 @@ impl Room {
         if new == Affiliation::Outcast && (*target == user.account || is_domain_of(target, user)) {
             return Err(Condition::Conflict.text("You cannot ban yourself."));
         }
+
         if own < Affiliation::Owner {
             if old >= Affiliation::Admin {
                 return Err(higher_rank());
@@ -102,6 +110,7 @@ impl Room {
                 return Err(owners_only());
             }
         }
+
         if new == Affiliation::None
             && self.is_granted(target)
             && !self.affiliations.contains_key(target)
@@ -109,6 +118,7 @@ impl Room {
             let text = "This user is a member through a shared group. Ban the user, or ask an administrator of the server.";
             return Err(Condition::NotAllowed.text(text));
         }
+
         // Administrators of the service own the room, also if no list names them.
         let owns_all = env
             .options
@@ -119,6 +129,7 @@ impl Room {
                 Condition::NotAllowed.text("This user administers the server and owns every room.")
             );
         }
+
         Ok(())
     }
 
@@ -129,6 +140,7 @@ impl Room {
             .iter()
             .filter(|(_, entry)| entry.affiliation == Affiliation::Owner);
         let before: BTreeSet<_> = owners.map(|(user, _)| user).collect();
+
         let mut after = before.clone();
         for item in items {
             match item {
@@ -141,12 +153,14 @@ impl Room {
                 Item::Role { .. } => false,
             };
         }
+
         if after.is_empty() && !before.is_empty() {
             return Err(Condition::Conflict.text("A room needs at least one owner."));
         }
         Ok(())
     }
 
+    /// Checks that the affiliations which these items add fit into `limits.room_affiliations_max`.
     pub(super) fn fits(&self, items: &[Item], env: &Env<'_>) -> Result<(), StanzaError> {
         let new = |item: &&Item| match item {
             Item::Affiliation {
@@ -160,10 +174,12 @@ impl Room {
             }
             Item::Role { .. } => false,
         };
+
         let count = self.granted_len() + items.iter().filter(new).count();
         if count > env.options.limits.room_affiliations_max && items.iter().any(|item| new(&item)) {
             return Err(lists_full());
         }
+
         Ok(())
     }
 }

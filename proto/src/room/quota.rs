@@ -77,6 +77,7 @@ impl Room {
         let Some(rooms_max) = self.domain_rooms_max(step).filter(|_| !self.is_listed()) else {
             return then(self, request, step);
         };
+
         let count = ROOMS.count(self.address.domain().as_str());
         self.query_before_change(
             count,
@@ -111,6 +112,7 @@ impl Room {
             self.change_state::<QuotaOwner>(&None, step);
             return then(self, request, step);
         }
+
         let user = payer(user, step);
         self.query_before_change(
             PERSISTENT_ROOMS.count(&user),
@@ -133,6 +135,7 @@ impl Room {
         if !step.options.rooms.persistent || self.is_service_admin(creator, step) {
             return;
         }
+
         self.query_in_background(
             PERSISTENT_ROOMS.count(payer(creator, step)),
             step,
@@ -154,6 +157,7 @@ impl Room {
                 .flat_map(|occupant| &occupant.sessions);
             !clients.any(|client| self.is_service_admin(&Requester::of(&client.jid), step))
         });
+
         self.change_state::<QuotaOwner>(&creator.map(|creator| payer(&creator, step)), step);
     }
 

@@ -35,14 +35,17 @@ impl Room {
             .affiliations
             .get(&user.account)
             .and_then(|entry| entry.nick.as_ref());
+
         if let Some(nick) = nick {
             let username = el("username", ns::REGISTER).text_of(nick);
             let query = query.child(el("registered", ns::REGISTER)).child(username);
             return step.route(iq.result(Some(&query)));
         }
+
         if let Err(error) = self.may_register(user, step) {
             return step.refuse(iq, error);
         }
+
         let instructions = "Choose a nickname. Nobody else can use it in this room.";
         let form = Form::new(FormKind::Form, ns::MUC_REGISTER)
             .title("Registration with the room")
@@ -51,6 +54,7 @@ impl Room {
         let query = query
             .child(el("instructions", ns::REGISTER).text_of(instructions))
             .child(form.to_element());
+
         step.route(iq.result(Some(&query)));
     }
 
@@ -63,12 +67,15 @@ impl Room {
                 self.charge_changes(self.changed_by(&items), user, step)?;
                 Ok(items)
             });
+
         match charged {
             Ok(items) => self.store_and_apply(items, iq, step),
             Err(error) => step.refuse(&iq, error),
         }
     }
 
+    /// Checks a request to register or to unregister, and returns the change of
+    /// affiliation that it asks for.
     fn registration(
         &self,
         iq: &Stanza,
@@ -78,6 +85,7 @@ impl Room {
         let query = iq
             .child("query", ns::REGISTER)
             .ok_or_else(|| malformed("it is empty"))?;
+
         let listed = self
             .affiliations
             .get(&user.account)
@@ -95,6 +103,7 @@ impl Room {
             reason: None,
             self_registered,
         };
+
         if query.has_child("remove", ns::REGISTER) {
             return match listed {
                 Affiliation::Outcast => Err(banned()),
@@ -105,10 +114,12 @@ impl Room {
                 Affiliation::Admin | Affiliation::Owner => Ok(change(listed, String::new())),
             };
         }
+
         self.may_register(user, env)?;
         let form = Form::inside(&query)?.filter(|form| form.kind == FormKind::Submit);
         let form = form.ok_or_else(|| malformed("there is no submitted form in it"))?;
         let nick = self.normalize_nick(form.value(NICK).unwrap_or_default().trim())?;
+
         let requested = comparable(&nick);
         if requested.is_empty() {
             return Err(malformed("it has no nickname"));
@@ -116,6 +127,7 @@ impl Room {
         if self.occupants.is_taken(&requested, user) || self.is_reserved(&requested, user) {
             return Err(nickname_taken());
         }
+
         Ok(change(listed.max(Affiliation::Member), nick))
     }
 
@@ -126,6 +138,7 @@ impl Room {
         let revoked = self
             .self_registered()
             .filter(|user| new.is_restricted() && !granted.contains(user));
+
         let item = |user: &BareJid| Item::Affiliation {
             user: user.clone(),
             affiliation: Affiliation::None,

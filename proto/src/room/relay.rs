@@ -23,12 +23,15 @@ impl Room {
         }
     }
 
+    /// Forwards a request from one occupant to another, with the sender's occupant JID as `from`.
+    /// The room answers a self-ping itself.
     fn relay_request(&mut self, mut iq: Stanza, step: &mut Step<'_, Self>) {
         let asks = |name: &str, ns: &str| {
             iq.payload
                 .as_ref()
                 .is_some_and(|payload| &*payload.name == name && &*payload.ns == ns)
         };
+
         let Some(sender) = self.sender(&iq) else {
             // Service discovery has other rules (§6.6). XEP-0410 §3.2 requires
             // this error for a ping.
@@ -40,13 +43,16 @@ impl Room {
             };
             return step.refuse(&iq, refusal);
         };
+
         let Some(target) = Self::addressee(&iq).and_then(|nick| self.occupants.by_nickname(nick))
         else {
             return step.refuse(&iq, no_occupant());
         };
+
         if target.jid == sender.jid && asks("ping", ns::PING) {
             return step.route(iq.result(None));
         }
+
         let mut id = iq.id.as_deref().unwrap_or_default().to_owned();
         let rule = iq
             .payload
@@ -60,21 +66,28 @@ impl Room {
         } else {
             Jid::from(target.shown().jid.clone())
         };
+
         if sender.sessions.len() > 1
             && let Some(session) = &iq.from
         {
             id.insert_str(0, &self.id_prefix(session.as_str()));
         }
+
         if !self.sees_jids(target.role) {
             hide_sender(&mut iq, &sender.user, &sender.jid);
         } else if let Some(from) = iq.from.clone() {
             // A request has one child when the account handles it (RFC 6120 §8.2.3).
             author::add_once(&mut iq, &from, &to, step.options);
         }
-        (iq.from, iq.to, iq.id) = (Some(sender.jid.clone().into()), Some(to), Some(id.into()));
+
+        iq.from = Some(sender.jid.clone().into());
+        iq.to = Some(to);
+        iq.id = Some(id.into());
         step.route(iq);
     }
 
+    /// Returns an answer to the client that sent the request, with the original id. An answer that
+    /// matches no occupants is dropped.
     fn relay_answer(&mut self, mut iq: Stanza, step: &mut Step<'_, Self>) {
         let Some(requester) =
             Self::addressee(&iq).and_then(|nick| self.occupants.by_nickname(nick))
@@ -83,6 +96,7 @@ impl Room {
         };
         let id = iq.id.clone().unwrap_or_default();
         let (session, id) = self.requesting_session(requester, &id);
+
         let Some(from) = iq.from.clone() else { return };
         let user = from.to_bare();
         let answerer = match from.try_into_full() {
@@ -99,17 +113,19 @@ impl Room {
                 ))
             }),
         };
+
         let Some((answerer, id)) = answerer else {
             return;
         };
-        (iq.from, iq.to, iq.id) = (
-            Some(answerer.jid.clone().into()),
-            Some(session.into()),
-            Some(id.into()),
-        );
+
+        iq.from = Some(answerer.jid.clone().into());
+        iq.to = Some(session.into());
+        iq.id = Some(id.into());
+
         if !self.sees_jids(requester.role) && requester.user != answerer.user {
             hide_answerer(&mut iq, &answerer.user, &answerer.jid, step);
         }
+
         step.route(iq);
     }
 
@@ -121,6 +137,7 @@ impl Room {
                 id.strip_prefix(&self.id_prefix(session.jid.as_str()))?,
             ))
         });
+
         let (jid, id) = marked.unwrap_or((&requester.shown().jid, id));
         (jid.clone(), id)
     }

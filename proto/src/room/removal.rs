@@ -17,10 +17,12 @@ impl Room {
         let Some(user) = notice.from.as_ref().map(jid::Jid::to_bare) else {
             return;
         };
+
         // The change that is being written can contain the account.
         if self.writing.is_busy() {
             return self.defer_request(notice.clone(), step);
         }
+
         if self.has_user(&user) {
             let sessions = self
                 .occupants
@@ -32,6 +34,7 @@ impl Room {
                 step,
             );
         }
+
         if self
             .affiliations
             .get(&user)
@@ -42,10 +45,12 @@ impl Room {
             }
             self.set_affiliation(&user, None, None, step);
         }
+
         self.notify_features(&RoomEvent::AccountRemoved(&user), step);
         self.release_nicks(&user, step);
         self.forget_lost(&user, step);
         self.close_invitations_of(&user, step);
+
         if references::is_local(&user, step.options) {
             self.stop_counting_for(&user, step);
             step.persist(vec![references::confirmation(&user, &self.address)]);
@@ -70,6 +75,7 @@ impl Room {
                 .keys()
                 .map(move |user| write(user, exists))
         };
+
         let writes: Vec<Write> = match change {
             Change::Affiliation(user, entry) if !self.config.persistent => {
                 vec![write(user, entry.is_some())]
@@ -80,6 +86,7 @@ impl Room {
             Change::Destroyed if !self.config.persistent => all(false).collect(),
             _ => return,
         };
+
         let is_reference = |write: &Write| write.key().collection == references::REFERENCES.name;
         match step.out.effects.last_mut() {
             _ if writes.is_empty() => {}

@@ -42,6 +42,17 @@ impl UserClasses {
     }
 }
 
+/// A user in the order in which users are checked against the rules, so that earlier ones stay in
+/// the room. Earlier fields take precedence.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RankedUser {
+    /// The user is new in the room, or has another class than before.
+    is_changed: bool,
+    affiliation: Reverse<super::affiliations::Affiliation>,
+    user: BareJid,
+    class: u64,
+}
+
 impl Room {
     fn decide_meeting(&self, user: &Jid, other: &Jid, env: &Env<'_>) -> Decision {
         Traffic {
@@ -56,6 +67,7 @@ impl Room {
         if env.options.rules.is_empty() || env.options.is_host_address(user) {
             return Decision::default();
         }
+
         let UserClasses {
             classes, unchecked, ..
         } = &self.granted.users;
@@ -64,6 +76,7 @@ impl Room {
             .values()
             .filter_map(|it| it.iter().find(is_other))
             .chain(unchecked.iter().filter(is_other));
+
         let to_room = Traffic::new(TrafficKind::Room, user, &self.address).decide(env.options);
         to_room.and(others.map(|other| self.decide_meeting(user, other, env)))
     }
@@ -76,6 +89,7 @@ impl Room {
         if !decision.stops() {
             return step.route(message);
         }
+
         let attempt = &mut message.clone().with_from(user.clone());
         if let Verdict::Refuse(error) =
             enforce_at_room(&decision, attempt, &mut RoomCx { room: self, step })
@@ -93,9 +107,11 @@ impl Room {
         } else {
             options.generation()
         };
+
         if generation == self.granted.users.generation && self.granted.users.unchecked.is_empty() {
             return;
         }
+
         let mut users = std::mem::take(&mut self.granted.users.unchecked);
         let mut old = BTreeMap::new();
         if std::mem::replace(&mut self.granted.users.generation, generation) != generation {
@@ -107,23 +123,25 @@ impl Room {
                 .map(|it| it.user.clone())
                 .collect();
         }
+
         let rank = |user: BareJid| {
             let class = options.rules.class_in(&self.address, &user, options);
             let is_changed = old.get(&class).is_none_or(|users| !users.contains(&user));
-            (
+            RankedUser {
                 is_changed,
-                Reverse(self.own_affiliation(&user)),
+                affiliation: Reverse(self.own_affiliation(&user)),
                 user,
                 class,
-            )
+            }
         };
         let ranked: BTreeSet<_> = users
             .into_iter()
             .filter(|user| self.has_user(user))
             .map(rank)
             .collect();
+
         let mut updates = vec![];
-        for (_, _, user, class) in ranked {
+        for RankedUser { user, class, .. } in ranked {
             let decision = self.decide_admission(&user, step);
             if !decision.stops() {
                 self.granted
@@ -134,6 +152,7 @@ impl Room {
                     .insert(user);
                 continue;
             }
+
             decision.count();
             for occupant in self.occupants.of_user(&user).cloned().collect::<Vec<_>>() {
                 let notice = Notice {
@@ -150,6 +169,7 @@ impl Room {
                 ));
             }
         }
+
         if !updates.is_empty() {
             self.announce(updates, step);
             self.destroy_if_empty(step);

@@ -52,6 +52,7 @@ impl Room {
             },
             None => field.clone(),
         };
+
         env.features
             .room()
             .settings
@@ -76,6 +77,7 @@ impl Room {
         new.0.extend(
             Config::history_max_in(form)?.map(|max| (HISTORY_FIELD.to_owned(), max.to_string())),
         );
+
         for (field, is_valid) in &env.features.room().settings {
             let var = &field.var;
             let value = match field.kind {
@@ -86,6 +88,7 @@ impl Room {
                 _ => form.value(var),
             };
             let Some(value) = value else { continue };
+
             let is_offered =
                 field.options.is_empty() || field.options.iter().any(|(it, _)| it == value);
             let values = if IN_CONFIG.contains(&var.as_str()) {
@@ -93,6 +96,7 @@ impl Room {
             } else {
                 &mut new.0
             };
+
             if value.is_empty() || value == field.first() {
                 values.remove(var);
             } else if value.len() <= TEXT_BYTES_MAX && is_offered && is_valid(value) {
@@ -101,6 +105,7 @@ impl Room {
                 return Err(invalid_value(var, value));
             }
         }
+
         Ok((new != old).then_some(new))
     }
 }

@@ -63,6 +63,7 @@ impl Room {
         else {
             return false;
         };
+
         let all = lists
             .iter()
             .flat_map(MemberList::addresses)
@@ -70,6 +71,7 @@ impl Room {
         let users = names.users(nick, || {
             all.filter_map(|it| Some((it.node()?.as_str(), it)))
         });
+
         !users.is_empty() && !users.contains(user)
     }
 
@@ -80,6 +82,7 @@ impl Room {
                 .get(&user.to_domain())
                 .is_some_and(|it| it.affiliation == Affiliation::Outcast)
         };
+
         match self.affiliations.get(user) {
             Some(entry) => entry.affiliation,
             None if self.is_granted(user) && !is_banned() => Affiliation::Member,
@@ -93,6 +96,7 @@ impl Room {
             !self.affiliations.contains_key(*user)
                 && self.listed_affiliation(user) == Affiliation::Member
         };
+
         let mut members = BTreeSet::new();
         let mut users = self
             .granted
@@ -105,6 +109,7 @@ impl Room {
         {
             members.insert(user);
         }
+
         members
     }
 
@@ -115,6 +120,7 @@ impl Room {
         if !env.options.inbox || !is_private || self.config.password.is_some() {
             return 0;
         }
+
         let granted: usize = self
             .granted
             .lists
@@ -135,6 +141,7 @@ impl Room {
         if self.notified_count(env) == 0 {
             return BTreeSet::new();
         }
+
         let all = self
             .affiliations
             .keys()
@@ -153,11 +160,13 @@ impl Room {
             .options
             .inbox
             .then(|| self.granted.names.take().unwrap_or_default());
+
         let generation = step.options.generation();
         let known = self.granted.generation.replace(generation);
         if known == Some(generation) {
             return;
         }
+
         let lists = step.options.groups.of_room(&self.address);
         if known.is_some() && lists != self.granted.lists && self.granted.announced.is_none() {
             self.granted.announced = Some((self.granted.lists.clone(), self.version_if_wanted()));
@@ -166,6 +175,7 @@ impl Room {
             self.granted.names = step.options.inbox.then(NickIndex::default);
         }
         self.granted.lists = lists;
+
         match known {
             Some(_) => self.granted.due = Some(step.now),
             // The groups can have changed while the room was not loaded, or had another owner.
@@ -185,13 +195,16 @@ impl Room {
             .announced
             .take()
             .unwrap_or_else(|| (self.granted.lists.clone(), None));
+
         self.follow_rules(step);
         self.end_registrations(step);
+
         let absent = self.changed_absent(&old);
         for (user, before) in absent.iter().filter(|_| absent.len() <= CHANGES_MAX) {
             self.broadcast_absent_affiliation(user, *before, since.clone(), step);
             since = since.map(|_| self.version());
         }
+
         let changed = self
             .occupants
             .iter()
@@ -203,6 +216,7 @@ impl Room {
         if changed.is_empty() {
             return;
         }
+
         // After many changes clients read the lists again.
         let mut versions =
             self.versions_since(since.filter(|_| absent.len() + changed.len() <= CHANGES_MAX));
@@ -214,6 +228,7 @@ impl Room {
             };
             updates.push(self.reaffiliate(occupant, now, notice, step));
         }
+
         self.announce(updates, step);
         self.destroy_if_empty(step);
     }
@@ -226,16 +241,19 @@ impl Room {
         if self.occupants.is_empty() {
             return vec![];
         }
+
         for list in new {
             match old.iter().find(|old| old.id() == list.id()) {
                 Some(old) => users.extend(list.differences(old)),
                 None => users.extend(list.addresses().cloned()),
             }
         }
+
         let left = old
             .iter()
             .filter(|old| !new.iter().any(|list| list.id() == old.id()));
         users.extend(left.flat_map(MemberList::addresses).cloned());
+
         let change = |user: BareJid| {
             let was_granted = old.iter().any(|list| list.member(&user).is_some());
             let is_changed =
@@ -247,6 +265,7 @@ impl Room {
             };
             (is_changed && !self.has_user(&user)).then_some((user, before))
         };
+
         users.into_iter().filter_map(change).collect()
     }
 
@@ -256,6 +275,7 @@ impl Room {
         if !self.config.is_restricted() || self.writing.is_busy() {
             return;
         }
+
         // The groups of a suspended domain return.
         let is_active = |user: &&BareJid| {
             step.options
@@ -267,6 +287,7 @@ impl Room {
             .filter(|user| !self.is_granted(user) && is_active(user))
             .cloned()
             .collect();
+
         if self.config.persistent && !ended.is_empty() {
             step.persist(
                 ended
@@ -275,6 +296,7 @@ impl Room {
                     .collect(),
             );
         }
+
         for user in ended.iter() {
             self.set_affiliation(user, None, None, step);
         }
@@ -286,6 +308,7 @@ impl Room {
         if self.exists || self.granted.lists.is_empty() || self.writing.is_busy() {
             return false;
         }
+
         let is_disco = stanza.is_request()
             && stanza
                 .payload
@@ -297,6 +320,7 @@ impl Room {
             .is_some_and(|from| !env.options.is_host_address(from));
         let is_of_api =
             stanza.kind == Kind::Message(MessageType::Groupchat) && stanza.trace.is_awaited();
+
         is_of_api
             || is_of_user && (is_disco || stanza.kind == Kind::Presence(PresenceType::Available))
     }
@@ -315,6 +339,7 @@ impl Room {
         else {
             return;
         };
+
         let initial = Config::initial(step.options);
         let config = Config {
             name: list.name().to_owned(),
@@ -325,6 +350,7 @@ impl Room {
             whois: Whois::Anyone,
             ..initial.clone()
         };
+
         self.commit(
             Change::Created {
                 config: Config {
@@ -335,6 +361,7 @@ impl Room {
             },
             step,
         );
+
         step.persist(self.writes_for_whole_room(&config));
         self.reconfigure(config, None, step);
     }

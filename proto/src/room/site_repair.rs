@@ -33,6 +33,7 @@ impl State for RestoredSessions {
 }
 
 impl Room {
+    /// Does this room's part of one step of the repair after a cut from `site`.
     pub(super) fn repair(
         &mut self,
         Repair { site, step: phase }: Repair,
@@ -45,6 +46,7 @@ impl Room {
         let sessions = accounts
             .flat_map(|occupant| &occupant.sessions)
             .map(|session| &session.jid);
+
         match phase {
             RepairStep::Refresh => {
                 let there = sessions.filter(|jid| step.options.may_have_been_at(jid, site));
@@ -53,6 +55,7 @@ impl Room {
                 if step.options.sites.homes().has_moved(self.address.as_str()) {
                     self.store_sessions(&there, step);
                 }
+
                 deliver(
                     check(self.address.clone(), CHECK_ID),
                     there.into_iter().map(Jid::from).collect(),
@@ -95,6 +98,7 @@ impl Room {
         let Some(occupant) = self.occupants.by_session(session) else {
             return;
         };
+
         step.out
             .effects
             .push(removal(occupant.jid.clone().into(), session));

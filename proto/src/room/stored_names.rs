@@ -44,11 +44,13 @@ impl Serialize for Config {
                 .and_then(|it| it.trim().parse().ok())
                 .unwrap_or(0)
         });
+
         let config = Rest(self.clone());
         let values = Values {
             slow_mode_seconds: seconds,
             forward_mentions: flag > 0,
         };
+
         if serializer.is_human_readable() {
             Flat { config, values }.serialize(serializer)
         } else {
@@ -64,12 +66,14 @@ impl<'de> Deserialize<'de> for Config {
         } else {
             Deserialize::deserialize(deserializer)?
         };
+
         let numbers = IN_CONFIG
             .into_iter()
             .zip([values.slow_mode_seconds, values.forward_mentions.into()]);
         let set = numbers
             .filter(|(_, number)| *number > 0)
             .map(|(var, number)| (var.to_owned(), number.to_string()));
+
         Ok(Self {
             settings: Settings(set.collect()),
             ..config

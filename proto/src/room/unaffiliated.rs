@@ -32,11 +32,13 @@ impl Room {
         let options = env.options;
         let home = user.domain().as_str();
         let service = self.address.domain().as_str();
+
         // The users of one domain neither use up the quota of another, nor evade their own.
         let crosses_quota = options.domain(home).is_some_and(|own| {
             own.conference != service
                 && (own.quota.rooms_max.is_some() || self.has_domain_quota(env))
         });
+
         let is_guest = x.is_some_and(|x| x.has_child("guest", ns::GUEST));
         let has_account = options.domain(home).is_some() && !is_guest && !crosses_quota;
         let may = match options
@@ -48,6 +50,7 @@ impl Room {
             RoomCreators::Components => has_account || options.component(home).is_some(),
             RoomCreators::Anyone => true,
         };
+
         let text = if crosses_quota {
             "This room does not exist. You can create rooms only at the service of your own domain."
         } else {
@@ -77,14 +80,17 @@ impl Room {
     pub(super) fn has_capacity_for(&self, user: &Requester, env: &Env<'_>) -> bool {
         let taken = self.occupants.session_count();
         let max = env.options.limits.room_occupants_max;
+
         if !self.is_stranger(user, env) {
             return taken < max.saturating_add(max / RESERVE_DIVISOR);
         }
+
         let origin = env.options.quota_key(user);
         let of_origin = || {
             self.occupants
                 .session_count_of(|other| env.options.quota_key(other) == origin)
         };
+
         taken < max && (taken <= max / 2 || !env.options.is_foreign(user) || of_origin() <= max / 2)
     }
 
@@ -106,6 +112,7 @@ impl Room {
         let related = self
             .self_registered()
             .filter(|other| env.options.quota_key(other) == origin);
+
         self.self_registered().count() < max && related.count() < max.div_ceil(4)
     }
 

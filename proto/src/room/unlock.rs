@@ -43,6 +43,7 @@ impl Room {
             self.count_for_creator(step);
             step.persist(self.writes_for_whole_room(&config));
         }
+
         self.reconfigure(config, None, step);
     }
 

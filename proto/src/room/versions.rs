@@ -69,6 +69,7 @@ impl Room {
         })
     }
 
+    /// The present version: a hash of the room's affiliations and of the groups that grant it.
     pub(super) fn version(&self) -> String {
         let own = self.affiliations_hash.get_or_init(|| {
             let mut hash = Sha256::new();
@@ -78,6 +79,7 @@ impl Room {
             }
             hash.finalize().into()
         });
+
         let mut lists = own.to_vec();
         lists.extend(
             self.granted
@@ -85,6 +87,7 @@ impl Room {
                 .iter()
                 .flat_map(|list| list.digest().to_be_bytes()),
         );
+
         self.digest(&lists)
     }
 
@@ -101,6 +104,7 @@ impl Room {
             .get_child("mav", ns::MUC_AFFILIATIONS)?
             .attr("since")
             .map(ToOwned::to_owned);
+
         let lists = [
             Affiliation::Outcast,
             Affiliation::Member,
@@ -111,16 +115,19 @@ impl Room {
             .into_iter()
             .filter(|list| self.may_list(*list, &Requester::of(&occupant.shown().jid), step))
             .collect();
+
         let message = |kind| {
             Stanza::message(kind)
                 .with_from(self.address.clone())
                 .with_to(session.clone())
         };
+
         if visible.is_empty() {
             let error = Condition::Forbidden.text("You may not see the lists of this room.");
             step.route(message(MessageType::Error).with(&error.to_element()));
             return None;
         }
+
         let until = self.version();
         if known.as_ref() != Some(&until) {
             let seen = self
@@ -137,6 +144,7 @@ impl Room {
                         .map(|user| item(user, Affiliation::Member)),
                 );
             }
+
             let parts: Vec<_> = items.chunks(ITEMS_MAX).collect();
             let count = parts.len().max(1);
             // Versions between two parts of the list are unknown to all clients.
@@ -147,6 +155,7 @@ impl Room {
                     format!("{until}.{part}")
                 }
             };
+
             for part in 0..count {
                 let since = (part > 0).then(|| version(part));
                 let versions = Versions {
@@ -160,9 +169,11 @@ impl Room {
                 step.route(message(MessageType::Normal).with(&x));
             }
         }
+
         if self.features.get::<WantsVersions>().is_none() {
             self.change_state::<WantsVersions>(&true, step);
         }
+
         Some(Versions { since: None, until })
     }
 
@@ -180,6 +191,7 @@ impl Room {
         if new == old && since.is_none() {
             return;
         }
+
         let may_see = |occupant: &&Occupant| {
             let is_visible = |list| {
                 list == Affiliation::None
@@ -187,6 +199,7 @@ impl Room {
             };
             is_visible(Affiliation::Member) && is_visible(old) && is_visible(new)
         };
+
         let versions = self
             .versions_since(since)
             .map(|versions| versions.to_element());
@@ -196,6 +209,7 @@ impl Room {
         let message = Stanza::message(MessageType::Normal)
             .with_from(self.address.clone())
             .with(&x);
+
         let receivers = self
             .occupants
             .iter()

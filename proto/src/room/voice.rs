@@ -24,11 +24,13 @@ impl Room {
         let Some(sender) = self.sender(stanza).cloned() else {
             return step.refuse(stanza, not_inside());
         };
+
         let form = match Form::parse(form) {
             Ok(form) if form.form_type() == Some(ns::MUC_REQUEST) => form,
             Ok(_) => return step.refuse(stanza, malformed("it holds an unknown form")),
             Err(error) => return step.refuse(stanza, error),
         };
+
         let role = form.value("muc#role").and_then(Role::parse);
         if form.kind != FormKind::Submit || role != Some(Role::Participant) {
             return step.refuse(
@@ -36,6 +38,7 @@ impl Room {
                 malformed("only the role of a participant can be requested"),
             );
         }
+
         match form.boolean("muc#request_allow") {
             Err(error) => step.refuse(stanza, error),
             Ok(None) if sender.role == Role::Visitor => self.ask_for_voice(&sender, step),
@@ -52,6 +55,7 @@ impl Room {
         }
     }
 
+    /// Sends all moderators a form with which they can give this visitor voice (§8.6).
     fn ask_for_voice(&self, visitor: &Occupant, step: &mut Step<'_, Self>) {
         let form = Form::new(FormKind::Form, ns::MUC_REQUEST)
             .title("Voice request")
@@ -72,11 +76,13 @@ impl Room {
                     .value(visitor.nick()),
             )
             .field(Field::boolean("muc#request_allow", false).label("Grant voice to this user?"));
+
         let mut message = Stanza::message(MessageType::Normal)
             .with_from(self.address.clone())
             .with(&form.to_element());
         author::add(&mut message, &visitor.jid);
         author::add(&mut message, &visitor.shown().jid);
+
         let moderators = self
             .occupants
             .iter()
@@ -88,6 +94,7 @@ impl Room {
         );
     }
 
+    /// Makes the visitor that a moderator's form names a participant.
     fn grant_voice(&mut self, stanza: &Stanza, form: &Form, step: &mut Step<'_, Self>) {
         let named = form
             .value("muc#roomnick")
@@ -96,6 +103,7 @@ impl Room {
         let Some(visitor) = named else {
             return step.refuse(stanza, no_occupant());
         };
+
         if visitor.role == Role::Visitor {
             let affiliation = visitor.affiliation;
             let updates = self.set_affiliation_and_role(
