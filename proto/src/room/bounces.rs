@@ -1,6 +1,7 @@
 //! Decides whether an error says that an occupant is gone (XEP-0045 §18.1.2, "Ghost Users").
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use jid::{BareJid, FullJid, Jid};
 
@@ -11,8 +12,8 @@ use crate::stanza::{Condition, Stanza};
 
 /// The number of private messages that a room remembers.
 const PRIVATE_MAX: usize = 256;
-/// An error for a private message arrives within this time, in milliseconds.
-const ANSWER_MS_MAX: u64 = 60_000;
+/// An error for a private message arrives within this time.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The last private messages to users of other domains, oldest first.
 #[derive(Clone, Debug, Default)]
@@ -108,7 +109,7 @@ impl Room {
         let is_new_owner = self
             .transient
             .existing::<Takeover>()
-            .is_some_and(|Takeover(at)| at.0 + ANSWER_MS_MAX > env.now.0);
+            .is_some_and(|Takeover(at)| at.after(ANSWER_TIMEOUT) > env.now);
         if is_new_owner && !is_local(from, env) {
             return true;
         }
@@ -120,7 +121,7 @@ impl Room {
 
         let recent = || {
             sent.iter()
-                .filter(|message| message.sent_at.0 + ANSWER_MS_MAX > env.now.0)
+                .filter(|message| message.sent_at.after(ANSWER_TIMEOUT) > env.now)
         };
         recent().count() == PRIVATE_MAX || recent().any(|message| message.digest == digest)
     }

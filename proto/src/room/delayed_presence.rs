@@ -2,6 +2,7 @@
 //! connection waits, so all occupants learn its final state.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use jid::FullJid;
 use serde::{Deserialize, Serialize};
@@ -14,9 +15,9 @@ use crate::ns;
 use crate::stanza::{Facts, Stanza};
 use crate::xml::el;
 
-/// The time between two attempts, in milliseconds. The budget of a user allows one
+/// The time between two attempts. The budget of a user allows one
 /// more presence by then.
-const RETRY_MS: u64 = 10_000;
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The waiting presence of each connection, as XML.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,7 +97,7 @@ impl Room {
         self.change_state::<DelayedPresence>(&DelayedChange::Set(from.clone(), Some(xml)), step);
         if is_first {
             self.change_state::<DelayedPresence>(
-                &DelayedChange::Retry(ClusterTime(step.now.0 + RETRY_MS)),
+                &DelayedChange::Retry(step.now.after(RETRY_DELAY)),
                 step,
             );
         }
@@ -121,7 +122,7 @@ impl Room {
         };
 
         self.change_state::<DelayedPresence>(
-            &DelayedChange::Retry(ClusterTime(step.now.0 + RETRY_MS)),
+            &DelayedChange::Retry(step.now.after(RETRY_DELAY)),
             step,
         );
 

@@ -2,6 +2,7 @@
 //! square of their number. The room broadcasts the first changes at once, and the rest in steps.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use jid::FullJid;
 use serde::{Deserialize, Serialize};
@@ -16,8 +17,8 @@ use crate::machine::{ClusterTime, Step};
 
 /// The number of presences in one step. A step broadcasts at least one change.
 const STEP_PRESENCES: usize = 10_000;
-/// The time between two steps, in milliseconds.
-const STEP_MS: u64 = 1_000;
+/// The time between two steps.
+const STEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A change of an occupant that the occupant itself has already received.
 pub(super) struct OccupantUpdate {
@@ -127,9 +128,7 @@ impl Room {
             let next = self
                 .features
                 .get::<PendingBroadcasts>()
-                .map_or(ClusterTime(step.now.0 + STEP_MS), |broadcasts| {
-                    broadcasts.next
-                });
+                .map_or(step.now.after(STEP_INTERVAL), |broadcasts| broadcasts.next);
             self.change_state::<PendingBroadcasts>(
                 &BroadcastStep {
                     told: 0,
@@ -156,7 +155,7 @@ impl Room {
             .map(|(nick, gone)| self.broadcast_queued(nick, gone.as_ref(), step))
             .count();
 
-        let next = ClusterTime(step.now.0 + STEP_MS);
+        let next = step.now.after(STEP_INTERVAL);
         self.change_state::<PendingBroadcasts>(
             &BroadcastStep {
                 told,

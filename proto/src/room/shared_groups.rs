@@ -2,6 +2,7 @@
 //! the room itself goes first.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use jid::BareJid;
 use jid::nickname::Nickname;
@@ -20,8 +21,8 @@ use crate::ns;
 use crate::stanza::{Kind, MessageType, PresenceType, Stanza};
 
 /// The time after which a room looks at the groups again if it was writing a
-/// change, in milliseconds.
-const RETRY_MILLIS: u64 = 100;
+/// change.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The groups that grant the room, from the node's copy. This is not replicated.
 #[derive(Clone, Debug, Default)]
@@ -189,7 +190,7 @@ impl Room {
         self.granted.due = self
             .writing
             .is_busy()
-            .then_some(ClusterTime(step.now.0 + RETRY_MILLIS));
+            .then_some(step.now.after(RETRY_DELAY));
         let (old, mut since) = self
             .granted
             .announced

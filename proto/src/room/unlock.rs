@@ -4,22 +4,24 @@
 //! clients never submit it. For them the room opens with the default configuration in two cases:
 //!
 //! - The creator writes a message or sends an invitation.
-//! - The creator's client has not requested the form within [`FORM_REQUEST_MS_MAX`].
+//! - The creator's client has not requested the form within [`FORM_REQUEST_TIMEOUT`].
 //!
 //! A form that is submitted later changes the open room like any other configuration (§10.2).
 
+use std::time::Duration;
+
 use super::config::Config;
 use super::{Change, Room};
-use crate::machine::{ClusterTime, Env, Machine, Step};
+use crate::machine::{Env, Machine, Step};
 
 /// A client that wants to configure its new room requests the form within this
-/// time, in milliseconds.
-const FORM_REQUEST_MS_MAX: u64 = 10_000;
+/// time.
+const FORM_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Room {
     /// Starts the time limit for the creator's request of the form.
     pub(super) fn await_configuration(&mut self, step: &mut Step<'_, Self>) {
-        let opens_at = ClusterTime(step.now.0 + FORM_REQUEST_MS_MAX);
+        let opens_at = step.now.after(FORM_REQUEST_TIMEOUT);
         self.commit(Change::OpensAt(Some(opens_at)), step);
     }
 

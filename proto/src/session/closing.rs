@@ -4,6 +4,8 @@
 //! Such a session takes no new messages. A new session does not replace it before its connection
 //! has repeated these stanzas.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::{Resource, Session};
@@ -12,8 +14,8 @@ use crate::machine::{Env, SessionRequest, SocketId};
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
 
 /// The time after a takeover in which connections repeat their unconfirmed
-/// stanzas, in milliseconds.
-pub(super) const REPETITION_MILLIS: u64 = 5_000;
+/// stanzas.
+pub(super) const REPETITION_PERIOD: Duration = Duration::from_secs(5);
 
 /// The mark of a client without stream management that has closed its stream or
 /// lost its connection.

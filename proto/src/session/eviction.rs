@@ -2,6 +2,8 @@
 //!
 //! A refusal would let a user's own dead connections lock her out until they time out.
 
+use std::time::Duration;
+
 use jid::FullJid;
 
 use super::{Resource, Session};
@@ -9,8 +11,8 @@ use crate::machine::{ClusterTime, Env, Step};
 use crate::sasl::device_passwords::id_of;
 use crate::stream::error::{StreamCondition, StreamError};
 
-/// A client that leaves a stanza unacknowledged for this many milliseconds counts as silent.
-const SILENCE_MILLIS: u64 = 5_000;
+/// A client that leaves a stanza unacknowledged for this long counts as silent.
+const SILENCE: Duration = Duration::from_secs(5);
 
 /// The order in which sessions are evicted, lowest first. Earlier fields take precedence.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -34,9 +36,7 @@ impl Rank {
             .and_then(|managed| managed.detached)
             .map(|detached| detached.until);
         let oldest_unacked = managed.and_then(|managed| managed.queue.front());
-        let silent_since = oldest_unacked.map_or(now, |queued| {
-            queued.at.after_millis(SILENCE_MILLIS).min(now)
-        });
+        let silent_since = oldest_unacked.map_or(now, |queued| queued.at.after(SILENCE).min(now));
 
         Self {
             has_other_credential: device_password

@@ -399,7 +399,7 @@ impl Machine for Session {
         let first = step.out.effects.len();
         self.transient.repeated_writes = writes;
         if self.transient.repetitions_until == ClusterTime::default() {
-            self.transient.repetitions_until = step.now.after_millis(closing::REPETITION_MILLIS);
+            self.transient.repetitions_until = step.now.after(closing::REPETITION_PERIOD);
         }
 
         if let Some(heads) = journal::after_takeover(&self.address, &self.features, writes) {

@@ -1,13 +1,15 @@
 //! Messages that wait for the clients of an account, for administrators.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::Session;
 use crate::machine::{Clocks, ClusterTime};
 use crate::stanza::Kind;
 
-/// Messages that a connected client has had for less than this time do not count, in milliseconds.
-const IN_FLIGHT_MILLIS: u64 = 10_000;
+/// Messages that a connected client has had for less than this time do not count.
+const IN_FLIGHT: Duration = Duration::from_secs(10);
 
 /// The messages that the clients of an account have not confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +36,7 @@ impl Session {
             .iter()
             .filter_map(|resource| resource.managed.as_ref())
         {
-            let is_late = |at: ClusterTime| at.0 + IN_FLIGHT_MILLIS <= clocks.now.0;
+            let is_late = |at: ClusterTime| at.after(IN_FLIGHT) <= clocks.now;
             let late = managed
                 .queue
                 .iter()

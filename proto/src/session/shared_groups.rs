@@ -5,6 +5,8 @@
 //! items. It sends unavailable presence to former contacts. Nodes learn of a change at different
 //! times, so a probe can wait until its receiver knows the sender.
 
+use std::time::Duration;
+
 use jid::{BareJid, Jid};
 
 use super::{Change, Session};
@@ -14,9 +16,9 @@ use crate::stanza::{Kind, PresenceType, Stanza};
 
 /// The id of the probes of an account with shared contacts.
 pub(super) const PROBE_ID: &str = "shared";
-/// The time for which such a probe waits for a change of the groups, in milliseconds. Nodes compare
+/// The time for which such a probe waits for a change of the groups. Nodes compare
 /// their groups more often.
-const PROBE_WAIT_MILLIS: u64 = 10_000;
+const PROBE_WAIT: Duration = Duration::from_secs(10);
 /// The number of waiting probes. Further probes are answered at once.
 const EARLY_PROBES_MAX: usize = 8_192;
 /// The bytes of the waiting probes.
@@ -167,7 +169,7 @@ impl Session {
         let early = self.transient.groups.early.get_or_insert_default();
         early.bytes += stanza.bytes();
         early.probes.push(EarlyProbe {
-            until: ClusterTime(step.now.0 + PROBE_WAIT_MILLIS),
+            until: step.now.after(PROBE_WAIT),
             probe: stanza,
         });
     }

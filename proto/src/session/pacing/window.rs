@@ -1,5 +1,7 @@
 //! The requests of each client whose answers have not arrived. Windows are not replicated.
 
+use std::time::Duration;
+
 use jid::BareJid;
 
 use super::belongs_to;
@@ -15,10 +17,10 @@ const QUERY_LOAD: usize = WINDOW / 12;
 /// The share of a join, which causes one presence for each occupant.
 const JOIN_LOAD: usize = WINDOW / 3;
 /// A request to a hosted domain leaves the window after this time without an
-/// answer, in milliseconds.
-const CERTAIN_ANSWER_MILLIS: u64 = 5_000;
-/// The timeout for requests that often get no answer, in milliseconds.
-const UNCERTAIN_ANSWER_MILLIS: u64 = 1_000;
+/// answer.
+const CERTAIN_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for requests that often get no answer.
+const UNCERTAIN_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The stanza that completes a request.
 #[derive(Clone, Debug)]
@@ -79,12 +81,12 @@ impl Window {
 
         let is_certain =
             is_hosted && location == Location::Here && !matches!(expected, Expected::Optional);
-        let timeout_millis = if is_certain {
-            CERTAIN_ANSWER_MILLIS
+        let timeout = if is_certain {
+            CERTAIN_ANSWER_TIMEOUT
         } else {
-            UNCERTAIN_ANSWER_MILLIS
+            UNCERTAIN_ANSWER_TIMEOUT
         };
-        let until = ClusterTime(env.now.0 + timeout_millis);
+        let until = env.now.after(timeout);
 
         self.open.push(OpenRequest {
             from,

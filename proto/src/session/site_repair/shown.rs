@@ -2,6 +2,7 @@
 //! unavailable presence.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
@@ -18,8 +19,8 @@ const SHOWN_MAX: usize = 10_000;
 /// The number of clients that become unavailable in one step, so that the user's clients can read
 /// their presence in time.
 const HIDDEN_PER_STEP: usize = 200;
-/// The pause between two such steps, in milliseconds.
-const PAUSE_MILLIS: u64 = 200;
+/// The pause between two such steps.
+const PAUSE: Duration = Duration::from_millis(200);
 
 /// The clients, by address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -178,7 +179,7 @@ impl Session {
             .count();
         let next = doubted
             .get(count)
-            .map(|(at, _)| ClusterTime(at.0.max(step.now.0 + PAUSE_MILLIS)));
+            .map(|(at, _)| step.now.after(PAUSE).max(*at));
         let gone: Vec<_> = doubted[..count]
             .iter()
             .map(|(_, jid)| (*jid).clone())
