@@ -2,6 +2,7 @@
 //! connection waits, so all occupants learn its final state.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use jid::FullJid;
 use serde::{Deserialize, Serialize};
@@ -14,9 +15,9 @@ use crate::ns;
 use crate::stanza::{Facts, Stanza};
 use crate::xml::el;
 
-/// The time between two attempts, in milliseconds. The budget of a user allows one
+/// The time between two attempts. The budget of a user allows one
 /// more presence by then.
-const RETRY_MS: u64 = 10_000;
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The waiting presence of each connection, as XML.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +47,7 @@ impl State for DelayedPresence {
             DelayedChange::Set(from, None) => drop(self.waiting.remove(&from)),
             DelayedChange::Retry(next) => self.next = next,
         }
+
         if self.waiting.is_empty() {
             self.next = ClusterTime::default();
         }
@@ -69,6 +71,7 @@ impl Room {
         let enters = stanza
             .child("x", ns::MUC)
             .or_else(|| self.delayed_presence(from)?.child("x", ns::MUC));
+
         let mut stanza = stanza.clone();
         let is_hidden = self
             .occupants
@@ -76,21 +79,25 @@ impl Room {
             .is_some_and(|it| it.is_hidden);
         if is_hidden || stanza.content_bytes() > LARGE_ROOM_PRESENCE_BYTES_MAX {
             stanza.set_children([]);
-            (stanza.extra, stanza.lang) = (None, None);
+            stanza.extra = None;
+            stanza.lang = None;
         }
+
         stanza.remove(Facts::MUC, |child| child.is("x", ns::MUC));
-        for x in enters.iter() {
+        if let Some(x) = &enters {
             stanza.push(x);
         }
+
         if stanza.content_bytes() > 2 * LARGE_ROOM_PRESENCE_BYTES_MAX {
             stanza.id = None;
             stanza.set_children(enters.map(|_| el("x", ns::MUC)).iter());
         }
+
         let xml = String::from_utf8_lossy(&stanza.to_xml()).into_owned();
         self.change_state::<DelayedPresence>(&DelayedChange::Set(from.clone(), Some(xml)), step);
         if is_first {
             self.change_state::<DelayedPresence>(
-                &DelayedChange::Retry(ClusterTime(step.now.0 + RETRY_MS)),
+                &DelayedChange::Retry(step.now.after(RETRY_DELAY)),
                 step,
             );
         }
@@ -113,10 +120,12 @@ impl Room {
         else {
             return;
         };
+
         self.change_state::<DelayedPresence>(
-            &DelayedChange::Retry(ClusterTime(step.now.0 + RETRY_MS)),
+            &DelayedChange::Retry(step.now.after(RETRY_DELAY)),
             step,
         );
+
         let mut allowed = self.changes_per_step();
         for from in senders {
             if self.occupants.by_session(&from).is_none() {

@@ -2,6 +2,7 @@
 //! square of their number. The room broadcasts the first changes at once, and the rest in steps.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use jid::FullJid;
 use serde::{Deserialize, Serialize};
@@ -16,8 +17,8 @@ use crate::machine::{ClusterTime, Step};
 
 /// The number of presences in one step. A step broadcasts at least one change.
 const STEP_PRESENCES: usize = 10_000;
-/// The time between two steps, in milliseconds.
-const STEP_MS: u64 = 1_000;
+/// The time between two steps.
+const STEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A change of an occupant that the occupant itself has already received.
 pub(super) struct OccupantUpdate {
@@ -67,6 +68,7 @@ impl State for PendingBroadcasts {
         for _ in 0..step.told {
             drop(self.people.pop_first());
         }
+
         self.people.extend(step.added);
         self.next = if self.people.is_empty() {
             ClusterTime::default()
@@ -99,6 +101,7 @@ impl OccupantUpdate {
             affiliation: self.occupant.affiliation,
             codes: self.notice.codes,
         };
+
         (nick, (self.occupant.role == Role::None).then_some(gone))
     }
 }
@@ -112,6 +115,7 @@ impl Room {
         for change in updates.by_ref().take(self.changes_per_step()) {
             self.broadcast_change(&change, step);
         }
+
         let concerns_others = |change: &OccupantUpdate| {
             change.was_shown || self.config.broadcasts(change.occupant.role)
         };
@@ -119,13 +123,12 @@ impl Room {
             .filter(concerns_others)
             .map(OccupantUpdate::for_later)
             .collect();
+
         if !added.is_empty() {
             let next = self
                 .features
                 .get::<PendingBroadcasts>()
-                .map_or(ClusterTime(step.now.0 + STEP_MS), |broadcasts| {
-                    broadcasts.next
-                });
+                .map_or(step.now.after(STEP_INTERVAL), |broadcasts| broadcasts.next);
             self.change_state::<PendingBroadcasts>(
                 &BroadcastStep {
                     told: 0,
@@ -146,11 +149,13 @@ impl Room {
         else {
             return;
         };
+
         let next = broadcasts.people.iter().take(self.changes_per_step());
         let told = next
             .map(|(nick, gone)| self.broadcast_queued(nick, gone.as_ref(), step))
             .count();
-        let next = ClusterTime(step.now.0 + STEP_MS);
+
+        let next = step.now.after(STEP_INTERVAL);
         self.change_state::<PendingBroadcasts>(
             &BroadcastStep {
                 told,
@@ -165,6 +170,8 @@ impl Room {
         (STEP_PRESENCES / self.occupants.visible_session_count().max(1)).max(1)
     }
 
+    /// Tells the other occupants about one change. They get unavailable presence if the occupant
+    /// has left, or if its new role hides it.
     fn broadcast_change(
         &self,
         OccupantUpdate {
@@ -181,9 +188,11 @@ impl Room {
             }
             return;
         }
+
         if *was_shown && !self.config.broadcasts(occupant.role) {
             self.hide(occupant, step);
         }
+
         self.send_presence(
             occupant,
             &occupant.shown().presence,
@@ -191,6 +200,7 @@ impl Room {
             Audience::Others,
             step,
         );
+
         if *gains_real_jids {
             self.show_addresses(occupant, step);
         }
@@ -234,6 +244,7 @@ impl Room {
                 let Ok(occupant) = self.address.with_resource_str(nick) else {
                     return;
                 };
+
                 let sessions = vec![OccupantSession {
                     jid: jid.clone(),
                     presence: unavailable(),
@@ -248,6 +259,7 @@ impl Room {
                     sessions,
                     is_hidden: false,
                 };
+
                 self.send_presence(
                     &who,
                     &unavailable(),

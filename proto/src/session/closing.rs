@@ -4,6 +4,8 @@
 //! Such a session takes no new messages. A new session does not replace it before its connection
 //! has repeated these stanzas.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::{Resource, Session};
@@ -12,8 +14,8 @@ use crate::machine::{Env, SessionRequest, SocketId};
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
 
 /// The time after a takeover in which connections repeat their unconfirmed
-/// stanzas, in milliseconds.
-pub(super) const REPETITION_MILLIS: u64 = 5_000;
+/// stanzas.
+pub(super) const REPETITION_PERIOD: Duration = Duration::from_secs(5);
 
 /// The mark of a client without stream management that has closed its stream or
 /// lost its connection.
@@ -46,6 +48,7 @@ impl Resource {
             stanza.kind,
             Kind::Message(MessageType::Chat | MessageType::Normal)
         );
+
         self.is_closing()
             && (stanza.is_request() || is_message && !stanza.facts.contains(Facts::RESULT))
             && stanza.from.as_ref().is_none_or(|from| self.jid != *from)
@@ -74,6 +77,7 @@ impl Session {
         else {
             return None;
         };
+
         let name = resource.as_deref();
         let is_replaced =
             |it: &&Resource| name.is_some_and(|name| it.is_replaced_by(name, inline.is_some()));
@@ -84,6 +88,7 @@ impl Session {
             .filter(is_replaced)
             .chain(evicted)
             .find(|it| it.is_attached())?;
+
         (env.now < self.transient.repetitions_until).then_some(holder.socket)
     }
 }

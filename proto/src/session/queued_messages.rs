@@ -1,13 +1,15 @@
 //! Messages that wait for the clients of an account, for administrators.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::Session;
 use crate::machine::{Clocks, ClusterTime};
 use crate::stanza::Kind;
 
-/// Messages that a connected client has had for less than this time do not count, in milliseconds.
-const IN_FLIGHT_MILLIS: u64 = 10_000;
+/// Messages that a connected client has had for less than this time do not count.
+const IN_FLIGHT: Duration = Duration::from_secs(10);
 
 /// The messages that the clients of an account have not confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,21 +30,24 @@ impl Session {
     pub fn queued_messages(&self, clocks: Clocks) -> Option<QueuedMessages> {
         let mut messages = 0;
         let mut since = clocks.now;
+
         for managed in self
             .resources
             .iter()
             .filter_map(|resource| resource.managed.as_ref())
         {
-            let is_late = |at: ClusterTime| at.0 + IN_FLIGHT_MILLIS <= clocks.now.0;
+            let is_late = |at: ClusterTime| at.after(IN_FLIGHT) <= clocks.now;
             let late = managed
                 .queue
                 .iter()
                 .take_while(|queued| !managed.is_attached() || is_late(queued.at));
+
             for queued in late.filter(|queued| matches!(queued.stanza.kind, Kind::Message(_))) {
                 messages += 1;
                 since = since.min(queued.at);
             }
         }
+
         (messages > 0).then(|| QueuedMessages {
             jid: self.address.to_string(),
             messages,

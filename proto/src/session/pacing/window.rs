@@ -1,5 +1,7 @@
 //! The requests of each client whose answers have not arrived. Windows are not replicated.
 
+use std::time::Duration;
+
 use jid::BareJid;
 
 use super::belongs_to;
@@ -15,10 +17,10 @@ const QUERY_LOAD: usize = WINDOW / 12;
 /// The share of a join, which causes one presence for each occupant.
 const JOIN_LOAD: usize = WINDOW / 3;
 /// A request to a hosted domain leaves the window after this time without an
-/// answer, in milliseconds.
-const CERTAIN_ANSWER_MILLIS: u64 = 5_000;
-/// The timeout for requests that often get no answer, in milliseconds.
-const UNCERTAIN_ANSWER_MILLIS: u64 = 1_000;
+/// answer.
+const CERTAIN_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for requests that often get no answer.
+const UNCERTAIN_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The stanza that completes a request.
 #[derive(Clone, Debug)]
@@ -69,22 +71,23 @@ impl Window {
         if matches!(location, Location::At(site) if env.options.sites.is_down(site)) {
             return;
         }
+
         let is_hosted = env.options.host(from.domain().as_str()).is_some();
         let load = match expected {
             Expected::Presence | Expected::Optional => 1,
             Expected::JoinComplete if is_hosted => JOIN_LOAD,
             Expected::JoinComplete | Expected::Answer(_) => QUERY_LOAD,
         };
+
         let is_certain =
             is_hosted && location == Location::Here && !matches!(expected, Expected::Optional);
-        let until = ClusterTime(
-            env.now.0
-                + if is_certain {
-                    CERTAIN_ANSWER_MILLIS
-                } else {
-                    UNCERTAIN_ANSWER_MILLIS
-                },
-        );
+        let timeout = if is_certain {
+            CERTAIN_ANSWER_TIMEOUT
+        } else {
+            UNCERTAIN_ANSWER_TIMEOUT
+        };
+        let until = env.now.after(timeout);
+
         self.open.push(OpenRequest {
             from,
             expected,
@@ -136,6 +139,7 @@ impl Windows {
                 });
                 self.0.len() - 1
             });
+
         &mut self.0[index]
     }
 
@@ -144,6 +148,7 @@ impl Windows {
         self.0.retain(|window| {
             window.sid != sid || is_bound && (has_work || !window.open.is_empty())
         });
+
         if self.0.is_empty() {
             self.0 = Vec::new();
         }
@@ -154,6 +159,7 @@ impl Windows {
         let Some(window) = self.0.iter_mut().find(|window| window.sid == sid) else {
             return;
         };
+
         window.unreported += stanza.bytes();
         let Some(from) = &stanza.from else { return };
         let is_completed = |request: &OpenRequest| {
@@ -169,6 +175,7 @@ impl Windows {
                     Expected::Answer(id) => stanza.is_answer() && stanza.id.as_ref() == Some(id),
                 }
         };
+
         if let Some(index) = window.open.iter().position(is_completed) {
             window.open.remove(index);
             window.wake_at(now);
@@ -178,7 +185,8 @@ impl Windows {
     /// Handles the report of a connection that it has written its backlog.
     pub(in crate::session) fn written(&mut self, sid: SessionId) {
         if let Some(window) = self.0.iter_mut().find(|window| window.sid == sid) {
-            (window.unreported, window.awaits_report) = (0, false);
+            window.unreported = 0;
+            window.awaits_report = false;
         }
     }
 

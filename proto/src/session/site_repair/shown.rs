@@ -2,6 +2,7 @@
 //! unavailable presence.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
@@ -18,8 +19,8 @@ const SHOWN_MAX: usize = 10_000;
 /// The number of clients that become unavailable in one step, so that the user's clients can read
 /// their presence in time.
 const HIDDEN_PER_STEP: usize = 200;
-/// The pause between two such steps, in milliseconds.
-const PAUSE_MILLIS: u64 = 200;
+/// The pause between two such steps.
+const PAUSE: Duration = Duration::from_millis(200);
 
 /// The clients, by address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +64,7 @@ impl State for ShownClients {
             }
             ShownChange::Next(next) => self.next = next,
         }
+
         self.next = self.next.filter(|_| !self.clients.is_empty());
     }
 
@@ -94,6 +96,7 @@ impl Session {
             let Some(ShownClients { clients, .. }) = self.shown() else {
                 return;
             };
+
             let mut gone: Vec<_> = clients
                 .get_key_value(from)
                 .map(|(jid, _)| jid.clone())
@@ -106,16 +109,19 @@ impl Session {
                         .map(|(jid, _)| jid.clone()),
                 );
             }
+
             if !gone.is_empty() {
                 self.change_shown(&ShownChange::Unavailable(gone), step);
             }
             return;
         }
+
         // The clients of a moving account are still at its old home.
         let site = step.options.home(from);
         if site == step.options.sites.me() {
             return;
         }
+
         let is_new = self
             .shown()
             .is_none_or(|shown| match shown.clients.get(from) {
@@ -142,6 +148,7 @@ impl Session {
         let all = self.shown().into_iter().flat_map(|shown| &shown.clients);
         let selected = all.filter(|(jid, (home, _))| *home == site && is_selected(&jid.to_bare()));
         let doubted: Vec<_> = selected.map(|(jid, _)| jid.clone()).collect();
+
         if !doubted.is_empty() {
             let at = ClusterTime(step.now.0 + if is_urgent { 0 } else { DOUBT_MILLIS });
             self.change_shown(&ShownChange::Doubted(doubted, at), step);
@@ -157,12 +164,14 @@ impl Session {
         else {
             return;
         };
+
         let mut doubted: Vec<_> = shown
             .clients
             .iter()
             .filter_map(|(jid, (_, at))| Some(((*at)?, jid)))
             .collect();
         doubted.sort();
+
         let count = doubted
             .iter()
             .take(HIDDEN_PER_STEP)
@@ -170,13 +179,15 @@ impl Session {
             .count();
         let next = doubted
             .get(count)
-            .map(|(at, _)| ClusterTime(at.0.max(step.now.0 + PAUSE_MILLIS)));
+            .map(|(at, _)| step.now.after(PAUSE).max(*at));
         let gone: Vec<_> = doubted[..count]
             .iter()
             .map(|(_, jid)| (*jid).clone())
             .collect();
+
         self.change_shown(&ShownChange::Unavailable(gone.clone()), step);
         self.change_shown(&ShownChange::Next(next), step);
+
         for client in gone {
             let presence = Stanza::presence(PresenceType::Unavailable).with_from(client);
             self.deliver_to_own_resources(&presence, None, step);
