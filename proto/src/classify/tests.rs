@@ -237,6 +237,10 @@ fn the_payload_alone_decides_the_class_and_its_treatment() {
 }
 
 #[test]
+#[allow(
+    clippy::too_many_lines,
+    reason = "a table of stanzas and their expected classes"
+)]
 fn the_sender_and_the_type_decide_whether_a_phone_wakes() {
     let romeo = &format!("{ROOM}/Romeo");
     let own = &format!("{ROOM}/Juliet");

@@ -212,135 +212,48 @@ struct ClientArgs {
 }
 
 pub(super) fn run() -> anyhow::Result<()> {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: maximum,
-            maximum,
-        },
-    )?;
+    raise_open_files_limit()?;
+
     match Cli::parse().command {
-        Command::Login(client_args) => {
-            let mut storm = LoginStorm::new(client_args.parameters()?, client_args.clients);
-            client_args.measure(
-                client_args.clients,
-                Purpose::Session,
-                &mut storm,
-                LoginStorm::report,
-            )
-        }
-        Command::Idle(client_args) => {
-            let mut idle = Idle::new(client_args.parameters()?, client_args.clients);
-            client_args.measure(
-                client_args.clients,
-                Purpose::Session,
-                &mut idle,
-                Idle::report,
-            )
-        }
-        Command::Register(client_args) => {
-            let mut register = Register::new(&client_args.parameters()?, client_args.clients);
-            client_args.measure(
-                client_args.clients,
-                Purpose::Register,
-                &mut register,
-                Register::report,
-            )
-        }
+        Command::Login(crowd) => measure_logins(&crowd),
+        Command::Idle(crowd) => measure_idle_sessions(&crowd),
+        Command::Register(crowd) => measure_registrations(&crowd),
         Command::Chat {
-            crowd: client_args,
+            crowd,
             messages,
             rate,
             bare,
-        } => {
-            let pace = rate.map_or(Pace::Closed(messages.window), Pace::Open);
-            let mut chat = Chat::new(
-                client_args.parameters()?,
-                client_args.clients,
-                pace,
-                messages.bytes,
-            );
-            let purpose = if bare {
-                Purpose::Bare
-            } else {
-                Purpose::Session
-            };
-            client_args.measure(client_args.clients, purpose, &mut chat, Chat::report)
-        }
+        } => measure_chat(&crowd, &messages, rate, bare),
         Command::Room {
-            crowd: client_args,
+            crowd,
             messages,
             rooms,
             occupants,
             conference,
-        } => {
-            let conference =
-                conference.unwrap_or_else(|| format!("conference.{}", client_args.who.domain));
-            let MessageArgs { window, bytes } = messages;
-            let mut load = Rooms::new(
-                client_args.parameters()?,
-                &conference,
-                rooms,
-                occupants,
-                window,
-                bytes,
-            );
-            client_args.measure(
-                rooms * occupants,
-                Purpose::Session,
-                &mut load,
-                Rooms::report,
-            )
-        }
+        } => measure_rooms(&crowd, &messages, rooms, occupants, conference),
         Command::Presence {
-            crowd: client_args,
+            crowd,
             groups,
             members,
         } => {
-            let mut load = Groups::new(client_args.parameters()?, groups, members);
-            client_args.measure(
+            let mut load = Groups::new(crowd.parameters()?, groups, members);
+            crowd.measure(
                 groups * members,
                 Purpose::Session,
                 &mut load,
                 Groups::report,
             )
         }
-        Command::Offline {
-            crowd: client_args,
-            each,
-            bytes,
-        } => {
-            let mut load = Offline::new(
-                client_args.parameters()?,
-                client_args.clients / 2,
-                each,
-                bytes,
-            );
-            client_args.measure(
-                client_args.clients,
-                Purpose::Session,
-                &mut load,
-                Offline::report,
-            )
+        Command::Offline { crowd, each, bytes } => {
+            let mut load = Offline::new(crowd.parameters()?, crowd.clients / 2, each, bytes);
+            crowd.measure(crowd.clients, Purpose::Session, &mut load, Offline::report)
         }
         Command::Failover {
-            crowd: client_args,
+            crowd,
             rate,
             bytes,
             victim,
-        } => {
-            let failover = Failover {
-                clients: client_args.clients,
-                rate,
-                bytes,
-                victim,
-            };
-            let mut parameters = client_args.parameters()?;
-            (parameters.settings.managed, parameters.settings.resumes) = (true, true);
-            client_args.pin_to_core()?;
-            client_args.print_report(&failover.run(&parameters, &client_args.targets())?)
-        }
+        } => measure_failover(&crowd, rate, bytes, victim),
         Command::Accounts {
             clients,
             who,
@@ -354,19 +267,122 @@ pub(super) fn run() -> anyhow::Result<()> {
             };
             who.accounts().write(&file, clients, &secret)
         }
-        Command::Floor { address, core } => {
-            core.map_or(Ok(()), |core| Cores::one(core).bind())?;
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()?;
-            tokio::task::LocalSet::new().block_on(&runtime, baseline::serve(address))
-        }
+        Command::Floor { address, core } => serve_floor(address, core),
         Command::Run(options) => million::run(&options),
         Command::Part => million::Generator::serve(),
         Command::Compare(options) => compare::run(&options),
         Command::Resumptions(options) => resumptions::run(&options),
         Command::Sites(options) => site_bench::run(&options),
     }
+}
+
+/// Allows this process as many open files as the system permits. Each client needs one.
+fn raise_open_files_limit() -> anyhow::Result<()> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let limit = Rlimit {
+        current: maximum,
+        maximum,
+    };
+    Ok(setrlimit(Resource::Nofile, limit)?)
+}
+
+fn measure_logins(crowd: &ClientArgs) -> anyhow::Result<()> {
+    let mut storm = LoginStorm::new(crowd.parameters()?, crowd.clients);
+    crowd.measure(
+        crowd.clients,
+        Purpose::Session,
+        &mut storm,
+        LoginStorm::report,
+    )
+}
+
+fn measure_idle_sessions(crowd: &ClientArgs) -> anyhow::Result<()> {
+    let mut idle = Idle::new(crowd.parameters()?, crowd.clients);
+    crowd.measure(crowd.clients, Purpose::Session, &mut idle, Idle::report)
+}
+
+fn measure_registrations(crowd: &ClientArgs) -> anyhow::Result<()> {
+    let mut register = Register::new(&crowd.parameters()?, crowd.clients);
+    crowd.measure(
+        crowd.clients,
+        Purpose::Register,
+        &mut register,
+        Register::report,
+    )
+}
+
+fn measure_chat(
+    crowd: &ClientArgs,
+    messages: &MessageArgs,
+    rate: Option<f64>,
+    bare: bool,
+) -> anyhow::Result<()> {
+    let pace = rate.map_or(Pace::Closed(messages.window), Pace::Open);
+    let purpose = if bare {
+        Purpose::Bare
+    } else {
+        Purpose::Session
+    };
+
+    let mut chat = Chat::new(crowd.parameters()?, crowd.clients, pace, messages.bytes);
+    crowd.measure(crowd.clients, purpose, &mut chat, Chat::report)
+}
+
+fn measure_rooms(
+    crowd: &ClientArgs,
+    messages: &MessageArgs,
+    rooms: usize,
+    occupants: usize,
+    conference: Option<String>,
+) -> anyhow::Result<()> {
+    let conference = conference.unwrap_or_else(|| format!("conference.{}", crowd.who.domain));
+
+    let mut load = Rooms::new(
+        crowd.parameters()?,
+        &conference,
+        rooms,
+        occupants,
+        messages.window,
+        messages.bytes,
+    );
+    crowd.measure(
+        rooms * occupants,
+        Purpose::Session,
+        &mut load,
+        Rooms::report,
+    )
+}
+
+fn measure_failover(
+    crowd: &ClientArgs,
+    rate: f64,
+    bytes: usize,
+    victim: Option<u32>,
+) -> anyhow::Result<()> {
+    let failover = Failover {
+        clients: crowd.clients,
+        rate,
+        bytes,
+        victim,
+    };
+    let mut parameters = crowd.parameters()?;
+    parameters.settings.managed = true;
+    parameters.settings.resumes = true;
+
+    crowd.pin_to_core()?;
+    crowd.print_report(&failover.run(&parameters, &crowd.targets())?)
+}
+
+/// Runs the relay that all servers are compared with.
+fn serve_floor(address: SocketAddr, core: Option<usize>) -> anyhow::Result<()> {
+    if let Some(core) = core {
+        Cores::one(core).bind()?;
+    }
+
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    tokio::task::LocalSet::new().block_on(&runtime, baseline::serve(address))
 }
 
 impl AccountArgs {

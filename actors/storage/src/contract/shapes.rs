@@ -10,6 +10,7 @@ pub(super) async fn play(store: &StoreUnderTest) {
     a_map_has_its_fields_in_order(store).await;
     a_map_gives_pages_of_names_in_both_directions(store).await;
     a_log_gives_pages_from_both_ends(store).await;
+    a_page_of_a_log_stays_between_its_bounds(store).await;
     a_log_tells_the_size_of_each_part(store).await;
     an_archive_gives_all_messages_of_one_conversation(store).await;
     a_log_forgets_what_is_trimmed_or_removed(store).await;
@@ -186,25 +187,39 @@ async fn a_map_gives_pages_of_names_in_both_directions(store: &StoreUnderTest) {
     }
 }
 
-async fn a_log_gives_pages_from_both_ends(store: &StoreUnderTest) {
-    let owner = "log@capulet.lit";
-    assert_eq!(store.page(owner, all()).await, []);
-    // Ids in use are microseconds, which a double can just represent.
-    let id = |n: u64| (1 << 53) - 100 + n;
-    let append = |n: u64| Write::Append(log(owner), id(n), format!("entry {n}").into_bytes());
+/// The id of the entry with this number. Ids in use are microseconds, which a double can just
+/// represent.
+fn entry_id(number: u64) -> u64 {
+    (1 << 53) - 100 + number
+}
+
+/// Appends the entries with the numbers 1 to 12 to an empty log.
+async fn append_twelve_entries(store: &StoreUnderTest, owner: &str) {
+    let append = |n: u64| Write::Append(log(owner), entry_id(n), format!("entry {n}").into_bytes());
+
     store.write((1..=10).map(append).collect::<Vec<_>>()).await;
     store.write([append(12)]).await;
     // The clock of a new owner may be late. The entry must still be in its place.
     store.write([append(11)]).await;
+}
 
-    let take = async |page: Page| -> Vec<u64> {
-        store
-            .page(owner, page)
-            .await
-            .into_iter()
-            .map(|(entry, _)| entry - id(0))
-            .collect()
-    };
+/// The numbers of the entries on a page of a log.
+async fn entry_numbers(store: &StoreUnderTest, owner: &str, page: Page) -> Vec<u64> {
+    let entries = store.page(owner, page).await;
+    entries
+        .into_iter()
+        .map(|(id, _)| id - entry_id(0))
+        .collect()
+}
+
+async fn a_log_gives_pages_from_both_ends(store: &StoreUnderTest) {
+    let owner = "log@capulet.lit";
+    assert_eq!(store.page(owner, all()).await, []);
+
+    append_twelve_entries(store, owner).await;
+    let id = entry_id;
+    let take = async |page: Page| entry_numbers(store, owner, page).await;
+
     assert_eq!(take(all()).await, (1..=12).collect::<Vec<_>>());
     assert_eq!(
         take(Page {
@@ -261,6 +276,21 @@ async fn a_log_gives_pages_from_both_ends(store: &StoreUnderTest) {
         .await,
         [11, 12]
     );
+
+    let first = Page {
+        limit: 1,
+        ..Page::default()
+    };
+    assert_eq!(store.page(owner, first).await[0].1, b"entry 1");
+    assert_eq!(store.count(log(owner)).await, 12);
+}
+
+async fn a_page_of_a_log_stays_between_its_bounds(store: &StoreUnderTest) {
+    let owner = "log-bounds@capulet.lit";
+    append_twelve_entries(store, owner).await;
+    let id = entry_id;
+    let take = async |page: Page| entry_numbers(store, owner, page).await;
+
     let between = Page {
         after: Some(id(3)),
         before: Some(id(6)),
@@ -310,20 +340,6 @@ async fn a_log_gives_pages_from_both_ends(store: &StoreUnderTest) {
         .await,
         [0; 0]
     );
-    assert_eq!(
-        store
-            .page(
-                owner,
-                Page {
-                    limit: 1,
-                    ..Page::default()
-                }
-            )
-            .await[0]
-            .1,
-        b"entry 1"
-    );
-    assert_eq!(store.count(log(owner)).await, 12);
 }
 
 async fn a_log_tells_the_size_of_each_part(store: &StoreUnderTest) {

@@ -162,6 +162,25 @@ pub struct Problem {
     pub fix: &'static str,
 }
 
+/// Collects the problems that the checks of the settings find.
+#[derive(Default)]
+struct Problems {
+    found: Vec<Problem>,
+}
+
+impl Problems {
+    /// Records a problem of the setting `key`, unless the setting is valid.
+    fn check(&mut self, is_valid: bool, key: &'static str, message: &str, fix: &'static str) {
+        if !is_valid {
+            self.found.push(Problem {
+                key,
+                message: message.to_owned(),
+                fix,
+            });
+        }
+    }
+}
+
 impl Settings {
     /// A copy in which each empty base, filter and attribute has the value of the preset.
     pub fn completed(&self) -> Self {
@@ -204,131 +223,144 @@ impl Settings {
     /// All errors that can be found without files and the network.
     pub fn problems(&self) -> Vec<Problem> {
         let all = self.completed();
-        let mut problems = Vec::new();
-        let mut check = |is_valid: bool, key, message: &str, fix| {
-            if !is_valid {
-                problems.push(Problem {
-                    key,
-                    message: message.to_owned(),
-                    fix,
-                });
-            }
-        };
+        let mut problems = Problems::default();
+
+        all.check_urls(&mut problems);
+        all.check_required_settings(&mut problems);
+        all.check_limits(&mut problems);
+        all.check_filters_and_attributes(&mut problems);
+        problems.found
+    }
+
+    fn check_urls(&self, problems: &mut Problems) {
         let example = "for example [\"ldaps://ldap1.example.org\", \"ldaps://ldap2.example.org\"]";
         let count = format!("must name 1 to {SERVERS_MAX} servers");
-        check(
-            (1..=SERVERS_MAX).contains(&all.urls.len()),
+        problems.check(
+            (1..=SERVERS_MAX).contains(&self.urls.len()),
             "urls",
             &count,
             example,
         );
-        for (index, url) in all.urls.iter().enumerate() {
+
+        for (index, url) in self.urls.iter().enumerate() {
             // The text of a malformed URL is not shown, because it can contain a password.
             let message = format!(
                 "entry {} is not ldaps:// or ldap:// with a host and a port only",
                 index + 1
             );
-            check(server_url(url).is_some(), "urls", &message, example);
-            check(
-                !all.urls[..index].contains(url),
+            problems.check(server_url(url).is_some(), "urls", &message, example);
+            problems.check(
+                !self.urls[..index].contains(url),
                 "urls",
                 "has a server twice",
                 "name each server once",
             );
         }
-        let has_bases = all.user_base.contains('=') && all.group_base.contains('=');
-        check(
+    }
+
+    /// Checks the base, and the settings that another setting makes necessary.
+    fn check_required_settings(&self, problems: &mut Problems) {
+        let has_bases = self.user_base.contains('=') && self.group_base.contains('=');
+        problems.check(
             has_bases,
             "base",
             "is not the name of an entry",
             "for example \"dc=example,dc=org\"",
         );
+
         let fix = "set both bind_dn and password_file, or neither for anonymous searches";
-        check(
-            all.bind_dn.is_empty() || all.password_file.is_some(),
+        problems.check(
+            self.bind_dn.is_empty() || self.password_file.is_some(),
             "password_file",
             "is missing",
             fix,
         );
-        check(
-            !all.bind_dn.is_empty() || all.password_file.is_none(),
+        problems.check(
+            !self.bind_dn.is_empty() || self.password_file.is_none(),
             "bind_dn",
             "is missing",
             fix,
         );
-        let has_attribute = all.site_values.is_empty() || !all.site_attribute.is_empty();
-        check(
+
+        let has_attribute = self.site_values.is_empty() || !self.site_attribute.is_empty();
+        problems.check(
             has_attribute,
             "site_attribute",
             "is missing",
             "name the attribute that has the site_values",
         );
+    }
+
+    fn check_limits(&self, problems: &mut Problems) {
         let fix = "leave it out for the default";
-        check(
-            (1..=20).contains(&all.timeout_seconds),
+        problems.check(
+            (1..=20).contains(&self.timeout_seconds),
             "timeout_seconds",
             "must be 1 to 20",
             fix,
         );
-        check(
-            (1..=256).contains(&all.connections_max),
+        problems.check(
+            (1..=256).contains(&self.connections_max),
             "connections_max",
             "must be 1 to 256",
             fix,
         );
-        check(
-            (1..=86_400).contains(&all.sync_seconds),
+        problems.check(
+            (1..=86_400).contains(&self.sync_seconds),
             "sync_seconds",
             "must be 1 to 86400",
             fix,
         );
-        check(
-            all.removals_percent_max <= 100,
+        problems.check(
+            self.removals_percent_max <= 100,
             "removals_percent_max",
             "must be 0 to 100",
             fix,
         );
-        check(
-            all.photo_bytes_max <= 180_000,
+        problems.check(
+            self.photo_bytes_max <= 180_000,
             "photo_bytes_max",
             "must be 0 to 180000",
             fix,
         );
+    }
+
+    fn check_filters_and_attributes(&self, problems: &mut Problems) {
         for (key, filter) in [
-            ("user_filter", &all.user_filter),
-            ("group_filter", &all.group_filter),
+            ("user_filter", &self.user_filter),
+            ("group_filter", &self.group_filter),
         ] {
             let is_filter = filter.starts_with('(')
                 && is_shallow(filter)
                 && ldap3::parse_filter(filter).is_ok();
-            check(
+            problems.check(
                 is_filter,
                 key,
                 "is not an LDAP filter",
                 "for example \"(objectClass=inetOrgPerson)\"",
             );
         }
+
         for (key, name) in [
-            ("name_attribute", &all.name_attribute),
-            ("id_attribute", &all.id_attribute),
-            ("keys_attribute", &all.keys_attribute),
-            ("display_name_attribute", &all.display_name_attribute),
-            ("mail_attribute", &all.mail_attribute),
-            ("photo_attribute", &all.photo_attribute),
-            ("group_name_attribute", &all.group_name_attribute),
-            ("site_attribute", &all.site_attribute),
+            ("name_attribute", &self.name_attribute),
+            ("id_attribute", &self.id_attribute),
+            ("keys_attribute", &self.keys_attribute),
+            ("display_name_attribute", &self.display_name_attribute),
+            ("mail_attribute", &self.mail_attribute),
+            ("photo_attribute", &self.photo_attribute),
+            ("group_name_attribute", &self.group_name_attribute),
+            ("site_attribute", &self.site_attribute),
         ] {
             let is_name = name
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || b"-;".contains(&byte));
-            check(
+            problems.check(
                 is_name,
                 key,
                 "is not the name of an attribute",
                 "write letters, digits and - only",
             );
         }
-        problems
     }
 
     pub(crate) fn timeout(&self) -> Duration {

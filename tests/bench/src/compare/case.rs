@@ -208,6 +208,7 @@ const CATCH_UP: &[Metric] = &[metric("CPU ms for 2,000 messages", |report| {
 })];
 
 /// All cases, in the order in which they run.
+#[allow(clippy::too_many_lines, reason = "a table of the cases")]
 pub(super) fn all() -> Vec<Case> {
     use Security::{Direct, Plain, Starttls, Tickets, WebSocket};
     use Workload::{
