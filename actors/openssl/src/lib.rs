@@ -3,6 +3,8 @@
 //!
 //! This is the only unsafe code of the project. It decides nothing, and parses no input
 //! in an unsafe block.
+//!
+//! Begin with [`Tickets`] and [`set_tickets`]. [`record_fatal_signals`] is independent of them.
 
 mod signals;
 
@@ -96,6 +98,7 @@ pub fn set_tickets(
     tickets: Arc<dyn Tickets>,
 ) -> Result<(), ErrorStack> {
     builder.set_ex_data(INDEX.clone()?, tickets);
+
     // SAFETY: The builder owns the context, and the callbacks have the types that OpenSSL declares.
     unsafe {
         SSL_CTX_set_timeout(
@@ -161,6 +164,7 @@ pub fn offer_session(ssl: &mut SslRef, der: &[u8]) -> Result<(), ErrorStack> {
     unsafe { ssl.set_session(&session) }
 }
 
+/// Converts a return value of OpenSSL, where 1 means success.
 fn check(result: c_int) -> Result<(), ErrorStack> {
     if result == 1 {
         Ok(())
@@ -180,6 +184,7 @@ unsafe extern "C" fn on_new_ticket(ssl: *mut SSL, _: *mut c_void) -> c_int {
     let Some((tickets, session)) = tickets_of(ssl).zip(ssl.session()) else {
         return 0;
     };
+
     let data = tickets.data(ssl);
     // SAFETY: OpenSSL copies the data. It permits this change of the session in this callback.
     unsafe { SSL_SESSION_set1_ticket_appdata(session.as_ptr(), data.as_ptr(), data.len()) }
@@ -199,12 +204,14 @@ unsafe extern "C" fn on_key_needed(
     let Some(tickets) = tickets_of(ssl) else {
         return -1;
     };
+
     let [cipher_key, mac_key] = if encrypts == 1 {
         let (key_name, secret) = tickets.issuing_key(ssl);
         let mut random = [0; 16];
         if openssl::rand::rand_bytes(&mut random).is_err() {
             return -1;
         }
+
         // SAFETY: For a new ticket, OpenSSL passes two writable buffers of 16 bytes.
         unsafe {
             name.write(key_name);
@@ -219,6 +226,7 @@ unsafe extern "C" fn on_key_needed(
         };
         secret
     };
+
     // SAFETY: OpenSSL passes valid contexts. The keys and the vector have the lengths of the
     // cipher, and OpenSSL copies them.
     let is_ready = unsafe {
@@ -236,6 +244,7 @@ unsafe extern "C" fn on_key_needed(
             && openssl_sys::EVP_MAC_init(mac, mac_key.as_ptr(), mac_key.len(), parameters.as_ptr())
                 == 1
     };
+
     match (is_ready, encrypts) {
         (false, _) => -1,
         (true, 1) => 1,

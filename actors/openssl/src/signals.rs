@@ -52,19 +52,22 @@ pub fn record_fatal_signals(record: Arc<CrashRecord>) {
             former
         }
     };
+
     STATE.get_or_init(|| (record, SIGNALS.map(install)));
 }
 
-/// After the return, the instruction that has caused a fault runs again and meets
-/// the former action.
+/// Saves the record, and restores the former action of the signal. After this handler returns, the
+/// instruction that caused a fault runs again, and the former action handles that fault.
 extern "C" fn on_signal(signal: c_int) {
     let Some(((record, former), index)) =
         STATE.get().zip(SIGNALS.iter().position(|it| *it == signal))
     else {
         return;
     };
+
     record.numbers[0].store(signal as u64, Ordering::SeqCst);
     record.save();
+
     // SAFETY: the pointer is valid during the call.
     unsafe {
         libc::sigaction(signal, &raw const former[index], null_mut());

@@ -37,10 +37,12 @@ impl Budget {
     pub(super) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Permit, StoreError> {
         let requests = self.requests.fetch_add(1, Ordering::Relaxed);
         let waiting = self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        // The permit exists before the check, so a refusal drops it and restores both counters.
         let permit = Permit {
             budget: Arc::clone(self),
             bytes,
         };
+
         // A single large request is accepted if no other one waits.
         if requests >= REQUESTS_MAX || (waiting > 0 && waiting + bytes > self.bytes_max) {
             return Err(StoreError::Unavailable("its queue is full".to_owned()));
@@ -81,6 +83,7 @@ pub(super) fn bytes_of(writes: &[Write]) -> usize {
         .sum()
 }
 
+/// The bytes of the values and field names in a write.
 fn payload(write: &Write) -> usize {
     match write {
         Write::Put(_, value) | Write::Require(_, value) | Write::Append(_, _, value) => value.len(),

@@ -24,6 +24,8 @@ impl ClockOffset {
         let before = SystemTime::now();
         let other = reading.await?;
         let round_trip = started.elapsed();
+
+        // Assume that the other clock was read in the middle of the round trip.
         let own = (before + round_trip / 2)
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();

@@ -38,7 +38,7 @@ pub(super) fn named_slot(key: &Key) -> Option<(Slot, &str)> {
     Some((slot, name))
 }
 
-/// The documents of the conditions that are no tokens.
+/// The locks that the conditions of a batch check. Conditions on tokens are left out.
 pub(super) fn locks_of(batch: &Batch) -> Vec<Key> {
     let is_token =
         |key: &Key| named_slot(key).is_some_and(|(_, name)| name.starts_with(TOKEN_PREFIX));
@@ -115,6 +115,7 @@ pub(super) fn remove_if_refused(
                 ]));
             }
         }
+
         answer.send(outcome);
     });
     pending

@@ -166,6 +166,7 @@ pub(crate) fn read_password(
     path: Option<&Path>,
 ) -> Result<Option<String>, StartError> {
     let Some(path) = path else { return Ok(None) };
+
     let text = std::fs::read_to_string(path).map_err(|error| StartError::Password {
         setting,
         path: path.to_path_buf(),

@@ -12,9 +12,14 @@ const BYTES_MAX: usize = 16 * 1024 * 1024;
 pub(super) struct GroupLimit {
     target: Duration,
     bytes: usize,
-    /// The size and the time of the last group, if it has lowered the limit by
-    /// exceeding the target.
-    too_slow: Option<(usize, Duration)>,
+    /// The last group, if it has lowered the limit by exceeding the target.
+    too_slow: Option<SlowGroup>,
+}
+
+/// A group that took longer than the target.
+struct SlowGroup {
+    bytes: usize,
+    time: Duration,
 }
 
 impl GroupLimit {
@@ -32,26 +37,29 @@ impl GroupLimit {
         self.bytes.clamp(1, BYTES_MAX)
     }
 
-    /// The store has executed a group of this size in this time.
+    /// Adapts the limit after the store has executed a group of `bytes` in `time`.
     pub(super) fn record_success(&mut self, bytes: usize, time: Duration) {
+        // The size that would take exactly the target time at the measured speed.
         let possible = (bytes as f64 * self.target.div_duration_f64(time)) as usize;
+
         self.bytes = match self.too_slow.take() {
             // The time of a small group is mostly that of its round trip.
             _ if time < self.target / 4 => self.bytes.max(possible),
             _ if time <= self.target => possible,
             // A smaller group was hardly faster. With slow commits, only large
             // groups make progress.
-            Some((bytes_before, time_before)) if time > time_before * 3 / 4 => 2 * bytes_before,
+            Some(before) if time > before.time * 3 / 4 => 2 * before.bytes,
             _ => {
-                self.too_slow = Some((bytes, time));
+                self.too_slow = Some(SlowGroup { bytes, time });
                 possible.min(bytes / 2)
             }
         };
     }
 
-    /// A group of this size has failed.
+    /// Lowers the limit to a quarter of the size of a group that has failed.
     pub(super) fn record_failure(&mut self, bytes: usize) {
-        (self.bytes, self.too_slow) = (bytes / 4, None);
+        self.bytes = bytes / 4;
+        self.too_slow = None;
     }
 }
 

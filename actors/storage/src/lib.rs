@@ -2,6 +2,11 @@
 //!
 //! Requests take effect in the order in which [`Storage::query`] and [`Storage::write`]
 //! are *called*. When their answers are awaited does not matter.
+//!
+//! Begin with the trait [`Storage`], and then read `memory.rs`, its simplest implementation.
+//! [`open`] wraps the configured backend in layers that repeat failed writes, record metrics and
+//! compress archives. SQLite has its own threads, while PostgreSQL and Redis share the workers of
+//! `remote/`. The tests in `contract/` state what every backend must do.
 
 mod budget;
 mod clock;
@@ -105,8 +110,9 @@ pub trait Storage: Send + Sync + 'static {
         Duration::ZERO
     }
 
-    /// If this process has repeated missing writes since the last call: the earliest time to which
-    /// the store may have gone back.
+    /// Reports that the store had lost recent writes, as after a failover of the database, and that
+    /// this process has repeated them. Returns the earliest time to which the store may have gone
+    /// back. `None`: this has not happened since the last call.
     fn take_rollback(&self) -> Option<std::time::Instant> {
         None
     }
@@ -133,7 +139,7 @@ pub trait Storage: Send + Sync + 'static {
     async fn close(&self);
 }
 
-/// Its writes are not fenced.
+/// Lets typed tables use a store directly. Writes through this trait have no fencing token.
 impl muster_store::Store for dyn Storage + '_ {
     fn query(&self, query: Query) -> impl Future<Output = Result<Reply, StoreError>> {
         Storage::query(self, query)
@@ -301,8 +307,9 @@ pub struct FencingToken {
     pub slot: Slot,
     /// The epoch of the writer's view. Below 2^53.
     pub epoch: Epoch,
-    /// Only in a further part of a batch: the slot that the writer owns. `slot` is then the slot of
-    /// the part, which keeps a separate epoch for each source.
+    /// Set only when a batch is split into one part for each slot, and only in the parts outside
+    /// the writer's own slot. `slot` is then the slot of the part, and `source` is the slot that
+    /// the writer owns. The slot of the part keeps a separate epoch for each source.
     source: Option<Slot>,
 }
 
@@ -318,6 +325,7 @@ pub fn open(config: &Config) -> BoxFuture<'_, Result<Arc<dyn Storage>, StartErro
     Box::pin(open_all(config))
 }
 
+/// Opens the main store and the store for archives, and adds the layers that both share.
 async fn open_all(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
     let store = match config.archive.as_deref() {
         None => open_one(config).await?,
@@ -336,11 +344,13 @@ async fn open_all(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
             ))
         }
     };
+
     Ok(Arc::new(watched::WatchedLists::new(
         CompressedArchives::new(store, config.compresses_archives),
     )))
 }
 
+/// Opens one backend, and adds retries and metrics.
 async fn open_one(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
     let store: Arc<dyn Backend> = match config.kind {
         Kind::Memory => Arc::new(Memory::default()),
@@ -348,6 +358,7 @@ async fn open_one(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
         Kind::Redis => Arc::new(redis::open(config).await?),
         Kind::Postgres => Arc::new(postgres::open(config).await?),
     };
+
     let retrying = RetryingStorage::new(store, config.queue_bytes_max, Config::QUEUE_TIME_MAX)?;
     retrying.report_to(outage::observer(config));
     Ok(Arc::new(MeteredStorage::new(Arc::new(retrying))))

@@ -88,6 +88,7 @@ impl Memory {
                 value,
             });
         };
+
         for (key, value) in state.documents.iter() {
             visit(key, Position::Document, value);
         }
@@ -170,6 +171,7 @@ impl State {
             .map_or(Reply::Map(vec![]), |map| names.select(map, is_backwards))
     }
 
+    /// The entries of a log that lie within the bounds of `page` and that `is_wanted` accepts.
     fn page(
         &self,
         place: &RecordKey,
@@ -184,6 +186,7 @@ impl State {
             .filter(|(id, _)| page.after.is_none_or(|after| **id > after))
             .filter(|(id, _)| page.before.is_none_or(|before| **id < before))
             .filter(|(_, value)| is_wanted(value));
+
         let mut entries: Vec<_> = within.map(|(id, value)| (*id, value.clone())).collect();
         if page.newest {
             entries.drain(..entries.len().saturating_sub(page.limit));
@@ -193,7 +196,9 @@ impl State {
         entries
     }
 
+    /// Applies a batch, unless it is a repetition, its epoch is old, or a condition fails.
     fn write(&mut self, batch_id: Option<BatchId>, batch: Batch) -> Result<(), StoreError> {
+        // A repeated batch succeeds even if its epoch is old by now, so this check comes first.
         let touched = slots::of_batch(&batch);
         if let (Some(batch_id), Some(first)) = (batch_id, touched.first())
             && self
@@ -203,6 +208,7 @@ impl State {
         {
             return Ok(());
         }
+
         if let Some(fence) = batch.fence {
             let seen = self.epochs.entry(fence.slot).or_default();
             if fence.epoch < *seen {
@@ -210,15 +216,18 @@ impl State {
             }
             *seen = fence.epoch;
         }
+
         if batch
             .conditions()
             .any(|(key, value)| self.documents.get(&record_key(key.clone())) != Some(value))
         {
             return Err(StoreError::Stale);
         }
+
         for write in batch.writes {
             self.apply(write);
         }
+
         if let Some(batch_id) = batch_id {
             self.batch_numbers.extend(
                 touched

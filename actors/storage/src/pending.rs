@@ -21,18 +21,21 @@ trait Callback<T>: Send {
     fn is_abandoned(&self) -> bool;
 }
 
-/// A function that completes a further answer.
-struct Forward<U, F>(AnswerSender<U>, F);
+/// A callback that completes another answer, `next`.
+struct Forward<U, F> {
+    next: AnswerSender<U>,
+    callback: F,
+}
 
 impl<T, U: Send, F: FnOnce(Result<T, StoreError>, AnswerSender<U>) + Send> Callback<T>
     for Forward<U, F>
 {
     fn call(self: Box<Self>, answer: Result<T, StoreError>) {
-        (self.1)(answer, self.0);
+        (self.callback)(answer, self.next);
     }
 
     fn is_abandoned(&self) -> bool {
-        self.0.is_abandoned()
+        self.next.is_abandoned()
     }
 }
 
@@ -52,11 +55,15 @@ enum State<T> {
 /// The sending side of an answer. Dropping it fails the request as unavailable.
 pub(super) struct AnswerSender<T>(Option<Arc<AnswerCell<T>>>);
 
+/// The place that the sender and the [`Pending`] share.
 struct AnswerCell<T>(Mutex<CellState<T>>);
 
 enum CellState<T> {
+    /// No answer has arrived. The waker belongs to the task that awaits it.
     Open(Option<Waker>),
+    /// No answer has arrived, and this callback will get it.
     Callback(Box<dyn Callback<T>>),
+    /// The answer has arrived. `None`: it has been taken.
     Done(Option<Result<T, StoreError>>),
 }
 
@@ -76,16 +83,20 @@ impl<T> AnswerSender<T> {
     /// Sends the answer, unless one was sent before.
     pub(super) fn complete(&self, answer: Result<T, StoreError>) {
         let Some(place) = &self.0 else { return };
+
         let mut stage = place.lock();
         match std::mem::replace(&mut *stage, CellState::Done(None)) {
             CellState::Callback(callback) => {
+                // The callback can lock other state, so it runs without this lock.
                 drop(stage);
                 callback.call(answer);
             }
             CellState::Open(waker) => {
                 *stage = CellState::Done(Some(answer));
                 drop(stage);
-                waker.into_iter().for_each(Waker::wake);
+                if let Some(waker) = waker {
+                    waker.wake();
+                }
             }
             done @ CellState::Done(_) => *stage = done,
         }
@@ -94,6 +105,7 @@ impl<T> AnswerSender<T> {
     /// Whether nobody waits for the answer any more.
     pub(super) fn is_abandoned(&self) -> bool {
         self.0.as_ref().is_some_and(|place| match &*place.lock() {
+            // The only other reference is that of the `Pending`.
             CellState::Open(_) => Arc::strong_count(place) == 1,
             CellState::Callback(callback) => callback.is_abandoned(),
             CellState::Done(_) => true,
@@ -172,8 +184,8 @@ impl<T> Pending<T> {
         self.forward(AnswerSender::<()>(None), |answer, _| callback(answer));
     }
 
-    /// As [`Pending::then`], for a callback that completes `next`. This answer is
-    /// abandoned when that one is.
+    /// As [`Pending::then`], for a callback that completes `next`. When nobody waits for `next` any
+    /// more, this request counts as abandoned too.
     pub(super) fn forward<U: Send + 'static>(
         self,
         next: AnswerSender<U>,
@@ -188,6 +200,7 @@ impl<T> Pending<T> {
             }
             callback(answer, next);
         };
+
         let answer = match self.state {
             State::Ready(answer) => answer,
             State::Waiting(place) => {
@@ -195,12 +208,13 @@ impl<T> Pending<T> {
                 match &mut *stage {
                     CellState::Done(answer) => answer.take(),
                     CellState::Open(_) | CellState::Callback(_) => {
-                        *stage = CellState::Callback(Box::new(Forward(next, callback)));
+                        *stage = CellState::Callback(Box::new(Forward { next, callback }));
                         return;
                     }
                 }
             }
         };
+
         if let Some(answer) = answer {
             callback(answer, next);
         }
@@ -227,6 +241,7 @@ impl<T: Send + 'static> Pending<T> {
         pending
     }
 
+    /// Waits for each of the `rest` in turn, adds its answer to `values`, and finally sends them.
     fn collect(
         mut values: Vec<T>,
         mut rest: std::vec::IntoIter<Self>,
@@ -259,6 +274,7 @@ impl<T: Unpin> Future for Pending<T> {
                 }
             },
         };
+
         let answer = answer.expect("polled again after it was ready");
         if let Some((since, watch)) = self.observer.take() {
             watch(since, &answer);

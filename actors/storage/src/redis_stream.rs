@@ -63,6 +63,7 @@ impl RedisStream {
             let redis = info.redis_settings().clone().set_password(password);
             info = info.set_redis_settings(redis);
         }
+
         Ok(Self {
             key: key.to_owned(),
             length_max,
@@ -90,6 +91,8 @@ impl RedisStream {
         }
     }
 
+    /// Makes one attempt on an idle or a new connection. It checks the lag of the consumer groups,
+    /// and then adds the entries in one transaction.
     async fn try_add(&self, entries: &[Entry<'_>]) -> Result<(), RedisError> {
         let idle = || self.idle.lock();
         let known = idle().pop();
@@ -97,6 +100,7 @@ impl RedisStream {
             Some(connection) => connection,
             None => self.connect().await?,
         };
+
         let mut commands = redis::pipe();
         commands.atomic();
         for entry in entries {
@@ -113,6 +117,7 @@ impl RedisStream {
             }
             add.ignore();
         }
+
         let add = async {
             // A missing stream has no groups, and Redis before version 7 reports no lag.
             let groups: Vec<HashMap<String, Value>> = redis::cmd("XINFO")
@@ -122,6 +127,7 @@ impl RedisStream {
                 .await
                 .unwrap_or_default();
             connection.entries += (groups.len() + 1) * ENTRIES_PER_GROUP;
+
             // A flood must not displace unread entries. The second half of the stream remains for
             // concurrent requests.
             let is_behind =
@@ -135,14 +141,17 @@ impl RedisStream {
                     io::Error::other("a consumer group has not read half of the stream").into(),
                 );
             }
+
             commands.query_async::<()>(&mut connection.commands).await
         };
+
         // After an error the connection is dropped, and the next attempt makes another one.
         tokio::select! {
             biased;
             added = add => added?,
             () = &mut connection.driver => Err(io::Error::other("the connection ended, or the answer is invalid"))?,
         }
+
         connection.entries += entries.len();
         if connection.entries < ENTRIES_PER_CONNECTION_MAX {
             idle().push(connection);
@@ -155,6 +164,7 @@ impl RedisStream {
             let tcp = TcpStream::connect((host, port)).await?;
             tcp.set_nodelay(true).map(|()| tcp)
         };
+
         match self.info.addr().clone() {
             ConnectionAddr::Tcp(host, port) => self.log_in(tcp(host, port).await?).await,
             ConnectionAddr::TcpTls {
@@ -178,6 +188,7 @@ impl RedisStream {
         }
     }
 
+    /// Logs in over an open socket, from which at most [`READ_BYTES_MAX`] will be read.
     async fn log_in(
         &self,
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
@@ -185,6 +196,7 @@ impl RedisStream {
         let (reader, writer) = tokio::io::split(stream);
         let stream = tokio::io::join(reader.take(READ_BYTES_MAX), writer);
         let config = AsyncConnectionConfig::new().set_response_timeout(None);
+
         let (commands, driver) =
             MultiplexedConnection::new_with_config(self.info.redis_settings(), stream, config)
                 .await?;

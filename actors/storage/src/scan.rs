@@ -67,6 +67,7 @@ pub async fn scan(config: &Config, visit: Visitor<'_>) -> Result<(), ScanError> 
             {
                 return ControlFlow::Continue(());
             }
+
             let expanded = match record.position {
                 Position::Entry(id) => {
                     compression::expanded(record.collection, record.owner, id, record.value)
@@ -78,6 +79,7 @@ pub async fn scan(config: &Config, visit: Visitor<'_>) -> Result<(), ScanError> 
                 ..record
             })
         };
+
         let flow = match store.kind {
             Kind::Memory => ControlFlow::Continue(()),
             Kind::Sqlite => sqlite::scan(store, &mut visit)?,

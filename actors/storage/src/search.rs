@@ -108,18 +108,20 @@ pub(super) fn step(page: &Page) -> usize {
     page.limit.clamp(STEP_MIN, STEP_MAX)
 }
 
-/// The tokens of the first of these stored entries, as far as one query adds them. Spaces separate
-/// the tokens of an entry.
+/// Computes the tokens of stored entries: one string for each entry, with spaces between its
+/// tokens. It stops after [`STEP_TOKENS_MAX`] tokens, so the result can be shorter than `entries`.
 pub(super) fn tokens(archive: &Key, search: &Search, entries: &[(u64, Vec<u8>)]) -> Vec<String> {
     let mut count = 0;
     let of_entry = |(id, stored): &(u64, Vec<u8>)| {
         if count >= STEP_TOKENS_MAX {
             return None;
         }
+
         let expanded = compression::expanded(archive.collection, &archive.owner, *id, stored);
         let text = (search.text_of)(expanded.as_deref().unwrap_or(stored));
         let grams: BTreeSet<_> = grams(&text).collect();
         count += grams.len();
+
         let grams = if grams.len() > ENTRY_GRAMS_MAX {
             BTreeSet::from([ANY])
         } else {
@@ -127,6 +129,7 @@ pub(super) fn tokens(archive: &Key, search: &Search, entries: &[(u64, Vec<u8>)])
         };
         Some(join(scope(archive, id >> PERIOD_BITS), grams, " "))
     };
+
     entries.iter().map_while(of_entry).collect()
 }
 
@@ -157,11 +160,13 @@ pub(super) fn lookups<'a>(
     );
     let stride = all.len().div_ceil(SEARCH_GRAMS_MAX).max(1);
     let wanted: Vec<_> = all.into_iter().step_by(stride).collect();
+
     let first = page.after.unwrap_or_default().max(*indexed.start());
     let last = page.before.unwrap_or(u64::MAX).min(*indexed.end());
     let mut periods = first >> PERIOD_BITS..=last >> PERIOD_BITS;
     let newest = page.newest;
     let mut count = 1;
+
     std::iter::from_fn(move || {
         let next = std::iter::from_fn(|| {
             if newest {
@@ -175,16 +180,18 @@ pub(super) fn lookups<'a>(
             let all = join(scope, wanted.iter().copied(), operators.and);
             format!("({all}){}{}", operators.or, join(scope, [ANY], ""))
         });
+
         let expression = alternatives.collect::<Vec<_>>().join(operators.or);
         count = PERIODS_MAX.min(count * 2);
         (!expression.is_empty()).then_some(expression)
     })
 }
 
-/// The page of the entries that several statements have found.
+/// Combines the entries that several statements have found into one sorted page.
 pub(super) fn merge(page: &Page, mut found: Entries) -> Entries {
     found.sort_unstable_by_key(|(id, _)| *id);
     found.dedup_by_key(|(id, _)| *id);
+
     if page.newest {
         found.drain(..found.len().saturating_sub(page.limit));
     }

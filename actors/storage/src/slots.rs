@@ -30,8 +30,10 @@ pub(super) fn of_queries(queries: &[Query]) -> Option<Slot> {
 /// The slots of a batch, without duplicates. The slot of its fence comes first.
 pub(super) fn of_batch(batch: &Batch) -> Vec<Slot> {
     let mut slots = Vec::with_capacity(1);
+    // One bit for each slot.
     let mut seen = [0_u64; SLOTS / 64];
     let fence = batch.fence.iter().map(|fence| fence.slot);
+
     for slot in fence.chain(batch.writes.iter().map(|write| slot(write.key()))) {
         let word = &mut seen[slot.index() / 64];
         let bit = 1 << (slot.index() % 64);

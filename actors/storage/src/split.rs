@@ -66,6 +66,7 @@ impl Storage for SplitStorage {
 
     /// Each store gets its part as one request.
     fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
+        // The store of each query, as an index into the list below: 0 is main, 1 is archive.
         let sources: Vec<_> = queries
             .iter()
             .map(|query| usize::from(reads_archive(query)))
@@ -73,12 +74,14 @@ impl Storage for SplitStorage {
         if !sources.contains(&1) {
             return self.main.query_all(queries);
         }
+
         let (archive, main) = queries.into_iter().partition(reads_archive);
         Pending::all(vec![
             self.main.query_all(main),
             self.archive.query_all(archive),
         ])
         .and_then(move |parts| {
+            // Put the replies back into the order of the queries.
             let mut parts: Vec<_> = parts.into_iter().map(Vec::into_iter).collect();
             Ok(sources
                 .into_iter()
@@ -93,6 +96,7 @@ impl Storage for SplitStorage {
         if !batch.writes.iter().any(is_archive) {
             return self.main.write(batch);
         }
+
         let (archive, main): (Vec<_>, Vec<_>) = batch.writes.into_iter().partition(is_archive);
         if main.first().is_some_and(Write::is_condition) {
             return self.write_in_turn(
@@ -106,6 +110,7 @@ impl Storage for SplitStorage {
                 },
             );
         }
+
         let archived = self.archive.write(Batch {
             writes: archive,
             ..batch
@@ -113,10 +118,12 @@ impl Storage for SplitStorage {
         if main.is_empty() {
             return archived;
         }
+
         let written = self.main.write(Batch {
             writes: main,
             ..batch
         });
+
         let (answer, pending) = Pending::channel();
         written
             .then(move |written| archived.then(move |archived| answer.send(written.and(archived))));

@@ -33,6 +33,7 @@ impl<S> WatchedLists<S> {
     }
 }
 
+/// The list and the field that a write changes. `None`: the write changes no indexed list.
 fn list_field(write: &Write) -> Option<(Key, String)> {
     let (Write::SetField(key, name, _) | Write::RemoveField(key, name)) = write else {
         return None;
@@ -40,6 +41,7 @@ fn list_field(write: &Write) -> Option<(Key, String)> {
     has_flag(key.collection, Flag::Indexed).then(|| (key.clone(), name.clone()))
 }
 
+/// Adds written fields to `changes`. A list with more than [`NAMES_MAX`] names becomes `None`.
 fn note(changes: &mut ListChanges, fields: Vec<(Key, String)>) {
     for (key, name) in fields {
         let names = changes.entry(key).or_insert_with(|| Some(BTreeSet::new()));
@@ -65,6 +67,7 @@ impl<S: Storage> Storage for WatchedLists<S> {
         if fields.is_empty() {
             return self.store.write(batch);
         }
+
         let changes = self.changes.clone();
         let (answer, pending) = Pending::channel();
         // A write that has failed can still have taken effect.

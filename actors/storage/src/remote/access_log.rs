@@ -73,7 +73,7 @@ impl AccessLog {
             .insert(change, Instant::now());
     }
 
-    /// The changes of this last period.
+    /// The changes that are at most `age_max` old.
     pub fn recent(&self, age_max: Duration) -> Vec<AccessChange> {
         let now = Instant::now();
         self.parts()
@@ -81,7 +81,7 @@ impl AccessLog {
             .collect()
     }
 
-    /// The workers for PostgreSQL share one part.
+    /// The changes of each worker. Workers that share theirs, as with PostgreSQL, give one item.
     fn parts(&self) -> impl Iterator<Item = &AccessChanges> {
         let same = self
             .0
@@ -91,6 +91,7 @@ impl AccessLog {
     }
 }
 
+/// Whether a write grants or withdraws access, according to the flags of its table.
 fn is_access(write: &Write) -> bool {
     let table = write.key().collection;
     let is_removal = matches!(write, Write::Remove(_) | Write::RemoveField(..));
@@ -108,6 +109,7 @@ fn access_writes(batch: &Batch) -> impl Iterator<Item = &Write> {
         .filter(|write| is_removal(write) && is_access(write));
     let owners = BTreeSet::from_iter(withdrawals.map(|write| &*write.key().owner));
     let is_erasure = move |write: &Write| is_removal(write) && owners.contains(&*write.key().owner);
+
     batch
         .writes
         .iter()
@@ -124,6 +126,7 @@ pub(crate) fn numbered_slots(batch: &Batch, id: Option<BatchId>) -> BTreeSet<Slo
     if id.is_none_or(|id| id.writer == ACCESS_WRITER) {
         return BTreeSet::new();
     }
+
     batch
         .writes
         .iter()
@@ -132,7 +135,7 @@ pub(crate) fn numbered_slots(batch: &Batch, id: Option<BatchId>) -> BTreeSet<Slo
         .collect()
 }
 
-/// Whether `later` is the same write as `write`, or leaves nothing of it.
+/// Whether `later` makes `write` redundant: it is the same write, or overwrites all of its effect.
 fn covers(later: &Write, write: &Write) -> bool {
     use Write::{Put, Remove, RemoveField, SetField};
     later.key() == write.key()
@@ -145,10 +148,10 @@ fn covers(later: &Write, write: &Write) -> bool {
         }
 }
 
-/// The changes in the slots of one worker, up to [`AGE_MAX`] and a number of bytes.
+/// The changes in the slots of one worker. Each is kept for at most [`AGE_MAX`].
 ///
-/// Beyond that number, the largest [`Share`] loses its oldest changes. So many changes of rooms
-/// displace only changes of rooms.
+/// When the changes exceed `bytes_max`, the oldest ones of the largest [`Share`] are dropped. So a
+/// flood of changes to rooms cannot push out the changes to accounts.
 pub(super) struct AccessChanges {
     bytes_max: usize,
     kept: Mutex<Kept>,
@@ -159,9 +162,26 @@ pub(super) struct AccessChanges {
 struct Kept {
     changes: BTreeMap<ChangeId, Entry>,
     shares: BTreeMap<BTreeSet<&'static str>, Share>,
-    /// The highest number of each slot, and its time. It stays after its change, and
-    /// then reveals a loss.
-    last: BTreeMap<Slot, (u64, Instant)>,
+    /// The newest change of each slot. It stays after the change itself is dropped, so a server
+    /// whose mark is lower still reveals a loss.
+    last: BTreeMap<Slot, LastChange>,
+}
+
+/// The highest number of a change in a slot, and the time of the latest change there.
+#[derive(Clone, Copy)]
+struct LastChange {
+    number: u64,
+    at: Instant,
+}
+
+/// A slot whose mark is compared with its last change. The order of the fields is the sort order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct SlotToCheck {
+    /// Whether this process has recently changed access in the slot.
+    is_own: bool,
+    at: Instant,
+    slot: Slot,
+    last_number: u64,
 }
 
 /// The changes that write to the same set of tables.
@@ -196,7 +216,8 @@ impl AccessChanges {
         }
     }
 
-    /// The server has given these numbers to a batch of this process.
+    /// Keeps the changes of access in an acknowledged batch of this process, and passes them to the
+    /// listener for the other nodes. `ids` are the numbers that the server has given them.
     pub(super) fn record(&self, batch: &Batch, ids: &[ChangeId], now: Instant) {
         let mut writes = BTreeMap::<_, Vec<_>>::new();
         for write in access_writes(batch) {
@@ -205,6 +226,7 @@ impl AccessChanges {
                 .or_default()
                 .push(write.clone());
         }
+
         let change = |id: &ChangeId| {
             Some(AccessChange {
                 id: *id,
@@ -216,12 +238,14 @@ impl AccessChanges {
         for change in changes.iter() {
             self.insert(change.clone(), now);
         }
+
         changes.retain(|change| change.bytes() <= self.bytes_max);
         if let Some(listener) = self.listener.get() {
             listener(changes);
         }
     }
 
+    /// Keeps a change, and drops old ones if the changes then exceed `bytes_max`.
     fn insert(&self, AccessChange { id, age, writes }: AccessChange, now: Instant) {
         let kept = &mut *self.kept.lock();
         let at = now.checked_sub(age).unwrap_or(now);
@@ -232,6 +256,8 @@ impl AccessChanges {
         {
             return;
         }
+
+        // If another change had this number, the new change replaces it.
         let is_contested = kept.remove(id);
         let share = kept.share(&writes);
         share.bytes += budget::bytes_of(&writes);
@@ -244,8 +270,12 @@ impl AccessChanges {
                 is_contested,
             },
         );
-        let last = kept.last.entry(id.0).or_insert((id.1, at));
-        *last = (last.0.max(id.1), last.1.max(at));
+
+        let (slot, number) = id;
+        let last = kept.last.entry(slot).or_insert(LastChange { number, at });
+        last.number = last.number.max(number);
+        last.at = last.at.max(at);
+
         while kept.shares.values().map(|share| share.bytes).sum::<usize>() > self.bytes_max
             && let Some(largest) = kept.shares.values().max_by_key(|share| share.bytes)
             && let Some(&(_, oldest)) = largest.by_age.first()
@@ -274,6 +304,7 @@ impl AccessChanges {
     pub(super) fn trim(&self, now: Instant) {
         let mut kept = self.kept.lock();
         let is_old = |(at, _): &&(Instant, ChangeId)| now.duration_since(*at) > AGE_MAX;
+
         let old = kept
             .shares
             .values()
@@ -292,11 +323,12 @@ impl AccessChanges {
             .is_some_and(|entry| entry.is_contested)
     }
 
-    /// A batch of this process with the same slots and marks. Its writes that the log repeats or
-    /// overwrites have no effect.
+    /// Prepares a batch of this process for repetition. The access log has been repeated before, so
+    /// a write that the log covers must not take effect again. Each such write, and each condition,
+    /// becomes a write without effect in the same slot. So the batch still raises the same marks.
     ///
-    /// `ids` are its numbers. In a slot without one, each change that has arrived since
-    /// `created_at` can be the later one.
+    /// `ids` are the numbers of the batch. In a slot without a number, each change that has arrived
+    /// since `created_at` counts as later than the batch.
     pub(super) fn uncovered(&self, batch: &Batch, ids: &[ChangeId], created_at: Instant) -> Batch {
         let kept = self.kept.lock();
         let is_covered = |write: &Write| {
@@ -308,6 +340,7 @@ impl AccessChanges {
             let mut later = changes.filter(|(_, entry)| number.is_some() || entry.at >= created_at);
             later.any(|(_, entry)| entry.batch.writes.iter().any(|later| covers(later, write)))
         };
+
         let uncovered = |write: &Write| {
             let is_logged = [Flag::Access, Flag::Revocable]
                 .iter()
@@ -319,6 +352,7 @@ impl AccessChanges {
                 write.clone()
             }
         };
+
         Batch {
             writes: batch.writes.iter().map(uncovered).collect(),
             ..*batch
@@ -335,30 +369,46 @@ impl AccessChanges {
         server: &mut impl Replay,
         own: &BTreeSet<Slot>,
     ) -> Result<Missing, String> {
-        let newest =
-            |(slot, (last, at)): (&Slot, &(u64, Instant))| (own.contains(slot), *at, *slot, *last);
-        let mut slots = Vec::from_iter(self.kept.lock().last.iter().map(newest));
+        let to_check = |(slot, last): (&Slot, &LastChange)| SlotToCheck {
+            is_own: own.contains(slot),
+            at: last.at,
+            slot: *slot,
+            last_number: last.number,
+        };
+        let mut slots = Vec::from_iter(self.kept.lock().last.iter().map(to_check));
         slots.sort_unstable();
-        let (others, own) = slots.split_at(slots.partition_point(|(is_own, ..)| !is_own));
+        let (others, own) = slots.split_at(slots.partition_point(|it| !it.is_own));
+
         let mut behind = Vec::new();
         for some in own.chunks(GROUP_MAX).chain(others.rchunks(GROUP_MAX)) {
-            let keys = Vec::from_iter(some.iter().map(|(.., slot, _)| (*slot, ACCESS_WRITER)));
+            let keys = Vec::from_iter(some.iter().map(|it| (it.slot, ACCESS_WRITER)));
             let marks = server.marks(&keys).await?;
+
             let before = behind.len();
-            let (is_own, ..) = some[0];
             behind.extend(
                 some.iter()
                     .zip(marks)
-                    .filter(|((.., last), mark)| mark < last),
+                    .filter(|(it, mark)| *mark < it.last_number),
             );
-            if behind.len() == before && !is_own {
+            if behind.len() == before && !some[0].is_own {
                 break;
             }
         }
+        behind.sort_unstable_by_key(|(it, _)| it.at);
+
         behind.sort_unstable_by_key(|((_, at, ..), _)| *at);
         let kept = &mut *self.kept.lock();
         let mut missing = Missing::default();
-        for (&(_, at, slot, last), mark) in behind {
+        for (
+            &SlotToCheck {
+                at,
+                slot,
+                last_number: last,
+                ..
+            },
+            mark,
+        ) in behind
+        {
             let mut count = 0;
             let mut reached = mark;
             for (&(_, number), entry) in kept.changes.range((slot, mark + 1)..=(slot, last)) {
@@ -369,11 +419,25 @@ impl AccessChanges {
                     created_at: entry.at,
                 };
                 missing.batches.push((acknowledgement, entry.batch.clone()));
-                (count, reached) = (count + 1, number);
+                count += 1;
+                reached = number;
             }
+
             missing.lost += last - mark - count;
-            if kept.last.get(&slot).is_some_and(|known| known.0 == last) {
-                kept.last.insert(slot, (reached, at));
+            // Forget the numbers that cannot be repeated, so that the next call does not report
+            // them again.
+            if kept
+                .last
+                .get(&slot)
+                .is_some_and(|known| known.number == last)
+            {
+                kept.last.insert(
+                    slot,
+                    LastChange {
+                        number: reached,
+                        at,
+                    },
+                );
             }
         }
         Ok(missing)
@@ -381,6 +445,7 @@ impl AccessChanges {
 }
 
 impl Kept {
+    /// The share of the changes that write to the same tables as `writes`.
     fn share(&mut self, writes: &[Write]) -> &mut Share {
         self.shares
             .entry(writes.iter().map(|write| write.key().collection).collect())

@@ -80,7 +80,8 @@ pub(super) struct Request {
     pub(super) slot: Slot,
     /// The further slots of a batch.
     other_slots: Vec<Slot>,
-    /// Its share of a group. The first query of a [`Storage::query_all`] stands for all.
+    /// The bytes that it counts for in a group. In a [`Storage::query_all`] the first query counts
+    /// for all, and the others have 0.
     bytes: usize,
     /// When it was made.
     queued_at: Instant,
@@ -132,16 +133,20 @@ impl RemoteStore {
         self.workers.all.iter().chain([&self.register])
     }
 
+    /// Passes a batch to the worker of its first slot. If the server cannot write all its slots at
+    /// once, the batch is split.
     fn send(&self, batch_id: Option<BatchId>, batch: Arc<Batch>) -> Pending<()> {
         let touched = slots::of_batch(&batch);
         let Some(slot) = touched.first().copied() else {
             return Pending::ready(Ok(()));
         };
+
         let has_timeout = batch.retry == Retry::UntilTimeout;
         let permit = match self.admit(slot, budget::bytes_of(&batch.writes), has_timeout) {
             Ok(permit) => permit,
             Err(error) => return Pending::ready(Err(error)),
         };
+
         let (answer, pending) = Pending::channel();
         if self.workers.allows_multi_slot || touched.len() == 1 {
             let is_collected =
@@ -151,6 +156,7 @@ impl RemoteStore {
             } else {
                 self.workers.of(slot)
             };
+
             let request = Request::new(
                 RequestBody::Write(batch, batch_id, answer),
                 slot,
@@ -164,7 +170,8 @@ impl RemoteStore {
             multi_slot::write(
                 &self.runtime,
                 &self.workers,
-                (&batch, batch_id),
+                &batch,
+                batch_id,
                 &touched,
                 answer,
                 permit,
@@ -173,6 +180,8 @@ impl RemoteStore {
         pending
     }
 
+    /// Reserves capacity for a request. Fails if the store is closed or its queue is full, or if
+    /// the request has a timeout and the worker of its slot has an outage.
     fn admit(&self, slot: Slot, bytes: usize, has_timeout: bool) -> Result<Permit, StoreError> {
         if self.closed.load(Ordering::SeqCst) {
             return Err(StoreError::Unavailable("it was closed".to_owned()));
@@ -196,6 +205,7 @@ impl Storage for RemoteStore {
             Ok(permit) => permit,
             Err(error) => return Pending::ready(Err(error)),
         };
+
         let (answer, pending) = Pending::channel();
         self.workers
             .of(slot)
@@ -207,11 +217,13 @@ impl Storage for RemoteStore {
         let Some(slot) = slots::of_queries(&queries) else {
             return query_each(self, queries);
         };
+
         let bytes = queries.iter().map(budget::bytes_of_query).sum();
         let mut permit = match self.admit(slot, bytes, true) {
             Ok(permit) => Some(permit),
             Err(error) => return Pending::ready(Err(error)),
         };
+
         let request = |query| {
             let (answer, pending) = Pending::channel();
             (
@@ -222,6 +234,7 @@ impl Storage for RemoteStore {
                 pending,
             )
         };
+
         let (mut following, replies): (Vec<_>, Vec<_>) = queries.into_iter().map(request).unzip();
         let first = following.remove(0);
         self.workers.of(slot).submit(Request {
@@ -270,6 +283,7 @@ impl Storage for RemoteStore {
 
     async fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);
+
         let close = |worker: &WorkerHandle| {
             let (done, ended) = oneshot::channel();
             worker.send(RequestBody::Close(done), Slot(0), None);
@@ -298,12 +312,15 @@ impl WorkerPool {
         &self.all[(self.of_slot)(slot, self.all.len())]
     }
 
-    /// The worker for collected messages of this slot. They share the last one, unless they could
-    /// pass an earlier request there.
+    /// Chooses the worker for messages that have waited for the commit delay. All slots prefer the
+    /// last worker, so that their messages share one transaction. A slot uses its own worker if
+    /// that one has unanswered requests, because the messages must not overtake them. It also does
+    /// so if the last worker is busy or unreachable.
     fn for_messages(&self, slot: Slot) -> &WorkerHandle {
         let own = self.of(slot);
         let shared = self.all.last().unwrap_or(own);
         let has_room = shared.is_reachable() && shared.unanswered() < SHARED_REQUESTS_MAX;
+
         if has_room && own.unanswered() == 0 {
             shared
         } else {
@@ -341,16 +358,15 @@ impl Request {
             RequestBody::Write(batch, ..) => budget::bytes_of(&batch.writes).max(1),
             _ => 1,
         };
-        let other_slots = Vec::new();
-        let following = Vec::new();
+
         Self {
             body,
             slot,
-            other_slots,
+            other_slots: Vec::new(),
             bytes,
             queued_at: Instant::now(),
             _permit: permit,
-            following,
+            following: Vec::new(),
         }
     }
 
@@ -363,7 +379,7 @@ impl Request {
         !matches!(&self.body, RequestBody::Write(batch, ..) if batch.retry != Retry::UntilTimeout)
     }
 
-    /// Whether its caller has gone. A write does not need one.
+    /// Whether nobody waits for the answer any more. A write is executed even then.
     fn is_abandoned(&self) -> bool {
         match &self.body {
             RequestBody::Query(_, answer) => answer.is_abandoned(),

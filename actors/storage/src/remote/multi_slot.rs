@@ -29,18 +29,21 @@ type Part = (Slot, Batch);
 pub(super) fn write(
     runtime: &Handle,
     workers: &WorkerPool,
-    (batch, batch_id): (&Batch, Option<BatchId>),
+    batch: &Batch,
+    batch_id: Option<BatchId>,
     touched: &[Slot],
     answer: AnswerSender<()>,
     permit: Permit,
 ) {
     let mut later = split(batch, touched);
     let now = take_next(&mut later);
+
     // These parts are sent before the task is spawned, so they keep the order of the calls.
     let sent: Vec<_> = now
         .into_iter()
         .map(|part| send(workers, batch_id, part))
         .collect();
+
     let workers = workers.clone();
     runtime.spawn(async move {
         let _permit = permit;
@@ -60,6 +63,7 @@ pub(super) fn write(
                 .collect::<Result<Vec<()>, _>>()
                 .map(drop);
         }
+
         answer.send(outcome);
     });
 }

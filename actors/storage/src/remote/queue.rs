@@ -42,9 +42,16 @@ pub(super) struct Queue {
     progress_at: Instant,
     /// The last error since then.
     error: Option<String>,
-    /// The time until which a closed store serves earlier requests. The caller of `close` waits
-    /// until the sender is dropped.
-    closing: Option<(Instant, Option<oneshot::Sender<()>>)>,
+    /// Set when the store has been closed.
+    closing: Option<Closing>,
+}
+
+/// The state of a worker whose store has been closed.
+struct Closing {
+    /// The time until which the worker still serves earlier requests.
+    until: Instant,
+    /// The caller of `close` waits until this sender is dropped.
+    _done: Option<oneshot::Sender<()>>,
 }
 
 impl Queue {
@@ -54,15 +61,13 @@ impl Queue {
         server: &'static str,
         timeout: Duration,
     ) -> Self {
-        let waiting = VecDeque::new();
-        let progress_at = Instant::now();
         Self {
             channel,
             state,
             server,
             timeout,
-            waiting,
-            progress_at,
+            waiting: VecDeque::new(),
+            progress_at: Instant::now(),
             error: None,
             closing: None,
         }
@@ -71,10 +76,12 @@ impl Queue {
     /// Waits for a request, at most for `time_max`. Returns whether any request waits.
     pub(super) async fn wait(&mut self, time_max: Duration) -> Result<bool, Closed> {
         self.receive();
+
         if self.waiting.is_empty() && self.closing.is_none() {
             if let Ok(request) = time::timeout(time_max, self.channel.recv()).await {
                 self.push(request);
             }
+            // Idle time must not count as time without progress.
             if self.error.is_none() {
                 self.progress_at = self
                     .waiting
@@ -82,12 +89,16 @@ impl Queue {
                     .map_or_else(Instant::now, |first| first.queued_at);
             }
         }
+
         match &self.closing {
-            Some((until, _)) if self.waiting.is_empty() || Instant::now() >= *until => Err(Closed),
+            Some(closing) if self.waiting.is_empty() || Instant::now() >= closing.until => {
+                Err(Closed)
+            }
             _ => Ok(!self.waiting.is_empty()),
         }
     }
 
+    /// Moves the requests that have arrived from the channel to `waiting`, without blocking.
     fn receive(&mut self) {
         while self.closing.is_none() {
             match self.channel.try_recv() {
@@ -97,7 +108,8 @@ impl Queue {
         }
     }
 
-    /// `None`: all senders are dropped.
+    /// Queues a request, or begins to close. `None` means that all senders are dropped, which
+    /// closes the worker too.
     fn push(&mut self, request: Option<Request>) {
         let done = match request {
             None => None,
@@ -111,7 +123,11 @@ impl Queue {
                 return self.waiting.extend(following);
             }
         };
-        self.closing = Some((Instant::now() + self.timeout, done));
+
+        self.closing = Some(Closing {
+            until: Instant::now() + self.timeout,
+            _done: done,
+        });
     }
 
     /// Awaits the work of the worker, and checks the timeouts meanwhile. `sent` has the
@@ -126,11 +142,12 @@ impl Queue {
             if let Ok(result) = time::timeout(self.timeout / CHECKS, &mut work).await {
                 return Ok(result);
             }
+
             self.expire(sent);
             if self
                 .closing
                 .as_ref()
-                .is_some_and(|(until, _)| Instant::now() >= *until)
+                .is_some_and(|closing| Instant::now() >= closing.until)
             {
                 return Err(Closed);
             }
@@ -146,6 +163,7 @@ impl Queue {
         if self.is_overdue(now) && !self.state.outage.is_failing() {
             self.report_outage();
         }
+
         let is_expired =
             |request: &Request| request.has_timeout() && now >= request.queued_at + timeout;
         let is_failing = self.state.outage.is_failing();
@@ -154,6 +172,7 @@ impl Queue {
         } else {
             "it is overloaded"
         };
+
         for it in sent
             .iter()
             .filter(|request| is_failing && is_expired(request))
@@ -174,18 +193,21 @@ impl Queue {
         now >= self.progress_at + self.timeout
     }
 
-    /// Takes the next requests, until they have `bytes_max`.
+    /// Takes the next group of requests. It ends at `bytes_max` or at [`GROUP_MAX`] requests.
     ///
-    /// If not all fit, requests with a timeout get the first half of the group. They pass only
-    /// requests of other slots.
+    /// If not all waiting requests fit, those with a timeout get the first half of the group, so
+    /// that they do not expire behind writes that can wait. A request never overtakes an earlier
+    /// one of the same slot.
     pub(super) fn take_group(&mut self, bytes_max: usize) -> Vec<Request> {
         self.expire(&[]);
+
         let mut group = Vec::new();
         let mut bytes = 0;
         // The following queries of a request have no bytes, so they stay with the first one.
         let fits = |next: &Request, count: usize, bytes: usize, parts: usize| {
             next.bytes == 0 || (parts * count < GROUP_MAX && parts * bytes < bytes_max)
         };
+
         if self.waiting.len() > GROUP_MAX
             || self.waiting.iter().map(|it| it.bytes).sum::<usize>() > bytes_max
         {
@@ -203,6 +225,7 @@ impl Queue {
             // The oldest request always gets a place.
             bytes = bytes.min(bytes_max / 2);
         }
+
         while let Some(request) = self
             .waiting
             .pop_front_if(|next| fits(next, group.len(), bytes, 1))
@@ -215,7 +238,8 @@ impl Queue {
 
     /// The server has executed this number of requests, or has answered a probe.
     pub(super) fn record_success(&mut self, requests: usize) {
-        (self.progress_at, self.error) = (Instant::now(), None);
+        self.progress_at = Instant::now();
+        self.error = None;
         outage::record_success(&self.state.outage);
         self.state.unanswered.fetch_sub(requests, Ordering::SeqCst);
     }
@@ -239,6 +263,7 @@ impl Queue {
                 self.waiting.push_front(request);
             }
         }
+
         self.expire(&[]);
     }
 

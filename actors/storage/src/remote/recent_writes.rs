@@ -66,12 +66,15 @@ struct Kept {
     batches: VecDeque<(Acknowledgement, Arc<Batch>)>,
     /// The changes of access in these batches.
     changes: BTreeMap<Acknowledgement, Vec<ChangeId>>,
+    /// The size of `batches`.
     bytes: usize,
+    /// The last [`REMOVED_MAX`] batches that the limits have removed from `batches`.
     removed: VecDeque<Acknowledgement>,
     losses: u64,
     rollback: Option<Instant>,
 }
 
+/// Says which batch the server has acknowledged, and when.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Acknowledgement {
     pub(super) mark: MarkKey,
@@ -108,10 +111,12 @@ impl RecentWrites {
             at,
             created_at: id.created_at,
         };
+
         if !changes.is_empty() {
             self.access.record(&batch, &changes, at);
             self.kept.lock().changes.insert(acknowledgement, changes);
         }
+
         let mut kept = self.kept.lock();
         kept.bytes += budget::bytes_of(&batch.writes);
         kept.batches.push_back((acknowledgement, batch));
@@ -137,6 +142,7 @@ impl RecentWrites {
             removed,
             ..
         } = &mut *self.kept.lock();
+
         while let Some((acknowledgement, batch)) = batches.pop_front_if(|(it, _)| {
             *bytes > self.bytes_max || now.duration_since(it.at) > self.time_max
         }) {
@@ -169,6 +175,7 @@ impl RecentWrites {
         server: &mut impl Replay,
         now: Instant,
     ) -> Result<(), String> {
+        // Changes of access come first. They have one order for all nodes.
         let own = self
             .kept
             .lock()
@@ -181,6 +188,8 @@ impl RecentWrites {
         self.report_loss(access.lost);
         self.note_rollback(access.batches.iter().map(|(it, _)| it.at).min());
         self.repeat(server, access.batches.into()).await?;
+
+        // The lock cannot be held while the server answers, so the rest works on copies.
         let (mut batches, changes, removed) = {
             let kept = self.kept.lock();
             (
@@ -189,6 +198,7 @@ impl RecentWrites {
                 kept.removed.clone(),
             )
         };
+
         let keys: BTreeSet<_> = batches
             .iter()
             .map(|(it, _)| it)
@@ -201,6 +211,7 @@ impl RecentWrites {
             let numbers = server.marks(some).await?;
             marks.extend(some.iter().copied().zip(numbers));
         }
+
         let is_missing = |it: &Acknowledgement| match marks.get(&it.mark).copied() {
             None | Some(0) => now.duration_since(it.at) < MARK_AGE_MAX,
             Some(number) => number < it.number,
@@ -211,7 +222,9 @@ impl RecentWrites {
                 last_kept.or_else(|| batches[first].0.at.checked_sub(self.time_max)),
             );
         }
+
         batches.retain(|(it, _)| is_missing(it));
+        // A missing batch is lost if it is no longer kept, or is too old to repeat.
         let mut lost: BTreeSet<_> = removed.into_iter().filter(is_missing).collect();
         while let Some((old, _)) =
             batches.pop_front_if(|(it, _)| now.duration_since(it.at) > AGE_MAX)
@@ -219,6 +232,7 @@ impl RecentWrites {
             lost.insert(old);
         }
         self.record_loss(&lost);
+
         for (it, batch) in &mut batches {
             let ids = changes.get(it).map_or(&[][..], Vec::as_slice);
             if ids.iter().any(|id| self.access.is_contested(id)) {
@@ -228,9 +242,11 @@ impl RecentWrites {
                 *batch = Arc::new(self.access.uncovered(batch, ids, it.created_at))
             }
         }
+
         self.repeat(server, batches).await
     }
 
+    /// Writes these batches again, in groups. A batch that the server refuses is reported as lost.
     async fn repeat(
         &self,
         server: &mut impl Replay,
@@ -242,9 +258,11 @@ impl RecentWrites {
                 "the store lacks its last writes, as after a failover; this node repeats them"
             );
         }
+
         while !batches.is_empty() {
             let (sent, group) = next_group(&mut batches);
             let outcomes = server.repeat(&group).await?;
+
             let mut lost = BTreeSet::new();
             for (acknowledgement, outcome) in sent.into_iter().zip(outcomes) {
                 match outcome {
@@ -264,6 +282,7 @@ impl RecentWrites {
         if lost.is_empty() {
             return;
         }
+
         let writes = {
             let Kept {
                 batches,
@@ -296,6 +315,7 @@ impl RecentWrites {
         }
     }
 
+    /// Keeps the earliest time to which the store may have gone back, for [`Self::take_rollback`].
     fn note_rollback(&self, since: Option<Instant>) {
         let mut kept = self.kept.lock();
         kept.rollback = kept.rollback.into_iter().chain(since).min();
@@ -309,10 +329,12 @@ fn next_group(
     let mut sent = Vec::new();
     let mut group = Vec::new();
     let mut bytes = 0;
+
     while let Some((it, batch)) =
         batches.pop_front_if(|_| group.len() < GROUP_MAX && bytes < GROUP_BYTES)
     {
         bytes += budget::bytes_of(&batch.writes);
+
         let (slot, writer) = it.mark;
         let (answer, _) = Pending::channel();
         let id = BatchId::new(writer, it.number);
@@ -323,6 +345,7 @@ fn next_group(
         });
         sent.push(it);
     }
+
     (sent, group)
 }
 

@@ -85,20 +85,18 @@ pub(crate) async fn open<
         register,
         allows_multi_slot,
     } = first.run(connect()).await?;
+
     let threads_max = std::thread::available_parallelism().map_or(1, usize::from);
     let mut threads = vec![Arc::clone(&first)];
     for _ in 1..of_slots.len().min(threads_max) {
         threads.push(Arc::new(RuntimeThread::start(thread_name).await?));
     }
+
     let mut all = Vec::new();
     // The last worker takes the collected messages, so it shares the first thread with the timer
     // of the commit delay.
-    for (mut worker, thread) in of_slots
-        .into_iter()
-        .rev()
-        .chain([register])
-        .zip((0..threads.len()).cycle())
-    {
+    let in_start_order = of_slots.into_iter().rev().chain([register]);
+    for (mut worker, thread) in in_start_order.zip((0..threads.len()).cycle()) {
         let thread = &threads[thread];
         let worker = thread
             .run(async move {
@@ -106,14 +104,18 @@ pub(crate) async fn open<
                 started.map(|()| worker)
             })
             .await?;
+
         let (handle, work) = prepare(worker, config);
         all.insert(0, handle);
+        // A thread ends when its last reference is dropped, so the task holds those that it needs.
         let needed_threads = [Arc::clone(thread), Arc::clone(&first)];
         thread.runtime.spawn(critical::task("store", async move {
             work.await;
             drop(needed_threads);
         }));
     }
+
+    // Each handle was inserted at the front, and the register started last.
     let register = all.remove(0);
     let workers = WorkerPool {
         all,
@@ -144,6 +146,7 @@ pub(super) fn prepare<W: Worker>(
         unanswered: AtomicUsize::new(0),
         recent: worker.recent_writes(),
     });
+
     let queue = Queue::new(channel, Arc::clone(&state), W::SERVER, timeout);
     let work = async move {
         let Err(Closed) = run(worker, queue, GroupLimit::new(timeout / 2)).await;
@@ -187,6 +190,9 @@ impl RuntimeThread {
     }
 }
 
+/// The loop of a worker: it waits for requests, connects, executes a group and answers it. An
+/// idle worker probes the server. After a failure it pauses and tries again. It ends only when
+/// the store is closed.
 async fn run<W: Worker>(
     mut worker: W,
     mut queue: Queue,
@@ -196,12 +202,14 @@ async fn run<W: Worker>(
     loop {
         let is_idle = !queue.wait(PROBE_TIME).await?;
         let connected = queue.during(&[], worker.connect()).await?;
+
         // The group is taken after the connection, so it has no request that has expired meanwhile.
         let group = if connected.is_ok() {
             queue.take_group(limit.bytes())
         } else {
             Vec::new()
         };
+
         let bytes = group.iter().map(|request| request.bytes).sum();
         let began = Instant::now();
         let outcomes = match connected {
@@ -219,6 +227,7 @@ async fn run<W: Worker>(
                 outcomes
             }
         };
+
         match outcomes {
             Ok(outcomes) => {
                 queue.record_success(group.len());
@@ -232,6 +241,7 @@ async fn run<W: Worker>(
                     queue.report_outage();
                     continue;
                 }
+
                 queue
                     .during(&[], time::sleep(RETRY.pause(failures, rand::random())))
                     .await?;

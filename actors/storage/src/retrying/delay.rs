@@ -58,7 +58,8 @@ impl Delay {
 
     /// Ends the delay for all requests up to this id. Returns the waiting ones.
     pub(super) fn end(&mut self, last_id: u64) -> Vec<u64> {
-        (self.last_due, self.is_running) = (last_id, false);
+        self.last_due = last_id;
+        self.is_running = false;
         std::mem::take(&mut self.waiting).into_values().collect()
     }
 }

@@ -26,8 +26,10 @@ use super::condition_tokens::{locks_of, remove_if_refused, require_tokens};
 use super::{Backend, Batch, Pending, StartError, Storage, query_each, slots};
 use queue::{Queue, SentRequest};
 
-/// Interval at which waiting requests are checked, and the interval while there are none.
-const TICK_INTERVALS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// The interval at which waiting requests are checked.
+const TICK_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval of the checks while no request waits.
+const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long closing waits for earlier requests.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -66,6 +68,7 @@ impl RetryingStorage {
         time_max: Duration,
     ) -> Result<Self, StartError> {
         let Self(shared) = Self::without_thread(store, bytes_max, time_max);
+
         let weak = Arc::downgrade(&shared);
         let thread = muster_cluster::critical::thread("store-wait", move || run_timer(&weak));
         *shared.timer_thread.lock() = Some(thread.map_err(StartError::Thread)?);
@@ -186,6 +189,7 @@ impl Storage for RetryingStorage {
     async fn close(&self) {
         let idle = self.0.queue().close();
         self.0.end_delay();
+
         if tokio::time::timeout(CLOSE_TIME_MAX, idle).await.is_err() {
             self.0.queue().abandon();
         }
@@ -211,6 +215,7 @@ impl Shared {
         sent
     }
 
+    /// Queues a query behind the waiting writes of its slot.
     fn queue_query(self: &Arc<Self>, query: Query) -> Pending<Reply> {
         let (answer, pending) = Pending::channel();
         let sent = {
@@ -245,6 +250,7 @@ impl Shared {
         }
     }
 
+    /// Starts the timer that ends the commit delay.
     fn start_delay(self: &Arc<Self>, is_under_load: bool) {
         let Some(delay) = self.store.commit_delay() else {
             return;
@@ -254,6 +260,7 @@ impl Shared {
         } else {
             delay.time
         };
+
         let shared = Arc::downgrade(self);
 
         delay
@@ -276,6 +283,8 @@ impl Shared {
         self.await_results(sent);
     }
 
+    /// Handles the store's answer to a batch: informs the writers, and sends the requests that
+    /// waited behind the batch.
     fn on_write_result(self: &Arc<Self>, id: u64, outcome: Result<(), StoreError>) {
         let unavailable = matches!(outcome, Err(StoreError::Unavailable(_)));
         let (sent, results) = {
@@ -283,13 +292,18 @@ impl Shared {
             let results = queue.handle_result(id, outcome, Instant::now());
             (self.start(&mut queue), results)
         };
+
+        // The writers' callbacks can write again, so they run after the lock is released.
         for (answer, outcome) in results {
             answer.send(outcome);
         }
         self.await_results(sent);
+
+        // The timer may be in its long pause, which would delay the retry.
         if unavailable && !self.has_waiting.swap(true, Ordering::AcqRel) {
-            let timer_thread = self.timer_thread.lock();
-            timer_thread.iter().for_each(Thread::unpark);
+            if let Some(thread) = &*self.timer_thread.lock() {
+                thread.unpark();
+            }
         }
     }
 
@@ -305,23 +319,26 @@ impl Shared {
             self.has_waiting.store(waits, Ordering::Release);
             (sent, results, waits)
         };
+
         results.send_errors();
         self.await_results(sent);
         waits
     }
 }
 
+/// Calls [`Shared::tick`] periodically, until the store is dropped.
 fn run_timer(shared: &Weak<Shared>) {
-    let mut pause = TICK_INTERVALS.1;
+    let mut pause = IDLE_TICK_INTERVAL;
     loop {
         thread::park_timeout(pause);
         let Some(shared) = shared.upgrade() else {
             return;
         };
+
         pause = if shared.tick() {
-            TICK_INTERVALS.0
+            TICK_INTERVAL
         } else {
-            TICK_INTERVALS.1
+            IDLE_TICK_INTERVAL
         };
     }
 }

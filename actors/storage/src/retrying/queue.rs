@@ -23,19 +23,24 @@ const QUERY_TIME_MAX: Duration = Duration::from_secs(5);
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 /// The pauses before a write is repeated.
 const RETRY: Backoff = Backoff::millis(20, 500);
-/// Limits for batches of one slot that are sent together: their number, and the time
-/// between their timeouts.
-const COMBINE_MAX: (usize, Duration) = (64, Duration::from_millis(500));
+/// The maximum number of batches of one slot that are combined into one.
+const COMBINED_BATCHES_MAX: usize = 64;
+/// Batches with a timeout are combined only if they were queued within this time, because they then
+/// share the timeout of the first.
+const COMBINED_SPAN_MAX: Duration = Duration::from_millis(500);
 
 /// The waiting requests.
 pub(super) struct Queue {
     bytes_max: usize,
     time_max: Duration,
+    /// The random id of this queue in each [`BatchId`].
     writer: u64,
     batch_number: u64,
     last_id: u64,
     bytes: usize,
+    /// All requests by their ids, which rise with each new request.
     entries: BTreeMap<u64, Entry>,
+    /// The ids of the requests of each slot, in the order in which they must run.
     slots: HashMap<Slot, VecDeque<u64>>,
     /// For each slot, whether `slots` has it. Queries read this without the lock of the queue.
     pub(super) busy_slots: Arc<[AtomicBool]>,
@@ -48,7 +53,9 @@ pub(super) struct Queue {
     /// `None`: the store has no commit delay.
     delay: Option<Delay>,
     is_stalled: bool,
+    /// The number of batches that wait for a retry.
     backing_off: usize,
+    /// Set when the queue is closed. It has the callers that wait until the queue is empty.
     closed: Option<Vec<AnswerSender<()>>>,
     pub(super) report: OutageReporter,
 }
@@ -65,6 +72,7 @@ enum RequestBody {
     Write {
         batch: Arc<Batch>,
         answer: AnswerSender<()>,
+        /// Whether the batch must not be combined with others.
         alone: bool,
     },
     /// A batch that is in flight or waits for a retry, with the original batches that it combines.
@@ -164,7 +172,10 @@ impl Queue {
 
     /// The state of the queue.
     pub(super) fn state(&self) -> QueueState {
-        match (self.bytes / self.bytes_max.max(1)).max(self.entries.len() / budget::REQUESTS_MAX) {
+        // How many times the queue has reached its limit of bytes or of requests.
+        let fill =
+            (self.bytes / self.bytes_max.max(1)).max(self.entries.len() / budget::REQUESTS_MAX);
+        match fill {
             0 if self.is_stalled && !self.entries.is_empty() => QueueState::Stalled,
             0 => QueueState::Normal,
             1 => QueueState::Full,
@@ -213,6 +224,7 @@ impl Queue {
             answer.send(Ok(()));
             return Ok(());
         }
+
         // A condition must not apply to the writes of another batch.
         let alone = batch.is_conditional();
         self.push(
@@ -227,6 +239,8 @@ impl Queue {
         )
     }
 
+    /// Adds a request to the queue of each of its slots. Fails if the queue is closed, or if it is
+    /// full and the request has a timeout.
     fn push(
         &mut self,
         slots: Vec<Slot>,
@@ -237,6 +251,7 @@ impl Queue {
         if self.closed.is_some() {
             return Err(StoreError::Unavailable("it was closed".to_owned()));
         }
+
         let full =
             self.bytes + bytes > self.bytes_max || self.entries.len() >= budget::REQUESTS_MAX;
         // A single large batch is accepted if no other request waits.
@@ -244,6 +259,7 @@ impl Queue {
             self.report.refused(self.bytes, self.entries.len());
             return Err(StoreError::Unavailable("its queue is full".to_owned()));
         }
+
         self.last_id += 1;
         for slot in &slots {
             self.slots.entry(*slot).or_default().push_back(self.last_id);
@@ -252,6 +268,7 @@ impl Queue {
             self.ready
                 .extend(self.delay.as_mut().and_then(|delay| delay.take(*slot)));
         }
+
         self.bytes += bytes;
         self.timed
             .extend(body.has_timeout().then_some(self.last_id));
@@ -284,6 +301,7 @@ impl Queue {
             {
                 continue;
             }
+
             match &entry.body {
                 RequestBody::Query(..) => sent.extend(self.send_query(id, store)),
                 RequestBody::Write { .. } if self.can_wait(id, entry.slots[0]) => {
@@ -306,6 +324,7 @@ impl Queue {
                 RequestBody::Started { retry_at: None, .. } => {}
             }
         }
+
         for slot in self.idle_slots.drain(..) {
             self.busy_slots[slot.index()].store(self.slots.contains_key(&slot), Ordering::Release);
         }
@@ -323,9 +342,10 @@ impl Queue {
             } => batch.only_archives_messages(),
             _ => false,
         };
+
         self.delay.as_ref().is_some_and(|delay| !delay.is_due(id))
             && self.bytes < self.bytes_max / 2
-            && self.slots[&slot].len() < COMBINE_MAX.0
+            && self.slots[&slot].len() < COMBINED_BATCHES_MAX
             && self.slots[&slot]
                 .iter()
                 .all(|id| self.entries.get(id).is_some_and(is_message))
@@ -338,6 +358,7 @@ impl Queue {
         }
     }
 
+    /// Removes a query from the queue, and sends it to the store unless its caller has gone.
     fn send_query(&mut self, id: u64, store: &dyn Backend) -> Option<SentRequest> {
         match self.remove(id)?.body {
             RequestBody::Query(query, answer) if !answer.is_abandoned() => {
@@ -350,11 +371,13 @@ impl Queue {
         }
     }
 
-    /// Combines a batch with the batches of its slot that were queued shortly after it.
+    /// Turns a waiting write into a started one, with a new [`BatchId`]. The writes that follow it
+    /// in its slot join it, as long as they have only that slot, the same fence and no condition.
     fn combine(&mut self, id: u64) {
         let Some(entry) = self.entries.get(&id) else {
             return;
         };
+
         let mut ids = vec![id];
         if let (
             RequestBody::Write {
@@ -366,7 +389,7 @@ impl Queue {
         ) = (&entry.body, &entry.slots[..])
         {
             let fence = batch.fence;
-            let until = entry.queued_at + COMBINE_MAX.1;
+            let until = entry.queued_at + COMBINED_SPAN_MAX;
             let joins = |id: &&u64| {
                 self.entries.get(id).is_some_and(|next| {
                     next.slots.len() == 1
@@ -379,15 +402,17 @@ impl Queue {
                 self.slots[slot]
                     .iter()
                     .skip(1)
-                    .take(COMBINE_MAX.0 - 1)
+                    .take(COMBINED_BATCHES_MAX - 1)
                     .take_while(joins),
             );
         }
+
         let Some(first) = self.entries.get(&id) else {
             return;
         };
         let slots = first.slots.clone();
         let queued_at = first.queued_at;
+
         let mut parts = Vec::with_capacity(ids.len());
         for id in ids {
             if let Some(Entry {
@@ -410,6 +435,7 @@ impl Queue {
                 }
             }
         }
+
         let batch = match &parts[..] {
             [one] => one.batch.clone(),
             parts => Arc::new(Batch {
@@ -424,6 +450,7 @@ impl Queue {
                     .collect(),
             }),
         };
+
         self.batch_number += 1;
         let batch_id = BatchId::new(self.writer, self.batch_number);
         let bytes = parts.iter().map(|part| part.bytes).sum();
@@ -435,6 +462,7 @@ impl Queue {
             failures: 0,
             retry_at: None,
         };
+
         self.timed.insert(id);
         self.entries.insert(
             id,
@@ -447,6 +475,8 @@ impl Queue {
         );
     }
 
+    /// Sends a started batch to the store. A retry has the same [`BatchId`], so it
+    /// takes effect once.
     fn send(&mut self, id: u64, store: &dyn Backend) -> Option<SentRequest> {
         let RequestBody::Started {
             batch,
@@ -457,6 +487,7 @@ impl Queue {
         else {
             return None;
         };
+
         if retry_at.take().is_some() {
             self.backing_off -= 1;
         }
@@ -476,6 +507,7 @@ impl Queue {
         let Some(entry) = self.entries.get_mut(&id) else {
             return Vec::new();
         };
+
         let is_over = entry.body.has_timeout() && now >= entry.queued_at + self.time_max;
         let RequestBody::Started {
             parts,
@@ -486,6 +518,7 @@ impl Queue {
         else {
             return Vec::new();
         };
+
         match &outcome {
             Err(StoreError::Unavailable(reason)) if !is_over => {
                 *retry_at = Some(now + RETRY.pause(*failures, simulation::random()));
@@ -501,6 +534,7 @@ impl Queue {
             }
             _ => {}
         }
+
         self.report.record_result(&outcome);
         match self.remove(id).map(|entry| entry.body) {
             Some(RequestBody::Started { parts, .. }) => parts
@@ -522,6 +556,7 @@ impl Queue {
         else {
             return;
         };
+
         let queue = self.slots.entry(slots[0]).or_default();
         queue.pop_front();
         for (at, part) in parts.into_iter().enumerate() {
@@ -548,7 +583,9 @@ impl Queue {
                 },
             );
         }
-        self.last_id += COMBINE_MAX.0 as u64;
+
+        // Skip the ids that the parts can have taken.
+        self.last_id += COMBINED_BATCHES_MAX as u64;
         self.ready.push(id);
     }
 
@@ -557,6 +594,7 @@ impl Queue {
         let entry = self.entries.remove(&id)?;
         self.timed.remove(&id);
         self.bytes -= entry.bytes;
+
         for slot in &entry.slots {
             let Some(queue) = self.slots.get_mut(slot) else {
                 continue;
@@ -572,6 +610,7 @@ impl Queue {
                 }
             }
         }
+
         if self.entries.is_empty() {
             for idle in self.closed.iter_mut().flat_map(std::mem::take) {
                 idle.send(Ok(()));
@@ -584,6 +623,7 @@ impl Queue {
     pub(super) fn expire(&mut self, now: Instant) -> ExpiredRequests {
         let mut over = Vec::new();
         self.is_stalled = false;
+
         for (id, entry) in self
             .timed
             .iter()
@@ -608,6 +648,7 @@ impl Queue {
                 RequestBody::Query(..) | RequestBody::Write { .. } => {}
             }
         }
+
         let mut expired = ExpiredRequests::default();
         for id in over {
             self.fail(id, "it has not recovered in time", &mut expired);
@@ -615,9 +656,11 @@ impl Queue {
         expired
     }
 
+    /// Removes a request, and adds its callers to `expired` with the reason `why`.
     fn fail(&mut self, id: u64, why: &str, expired: &mut ExpiredRequests) {
         let Some(entry) = self.remove(id) else { return };
         let unavailable = || StoreError::Unavailable(why.to_owned());
+
         match entry.body {
             RequestBody::Query(_, answer) => expired.queries.push((answer, unavailable())),
             RequestBody::Write { answer, .. } => expired.writes.push((answer, unavailable())),
@@ -630,6 +673,7 @@ impl Queue {
                     .extend(parts.into_iter().map(|part| (part.answer, unavailable())));
             }
         }
+
         self.report.record_result(&Err(unavailable()));
     }
 
@@ -639,6 +683,7 @@ impl Queue {
             self.closed = Some(Vec::new());
             return Pending::ready(Ok(()));
         }
+
         let (answer, pending) = Pending::channel();
         self.closed.get_or_insert_default().push(answer);
         pending
@@ -650,12 +695,14 @@ impl Queue {
         for id in self.entries.keys().copied().collect::<Vec<_>>() {
             self.fail(id, "it was closed", &mut expired);
         }
+
         if !expired.writes.is_empty() {
             tracing::error!(
                 writes = expired.writes.len(),
                 "this node stops while writes wait for the store; they were not acknowledged"
             );
         }
+
         // Dropping the senders fails their requests as unavailable.
         drop(expired);
     }
@@ -667,6 +714,7 @@ impl Queue {
         } else if self.state() == QueueState::Normal {
             self.report.has_room();
         }
+
         let oldest = self
             .entries
             .values()

@@ -84,6 +84,7 @@ impl OutageReporter {
     pub(super) fn tick(&self, bytes: usize, oldest: Duration, backing_off: usize) {
         muster_storage_queue_bytes().set(bytes as f64);
         muster_storage_queue_oldest_seconds().set(oldest.as_secs_f64());
+
         // If all writes have expired, no further one may follow. The connections
         // then report the end.
         if self.outage.is_failing()
