@@ -126,18 +126,20 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
     /// repeats. Called again when the number has decreased.
     fn on_takeover(&mut self, _writes: usize, _step: &mut Step<'_, Self>) {}
 
-    /// Called for each [open request](OpenRequest) of a former owner. Returns whether the
-    /// request can run again.
+    /// Called after a failover for each [open request](OpenRequest) of the former owner, before its
+    /// changes are reverted. Returns whether the request can run again.
     fn prepare_repetition(&mut self, _request: &Stanza) -> bool {
         true
     }
 
-    /// Reverts a change of such a request. Returns `false` if a later change has superseded it.
+    /// Reverts a change that an open request of the former owner has made. Returns `false` if a
+    /// later change has superseded it.
     fn undo(&mut self, _undo: Undo, _step: &mut Step<'_, Self>) -> bool {
         true
     }
 
-    /// Serves such a request again, without the checks that it has passed on its arrival.
+    /// Serves an open request of the former owner again. The checks that the request passed on its
+    /// arrival are not repeated.
     fn repeat_request(
         &mut self,
         _request: RunningRequest,
@@ -332,6 +334,7 @@ impl<'a, M: Machine> Step<'a, M> {
         let then = self.continuation(|machine, reply: Result<Reply, _>, step| {
             then(machine, reply.and_then(decode), step)
         });
+
         self.out.effects.push(Effect::Query(query.into(), then));
     }
 
@@ -359,10 +362,12 @@ impl<'a, M: Machine> Step<'a, M> {
     where
         F: FnOnce(&mut M, Result<(), StanzaError>, &mut Step<'_, M>) + Send + 'static,
     {
-        // The store may have the write of a former owner, so an error could be false.
+        // A former owner may have completed this write. An error could then be false, so the write
+        // is repeated until it succeeds.
         if self.begin_write() {
             return self.persist_then(writes, |machine, step| then(machine, Ok(()), step));
         }
+
         let then = self.continuation(|machine, reply: Result<Reply, _>, step| {
             then(
                 machine,
@@ -370,6 +375,7 @@ impl<'a, M: Machine> Step<'a, M> {
                 step,
             )
         });
+
         self.out.effects.push(Effect::Store(writes, then));
     }
 }

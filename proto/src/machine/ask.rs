@@ -16,8 +16,8 @@ use crate::sasl::Credentials;
 use crate::site::reads::Gathered;
 use crate::store::{Query, StoreError};
 
-/// An operation waits five seconds for a lock. So many further attempts outlast the
-/// lock of a dead node.
+/// How often a repeated operation tries again while the account is locked. Each attempt waits five
+/// seconds, so together they outlast the lock of a dead node.
 const LOCK_WAITS_MAX: u8 = 13;
 
 /// A query for the store or for the provider of accounts.
@@ -95,14 +95,12 @@ impl<M: Machine> Step<'_, M> {
         F: FnOnce(&mut M, A, &mut Step<'_, M>) + Send + 'static,
     {
         let then: Then<M, Answer> = self.continuation(|machine, Answer(value), step| {
-            then(
-                machine,
-                *value
-                    .downcast()
-                    .expect("the answer comes from this question"),
-                step,
-            );
+            let value = value
+                .downcast::<A>()
+                .expect("the answer comes from this question");
+            then(machine, *value, step);
         });
+
         self.out
             .effects
             .push(Effect::Ask(Box::new(ask(ReplyTo(PhantomData))), then));
@@ -120,9 +118,12 @@ impl<M: Machine> Step<'_, M> {
         }
     }
 
-    /// Repeats an operation of a former owner. That owner may have completed the operation, and may
-    /// have died with its lock. The caller of a creation or a closure has checked the account
-    /// before. Other callers get the outcome unchanged.
+    /// Repeats an operation that a former owner has begun.
+    ///
+    /// That owner may have died while it held the account's lock, so a busy account is tried again
+    /// up to `waits` times. It may also have completed the operation. So a creation succeeds if the
+    /// account exists, and a closure succeeds if the account is gone. Their callers have checked
+    /// the account before the first attempt. Other outcomes are passed on unchanged.
     fn operate_again(
         &mut self,
         account: BareJid,
@@ -133,6 +134,7 @@ impl<M: Machine> Step<'_, M> {
         let address = account.clone();
         let attempt = operation.clone();
         let ask = |to| Ask::Operate(address, attempt, to);
+
         self.ask(ask, move |machine, outcome: Outcome, step| {
             match (&operation, outcome) {
                 // A session gets one attempt. A later one could overwrite the change that has ended

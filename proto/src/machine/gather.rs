@@ -11,6 +11,7 @@ use crate::site::trust::Senders;
 use crate::store::catalogue::{self, Readers};
 use crate::store::{Query, Reply, Select, StoreError};
 
+/// The sites that may read the table of this query. No site may read an unknown table.
 fn readers(query: &Query) -> Readers {
     catalogue::find(query.key().collection).map_or(Readers::None, |table| table.readers)
 }
@@ -51,6 +52,7 @@ impl Read {
             | Self::Accounts(AccountQuery::List(_, _, range)) => range.limit,
             _ => usize::MAX,
         };
+
         match (own, other) {
             (Reply::Map(own), Reply::Map(other)) => {
                 // Two sites have an address while it moves.
@@ -80,6 +82,7 @@ impl<M: Machine> Step<'_, M> {
                 then,
             );
         }
+
         let Select { query, decode } = select;
         let decode = |all: Gathered| {
             Ok(Gathered {
@@ -87,6 +90,7 @@ impl<M: Machine> Step<'_, M> {
                 unanswered: all.unanswered,
             })
         };
+
         self.ask(
             |to| Ask::Gather(query.into(), to),
             |machine, all, step| then(machine, all.and_then(decode), step),

@@ -15,7 +15,8 @@ impl Env<'_> {
 }
 
 impl<M: Machine> Step<'_, M> {
-    /// Removes what a replay must not repeat from the effects that begin at the index `first`.
+    /// Removes the stanzas that a replayed entry must not send again, from the effects that begin
+    /// at the index `first`. These are all answers, and messages for addresses outside this site.
     pub(crate) fn discard_repeated(&mut self, first: usize) {
         let options = self.env.options;
         self.retain_receivers(first, |stanza, to| match stanza.kind {

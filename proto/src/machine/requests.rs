@@ -58,7 +58,7 @@ struct Progress {
     /// The number of continuations that have not run.
     waits: usize,
     is_answered: bool,
-    /// So many of the first changes in the record are superseded.
+    /// The number of changes at the start of `record.undo` that a later change has superseded.
     superseded: usize,
     /// The replica needs the present record, even if the machine has no changes.
     is_due: bool,
@@ -108,7 +108,8 @@ pub struct CurrentRequest {
 }
 
 impl RunningRequest {
-    /// The record has only the changes that a new owner could not revert.
+    /// A handle for a run of a request. The `undo` of the record must contain only superseded
+    /// changes, which a new owner could not revert.
     fn new(record: OpenRequest, run: Run) -> Self {
         let superseded = record.undo.len();
         let progress = Progress {
@@ -123,8 +124,10 @@ impl RunningRequest {
         Self(Arc::new(Mutex::new(progress)))
     }
 
-    /// Decides what the replica needs after a step. `is_changed`: the step is replicated in any
-    /// case, so the sender of the request cannot repeat it any more.
+    /// Decides how the replica's record of this request must change after a step. `None`: it stays.
+    ///
+    /// `is_changed` says that the step is replicated in any case. The sender then no longer repeats
+    /// the request, so an open request needs a record.
     pub fn update(&self, is_changed: bool) -> Option<ReplicaUpdate> {
         let mut progress = self.0.lock();
         let is_open = progress.is_open();
@@ -132,6 +135,7 @@ impl RunningRequest {
             (true, has_entry) => progress.is_due || is_changed && !has_entry,
             (false, has_entry) => progress.is_due || has_entry,
         };
+
         progress.is_due = false;
         is_due.then(|| ReplicaUpdate {
             removed: progress.entry.take().map(|entry| entry.number),
@@ -161,6 +165,7 @@ impl Progress {
         self.waits > 0 && !self.is_answered
     }
 
+    /// Whether the effect sends the result or the error for this request.
     fn is_response<M: Machine>(&self, effect: &Effect<M>) -> bool {
         let request = &self.record.stanza;
         let response = match effect {
@@ -168,11 +173,12 @@ impl Progress {
             Effect::Socket(_, ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza)) => stanza,
             _ => return false,
         };
+
         response.is_answer() && response.id == request.id
     }
 
-    /// A former owner has accepted this change and has begun its write, so a
-    /// refusal could be false.
+    /// Replaces an error response to a repeated change with an [`unknown_outcome`]. A former owner
+    /// has accepted the change and begun its write, so the store may have it despite the refusal.
     fn replace_refusal<M: Machine>(&self, effect: &mut Effect<M>) {
         if self.record.stanza.kind == Kind::Iq(IqType::Set)
             && self.is_response(effect)
@@ -182,6 +188,7 @@ impl Progress {
             // The request can contain a password.
             let mut request = self.record.stanza.clone();
             request.set_children([]);
+
             let error = response.child("error", ns::CLIENT);
             let cause = error
                 .as_ref()
@@ -189,6 +196,7 @@ impl Progress {
                 .map_or("", |it| it.name());
             let text =
                 format!("This change may be saved. After a failover, its repetition got {cause}.");
+
             if let Some(error) = request.error(unknown_outcome().text(text)) {
                 *response = error;
             }
@@ -218,6 +226,7 @@ impl<M: Machine> Step<'_, M> {
             first_write: None,
             undo: Vec::new(),
         };
+
         self.request()
             .filter(is_same)
             .cloned()
@@ -231,7 +240,8 @@ impl<M: Machine> Step<'_, M> {
             .map(|current| &current.request)
     }
 
-    /// Works on a request.
+    /// Runs `work` with `request` as the current request. Continuations that `work` creates keep
+    /// the request open.
     pub(crate) fn serve(&mut self, request: RunningRequest, work: impl FnOnce(&mut Self)) {
         let outer = self.enter(request, true);
         work(self);
@@ -245,11 +255,12 @@ impl<M: Machine> Step<'_, M> {
             .current_request
             .as_ref()
             .filter(|current| current.owns_continuations);
-        Suspension(
-            current
-                .map(|current| current.request.clone())
-                .inspect(|it| it.0.lock().waits += 1),
-        )
+        let request = current.map(|current| current.request.clone());
+
+        if let Some(request) = &request {
+            request.0.lock().waits += 1;
+        }
+        Suspension(request)
     }
 
     /// Continues the work on a request.
@@ -261,6 +272,7 @@ impl<M: Machine> Step<'_, M> {
             drop(progress);
             self.enter(request, is_iq)
         });
+
         work(self);
         if let Some(outer) = outer {
             self.exit(outer);
@@ -278,9 +290,12 @@ impl<M: Machine> Step<'_, M> {
         })
     }
 
+    /// Makes `request` the current request, and returns what [`Step::exit`] must restore. A
+    /// repeated request gets the random bits of its first run, so it chooses the same ids.
     fn enter(&mut self, request: RunningRequest, owns_continuations: bool) -> OuterWork {
         let first_effect = self.out.effects.len();
         let random = self.env.random;
+
         let progress = request.0.lock();
         let was_repeating = progress.run == Run::Repeating;
         self.env.random = progress
@@ -289,6 +304,7 @@ impl<M: Machine> Step<'_, M> {
             .filter(|_| was_repeating)
             .unwrap_or(random);
         drop(progress);
+
         let request = self.out.current_request.replace(CurrentRequest {
             request,
             owns_continuations,
@@ -301,14 +317,20 @@ impl<M: Machine> Step<'_, M> {
         }
     }
 
+    /// Ends the work on the current request, and restores the outer one. It corrects the effects of
+    /// a repeated request, and notes whether the request was answered. If the replica may need an
+    /// update, it adds the request to the result of the step.
     fn exit(&mut self, outer: OuterWork) {
         self.env.random = outer.random;
         let inner = std::mem::replace(&mut self.out.current_request, outer.request);
         let Some(CurrentRequest { request, .. }) = inner else {
             return;
         };
+
         let mut progress = request.0.lock();
-        // The former owner has sent what accompanies the write.
+
+        // This step has repeated the write of a former owner. That owner has already sent the
+        // stanzas and orders of the step, so they are dropped.
         if outer.was_repeating && progress.run == Run::Repeated {
             let is_sent = |effect: &mut Effect<M>| {
                 matches!(
@@ -321,19 +343,24 @@ impl<M: Machine> Step<'_, M> {
                 .extract_if(outer.first_effect.., is_sent)
                 .for_each(drop);
         }
+
         if progress.run == Run::Repeating {
             for it in self.out.effects.iter_mut().skip(outer.first_effect) {
                 progress.replace_refusal(it);
             }
         }
+
         let mut effects = self.out.effects.iter().skip(outer.first_effect);
         progress.is_answered =
             progress.is_answered || effects.any(|effect| progress.is_response(effect));
-        // Another entity will answer this change. A repetition could choose another one, as
-        // for an instant node.
+
+        // A change without a response and without continuations was passed to another entity, which
+        // will answer it. The step must be replicated, because a repetition could choose a
+        // different entity, for example for an instant node.
         let is_passed_on =
             progress.waits == 0 && progress.record.stanza.kind == Kind::Iq(IqType::Set);
         progress.is_due = !progress.is_answered && (progress.is_due || is_passed_on);
+
         if progress.is_open() || progress.is_due || progress.entry.is_some() {
             drop(progress);
             self.out.requests.push(request);
@@ -354,6 +381,7 @@ impl<M: Machine> Step<'_, M> {
         let Some(mut progress) = self.request().map(|request| request.0.lock()) else {
             return false;
         };
+
         progress.is_due |= progress.record.first_write.is_none();
         progress.record.first_write.get_or_insert(self.random);
         if progress.run == Run::Repeating {
@@ -413,6 +441,7 @@ impl<M: Machine> Step<'_, M> {
         mut requests: Vec<(OpenRequest, ReplicaEntry)>,
         guard: impl Fn(&Stanza) -> G,
     ) {
+        // Revert the changes, newest first, so that each request meets the state of its first run.
         for (record, _) in requests.iter_mut().rev() {
             let undo = std::mem::take(&mut record.undo);
             if machine.prepare_repetition(&record.stanza) {
@@ -425,6 +454,7 @@ impl<M: Machine> Step<'_, M> {
                 record.undo.reverse();
             }
         }
+
         for (record, entry) in requests {
             let stanza = record.stanza.clone();
             let _guard = guard(&record.stanza);
@@ -433,6 +463,7 @@ impl<M: Machine> Step<'_, M> {
             } else {
                 Run::Again
             };
+
             let request = RunningRequest::new(record, run);
             request.set_entry(entry);
             request.0.lock().is_due = true;

@@ -61,6 +61,7 @@ impl Stream {
                     >= BATCH
             }
         };
+
         is_full && matches!(self.state, State::Open(_))
     }
 }

@@ -20,6 +20,7 @@ impl Stream {
         let (Peer::LoggedIn(user), true) = (self.peer.clone(), is_bind(&stanza)) else {
             return Err(StreamCondition::NotAuthorized.into());
         };
+
         if self.is_resumption_only() {
             let text = "Your password cannot be checked now, so you can only resume a session. Please connect again later.";
             step.answer_error(
@@ -30,6 +31,7 @@ impl Stream {
             );
             return Ok(State::Unbound);
         }
+
         match resource(&stanza, &user.account) {
             Ok(resource) => {
                 // The server can override the requested resource (RFC 6120 §7.7.1).
@@ -49,17 +51,20 @@ impl Stream {
         }
     }
 
-    /// The requested resource with the ids by which a revocation finds the session. `None`: the
-    /// session chooses a name.
+    /// The resource to bind: the requested name, extended with the ids of the client's device
+    /// password and device. A revocation finds the session by these ids. `None`: the session
+    /// chooses a name.
     fn resource_for(&mut self, requested: Option<String>, env: &Env<'_>) -> Option<String> {
         let device = self
             .presented_tokens
             .as_ref()
             .and_then(|shown| shown.device.clone());
+
         // Several clients can have the same device password.
         let needs_name = self.restriction().is_some() && device.is_none();
         let name =
             requested.or_else(|| needs_name.then(|| self.nonces.generate(env)[..8].to_owned()));
+
         let name = device_passwords::resource(
             &name.unwrap_or_default(),
             self.restriction(),
@@ -77,7 +82,9 @@ impl Stream {
     ) -> State {
         let name = el("jid", ns::BIND).text_of(jid.as_str());
         let mut answer = iq.result(Some(&el("bind", ns::BIND).child(name)));
-        (answer.to, answer.from) = (None, None);
+        answer.to = None;
+        answer.from = None;
+
         step.stanza(&answer);
         State::Open(jid)
     }
@@ -101,6 +108,7 @@ impl Stream {
     ) -> Result<State, StreamError> {
         self.check_from(&jid, &stanza)?;
         stanza.from = None;
+
         if self.take_keepalive_answer(&stanza) {
             self.answer(None, &jid, step);
         } else if is_bind(&stanza) {
@@ -135,31 +143,39 @@ impl Stream {
         let State::Open(jid) = state else {
             return Ok(state);
         };
+
         if self.awaits_keepalive {
             return Err(StreamError::with_text(
                 StreamCondition::ConnectionTimeout,
                 "no answer to a ping",
             ));
         }
+
         if self.framing() == Framing::WebSocket {
             step.write(|_, bytes| websocket::write_ping(bytes));
             self.awaits_keepalive = true;
             return Ok(State::Open(jid));
         }
+
         if self.request_ack(step) {
             self.awaits_keepalive = true;
             return Ok(State::Open(jid));
         }
+
         self.pings += 1;
         let id = format!("idle-{}", self.pings);
         let mut ping = Stanza::iq(IqType::Get, &id, Some(&el("ping", ns::PING)));
-        (ping.to, ping.from) = if self.is_client() {
-            (Some(jid.clone().into()), Some(jid.to_domain().into()))
+        if self.is_client() {
+            ping.to = Some(jid.clone().into());
+            ping.from = Some(jid.to_domain().into());
         } else {
-            (Some(jid.to_domain().into()), own_domain(step))
-        };
+            ping.to = Some(jid.to_domain().into());
+            ping.from = own_domain(step);
+        }
+
         step.stanza(&ping);
-        (self.is_pinged, self.awaits_keepalive) = (true, true);
+        self.is_pinged = true;
+        self.awaits_keepalive = true;
         Ok(State::Open(jid))
     }
 
@@ -211,6 +227,7 @@ fn resource(stanza: &Stanza, account: &BareJid) -> Result<Option<String>, Stanza
         .children()
         .find(|child| child.is("resource", ns::BIND))
         .map(minidom::Element::text);
+
     match request.filter(|request| !request.is_empty()) {
         None => Ok(None),
         // The resource is normalised here, so that an invalid one never reaches the session

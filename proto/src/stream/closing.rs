@@ -74,8 +74,8 @@ impl Stream {
         self.has_sent_end() && self.last_acked() == self.last_written()
     }
 
-    /// Whether new stanzas stay the responsibility of the peer, because they would get
-    /// no acknowledgement.
+    /// Whether the stream ignores new stanzas of the peer. They would get no acknowledgement, so
+    /// the peer will repeat or return them.
     pub(super) fn ignores_stanzas(&self) -> bool {
         self.closing_phase() >= Some(Phase::Acknowledgement)
             && self
@@ -105,6 +105,7 @@ impl Stream {
         if self.is_closing() {
             return;
         }
+
         let (phase, millis) = if self.is_client() {
             // The client repeats these bytes when it resumes.
             self.pending = Vec::new();
@@ -115,8 +116,9 @@ impl Stream {
             }
             (Phase::Confirmation, CONFIRM_MILLIS_MAX)
         };
+
         if let Some(counters) = &mut self.sm_counters {
-            let until = ClusterTime(step.now.0 + millis);
+            let until = step.now.after_millis(millis);
             let ack_sent = counters.ack_sent;
             let closing = Closing {
                 phase,
@@ -141,11 +143,14 @@ impl Stream {
         let Some(closing) = &mut counters.closing else {
             return;
         };
+
+        // The session is still acknowledging stanzas of the other server, so it gets more time.
         let has_progress =
             std::mem::replace(&mut closing.ack_sent, counters.ack_sent) != counters.ack_sent;
         if has_progress && closing.phase == Phase::Acknowledgement && !is_client {
-            closing.until = ClusterTime(step.now.0 + ACK_MILLIS_MAX);
+            closing.until = step.now.after_millis(ACK_MILLIS_MAX);
         }
+
         loop {
             let is_over = step.now >= closing.until;
             let (phase, millis) = match closing.phase {
@@ -156,27 +161,34 @@ impl Stream {
                 }
                 Phase::Acknowledgement if unacknowledged.is_none() || is_over => break,
                 Phase::Pause | Phase::Acknowledgement => {
+                    // Ask the session only once for each number.
                     let is_new =
                         std::mem::replace(&mut closing.requested, unacknowledged) != unacknowledged;
-                    let request = unacknowledged.filter(|_| is_new).map(SmEvent::AckRequested);
-                    return request
-                        .into_iter()
-                        .for_each(|event| step.push(Effect::SmEvent(event)));
+                    if is_new && let Some(number) = unacknowledged {
+                        step.push(Effect::SmEvent(SmEvent::AckRequested(number)));
+                    }
+                    return;
                 }
                 Phase::PeerEnd if !is_peer_silent => {
-                    return closing.until.0 = step.now.0 + SILENCE_MILLIS_MAX;
+                    closing.until = step.now.after_millis(SILENCE_MILLIS_MAX);
+                    return;
                 }
                 Phase::PeerEnd if is_over => return self.handle_input(Input::PeerClosed, step),
                 Phase::PeerEnd => return,
             };
-            (closing.phase, closing.until) = (phase, ClusterTime(step.now.0 + millis));
+            closing.phase = phase;
+            closing.until = step.now.after_millis(millis);
         }
+
         match closing.error.take() {
             Some(error) if is_client => self.handle_input(Input::End(error), step),
             error => {
-                (closing.phase, closing.until) =
-                    (Phase::PeerEnd, ClusterTime(step.now.0 + SILENCE_MILLIS_MAX));
-                error.inspect(|error| step.stream_error(error));
+                closing.phase = Phase::PeerEnd;
+                closing.until = step.now.after_millis(SILENCE_MILLIS_MAX);
+
+                if let Some(error) = &error {
+                    step.stream_error(error);
+                }
                 step.write(Framing::close);
             }
         }

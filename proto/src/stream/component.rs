@@ -35,6 +35,7 @@ impl Stream {
         let domain = header.to.as_deref().and_then(|to| BareJid::new(to).ok());
         let known = domain.filter(|domain| step.options.component(domain.as_str()).is_some());
         let domain = known.ok_or(StreamCondition::HostUnknown)?;
+
         self.domain = Some(domain.as_str().into());
         self.write_header(None, step);
         Ok(State::AwaitingHandshake(domain))
@@ -55,6 +56,7 @@ impl Stream {
         let is_right = expected
             .as_bytes()
             .ct_eq(received.trim().to_ascii_lowercase().as_bytes());
+
         if secret.is_none() || !bool::from(is_right) {
             let refusal = Failure::NotAuthorized.because("the secret of the component is wrong");
             let method = super::LoginMethod {
@@ -68,6 +70,7 @@ impl Stream {
             });
             return Err(StreamCondition::NotAuthorized.into());
         }
+
         if let (Location::At(home), Some(table)) =
             (step.options.location(&domain), step.options.sites.table())
         {
@@ -77,6 +80,7 @@ impl Stream {
             );
             return Err(StreamError::with_text(StreamCondition::HostUnknown, text));
         }
+
         self.raise_size_limit(step);
         self.peer = Peer::LoggedIn(AuthenticatedClient {
             account: domain,
@@ -93,11 +97,13 @@ impl Stream {
             Profile::Server => self.server_joined(step),
             Profile::Client => {}
         }
+
         self.sm_counters = Some(Box::new(SmCounters::joined(
             &resumption,
             self.is_acknowledged(),
             self.egress(step),
         )));
+
         if self.profile == Profile::Component {
             self.begin_pings(step);
         }
@@ -112,6 +118,7 @@ impl Stream {
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         stanza.from.get_or_insert_with(|| jid.to_domain().into());
+
         if self.take_ping_reply(&stanza, step) || self.take_keepalive_answer(&stanza) {
             // The answer to a ping is not routed.
         } else if stanza.to.is_none() {
@@ -120,6 +127,7 @@ impl Stream {
         } else {
             self.forward(stanza, step);
         }
+
         Ok(State::Open(jid))
     }
 }
@@ -147,6 +155,7 @@ impl Stream {
         if !is_first || self.pending.is_empty() && !begins(bytes) {
             return Cow::Borrowed(bytes);
         }
+
         self.pending.extend_from_slice(bytes);
         let starts = HEADER_PREFIXES
             .iter()
@@ -181,6 +190,7 @@ pub(super) fn refused(error: StanzaError) -> StreamError {
     StreamError::with_text(StreamCondition::ResourceConstraint, text)
 }
 
+/// The handshake that a component must send: the SHA-1 hash of the stream's id and the secret.
 pub(super) fn handshake(id: &str, secret: &[u8]) -> String {
     let digest = Sha1::new().chain_update(id).chain_update(secret).finalize();
     HEXLOWER.encode(&digest)

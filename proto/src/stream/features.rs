@@ -16,6 +16,7 @@ impl Stream {
             .domain
             .as_deref()
             .and_then(|name| env.options.domain(name));
+
         match (state, domain.as_deref()) {
             (State::AwaitingStartTls, _) => {
                 vec![el("starttls", ns::TLS).child(el("required", ns::TLS))]
@@ -50,6 +51,7 @@ impl Stream {
         let settings = env.options.runtime_settings.for_domain(&domain.name);
         let common = settings.imported.scram.as_deref();
         let is_common = |hash: &Hash| common.map(|common| common.contains(hash));
+
         let has_keys = |mechanism: &Mechanism| match (mechanism, &self.peer) {
             // A guest stays at the visited site.
             (Mechanism::Anonymous, Peer::Relayed(_)) => false,
@@ -69,6 +71,7 @@ impl Stream {
             _ => true,
         };
         let is_offered = |mechanism: &Mechanism| mechanism.is_offered(&self.channel, domain);
+
         Mechanism::ALL
             .into_iter()
             .filter(is_offered)
@@ -97,6 +100,7 @@ impl Stream {
                 .collect(),
         };
         let mut bindings = self.bindings();
+
         mechanisms.sort_unstable();
         bindings.sort_unstable();
         let mechanisms = mechanisms.join("\u{1e}");
@@ -126,16 +130,20 @@ impl Stream {
             .into_iter()
             .map(feature);
         let bind = el("bind", ns::BIND2).child(el("inline", ns::BIND2).children_of(with_bind));
+
         let tokens = self.token_mechanisms(domain, env);
         let name = |mechanism: &Mechanism| el("mechanism", ns::FAST).text_of(mechanism.name());
         let fast =
             (!tokens.is_empty()).then(|| el("fast", ns::FAST).children_of(tokens.iter().map(name)));
+
         el("inline", ns::SASL2)
             .child(bind)
             .child(el("sm", ns::SM))
             .children_of(fast)
     }
 
+    /// The features for a client that has not logged in: the mechanisms of SASL and SASL2, the
+    /// channel bindings, and registration.
     fn login_features(&self, domain: &Domain, env: &Env<'_>) -> Vec<Element> {
         let mechanisms = self.mechanisms(domain, env);
         let names = |ns: &'static str| {
@@ -143,6 +151,7 @@ impl Stream {
                 .iter()
                 .map(move |mechanism| el("mechanism", ns).text_of(mechanism.name()))
         };
+
         // The account exists and lacks keys (XEP-0480 §2.1).
         // After an import every name gets this offer, so that it reveals no account.
         let is_imported = || {
@@ -155,6 +164,7 @@ impl Stream {
         };
         let is_weak = matches!(&self.peer, Peer::Named(named) if !named.hashes.contains(&Hash::Sha512) || is_imported());
         let upgrade = (is_weak && !domain.provider.is_read_only).then(tasks::offer);
+
         let authentication = el("authentication", ns::SASL2)
             .children_of(names(ns::SASL2))
             .child(self.inline(domain, env));
@@ -162,6 +172,7 @@ impl Stream {
             el("mechanisms", ns::SASL).children_of(names(ns::SASL)),
             authentication.children_of(upgrade),
         ];
+
         let bindings = self.bindings();
         if !bindings.is_empty() {
             // XEP-0440 §2.
@@ -169,6 +180,7 @@ impl Stream {
             let bindings = bindings.into_iter().map(binding);
             features.push(el("sasl-channel-binding", ns::SASL_CB).children_of(bindings));
         }
+
         features.extend(register::features(domain));
         features
     }

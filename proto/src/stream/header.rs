@@ -35,6 +35,7 @@ impl Stream {
             Profile::Component => return self.component_opened(&header, step),
             Profile::Server => return self.server_opened(state, &header, step),
         }
+
         let domain = domain(&header, step)?;
         if self
             .domain
@@ -44,6 +45,7 @@ impl Stream {
             // The client would be logged in at a domain where its account does not exist.
             return Err(StreamCondition::ImproperAddressing.into());
         }
+
         self.domain = Some(domain.into());
         let from = header
             .from
@@ -52,6 +54,7 @@ impl Stream {
             .map(|from| from.to_bare());
         let from = from.map(|from| step.options.canonical(from));
         self.lang = header.lang.filter(|lang| is_language(lang)).map(Into::into);
+
         let next = match state {
             State::Opening if self.channel == Channel::Clear => State::AwaitingStartTls,
             State::Opening => State::Unauthenticated,
@@ -62,6 +65,7 @@ impl Stream {
             _ => return Err(StreamCondition::BadFormat.into()),
         };
         check_version(header.version.as_deref())?;
+
         let is_ours = |from: &BareJid| {
             from.node().is_some() && Some(from.domain().as_str()) == self.domain.as_deref()
         };
@@ -75,6 +79,7 @@ impl Stream {
             });
             return Ok(State::LookingUpAccount(Box::new(account)));
         }
+
         let to = from.filter(|from| self.account().is_none_or(|account| account == from));
         self.write_header(to.as_ref(), step);
         Ok(self.send_features(next, step))
@@ -88,6 +93,7 @@ impl Stream {
         step: &mut StreamStep<'_>,
     ) -> State {
         self.write_header(Some(&account), step);
+
         if let Ok(found) = found {
             let hashes = offered_hashes(found.as_ref());
             let credentials = Some(found);
@@ -98,6 +104,7 @@ impl Stream {
                 is_offer_guessed: false,
             }));
         }
+
         self.send_features(State::Unauthenticated, step)
     }
 
@@ -110,6 +117,7 @@ impl Stream {
         step: &mut StreamStep<'_>,
     ) -> State {
         self.write_header(Some(&account), step);
+
         let is_offer_guessed = hashes.is_none();
         let hashes = hashes.unwrap_or_else(|| Hash::ALL.into());
         self.peer = Peer::Named(Box::new(ClaimedAccount {
@@ -118,6 +126,7 @@ impl Stream {
             credentials: None,
             is_offer_guessed,
         }));
+
         self.send_features(State::Unauthenticated, step)
     }
 
@@ -132,6 +141,7 @@ impl Stream {
         let id = self.nonces.generate(step);
         let number = u128::from_str_radix(&id, 16).expect("32 hexadecimal digits are 128 bits");
         self.id = number.to_be_bytes();
+
         let first = step.options.domains.first();
         let first = first.as_ref().map(|domain| domain.name.as_str());
         // The header repeats the client's language only if the server has texts in it
@@ -141,6 +151,7 @@ impl Stream {
             .as_deref()
             .filter(|lang| *lang == LANG || lang.starts_with("en-"))
             .unwrap_or(LANG);
+
         let attributes = [
             (
                 "xmlns:db",
@@ -164,6 +175,7 @@ impl Stream {
             .into_iter()
             .filter_map(|(name, value)| Some((name, value?)))
             .collect();
+
         step.write(|framing, bytes| framing.open(self.profile.content(), &attributes, bytes));
         self.is_header_sent = true;
     }
@@ -198,6 +210,8 @@ pub(super) fn is_language(text: &str) -> bool {
     (1..=LANG_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_legal)
 }
 
+/// Checks the name and the namespaces of a header. `content` is the namespace that
+/// stanzas must have.
 fn check_names(header: &Header, content: &str) -> Result<(), StreamError> {
     match (&*header.ns, &*header.name) {
         (ns::STREAM, "stream") => {}
@@ -208,9 +222,11 @@ fn check_names(header: &Header, content: &str) -> Result<(), StreamError> {
         }
         _ => return Err(StreamCondition::InvalidNamespace.into()),
     }
+
     if header.is_empty {
         return Err(StreamCondition::BadFormat.into());
     }
+
     // RFC 6120 §4.8.3 lets either the stream's or the content's namespace be the default.
     match &*header.content {
         ns::STREAM | "" => Ok(()),
@@ -219,6 +235,7 @@ fn check_names(header: &Header, content: &str) -> Result<(), StreamError> {
     }
 }
 
+/// The served domain that a client's header addresses.
 fn domain(header: &Header, env: &Env<'_>) -> Result<String, StreamError> {
     let to = header
         .to
@@ -228,6 +245,7 @@ fn domain(header: &Header, env: &Env<'_>) -> Result<String, StreamError> {
     if to.node().is_some() || to.resource().is_some() {
         return Err(StreamCondition::ImproperAddressing.into());
     }
+
     let domain = env
         .options
         .domain(to.domain().as_str())
@@ -241,6 +259,7 @@ fn check_version(version: Option<&str>) -> Result<(), StreamError> {
     let (major, minor) = version
         .and_then(|version| version.split_once('.'))
         .unwrap_or(("0", "9"));
+
     let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     if is_number(major) && is_number(minor) && major.bytes().any(|byte| byte != b'0') {
         Ok(())

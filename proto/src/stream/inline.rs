@@ -29,8 +29,8 @@ pub(super) struct InlineRequests {
     new_token: Option<Element>,
     /// The client invalidates its token.
     invalidates: bool,
-    /// The id of the session to resume, and the number of stanzas that the client has handled.
-    pub(super) resume: Option<(String, u32)>,
+    /// The request to resume a session.
+    pub(super) resume: Option<super::management::ResumeRequest>,
     /// The request to bind a resource.
     pub(super) bind: Option<Element>,
     /// The answers for `<success/>`.
@@ -44,6 +44,7 @@ impl InlineRequests {
         let resume = element.get_child("resume", ns::SM);
         let session = resume.and_then(super::management::parse_resume);
         let is_bad = resume.is_some() && session.is_none();
+
         let fast = element.get_child("fast", ns::FAST);
         let request = element.get_child("request-token", ns::FAST);
         let about = |name| {
@@ -59,6 +60,7 @@ impl InlineRequests {
             software: about("software"),
             device: about("device"),
         };
+
         Self {
             upgrade: super::tasks::is_wanted(element),
             token,
@@ -104,6 +106,7 @@ impl Stream {
         self.raise_size_limit(step);
         let data = data.map(|data| el("additional-data", ns::SASL2).text_of(data));
         requests.answers.splice(0..0, data);
+
         let mut request = std::mem::take(&mut requests.token);
         let nonce = self.nonces.generate(step);
         requests.invalidates = request.invalidate;
@@ -118,6 +121,7 @@ impl Stream {
                 &step.options.sasl_secret.current(),
             ));
         }
+
         // A branch could use a new token at the home, with all roles.
         if self.restriction() == Some(device_passwords::VISITING) {
             request.request = None;
@@ -125,6 +129,7 @@ impl Stream {
                 return self.next_inline_request(requests, step);
             }
         }
+
         let (stored, given) =
             exchange.renew_tokens(request, nonce, step.date, step.options.token_days_max);
         if let (Some(tokens), Some(client), Some(account)) =
@@ -142,6 +147,7 @@ impl Stream {
             });
             return State::SavingTokens(requests);
         }
+
         self.next_inline_request(requests, step)
     }
 
@@ -186,19 +192,23 @@ impl Stream {
         let Peer::LoggedIn(user) = self.peer.clone() else {
             return State::Closed;
         };
-        if let Some((id, h)) = &requests.resume {
-            let request = self.resumption_request(id, *h, step);
+
+        if let Some(resume) = &requests.resume {
+            let request = self.resumption_request(&resume.previd, resume.h, step);
             step.push(request);
             return State::AwaitingSession(requests);
         }
+
         let (Some(bind), false) = (&requests.bind, self.is_resumption_only()) else {
             write_success(user.account.as_str(), requests.answers, step);
             return self.send_features(State::Unbound, step);
         };
+
         let resource = self.resource(&user.account, bind, requests.agent.as_deref(), step);
         let mut request = Vec::new();
         writer::element(bind, ns::CLIENT, &mut request);
         let inline = String::from_utf8(request).ok().map(Into::into);
+
         step.push(Effect::RequestSession(SessionRequest::Bind {
             resource: Some(resource),
             anonymous: user.anonymous,
@@ -245,13 +255,20 @@ impl Stream {
         step: &mut StreamStep<'_>,
     ) -> State {
         self.presented_tokens = None;
-        let (previd, _) = requests.resume.take().unwrap_or_default();
+        let previd = requests
+            .resume
+            .take()
+            .map(|resume| resume.previd)
+            .unwrap_or_default();
         let (jid, resumed) = self.restore_counters(previd, resumption);
+
         requests.answers.push(resumed);
         write_success(jid.as_str(), requests.answers, step);
         State::Open(jid)
     }
 
+    /// Completes a login that bound a resource. `answer` is the session's `<bound/>`, which shows
+    /// whether it has enabled stream management.
     fn finish_inline_bind(
         &mut self,
         mut requests: Box<InlineRequests>,
@@ -260,10 +277,12 @@ impl Stream {
         step: &mut StreamStep<'_>,
     ) -> State {
         self.presented_tokens = None;
+
         let answer = answer.unwrap_or_else(|| el("bound", ns::BIND2));
         if answer.has_child("enabled", ns::SM) {
             self.sm_counters = Some(Box::new(SmCounters::default()));
         }
+
         requests.answers.push(answer);
         write_success(jid.as_str(), requests.answers, step);
         self.send_features(State::Open(jid), step)
@@ -284,6 +303,7 @@ impl Stream {
             &client,
             &env.options.sasl_secret.current(),
         );
+
         let tag = bind
             .get_child("tag", ns::BIND2)
             .map(Element::text)
@@ -309,6 +329,7 @@ fn write_success(address: &str, answers: Vec<Element>, step: &mut StreamStep<'_>
             after.push(answer)
         }
     }
+
     let identifier = el("authorization-identifier", ns::SASL2).text_of(address);
     let success = el("success", ns::SASL2)
         .children_of(before)

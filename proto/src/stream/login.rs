@@ -130,8 +130,8 @@ impl Stream {
             .then_some(VISITING))
     }
 
-    /// The request to resume a session. The restriction follows the id, and the session must
-    /// have the same one.
+    /// The request to resume a session. The [restriction](Self::restriction) of this login is
+    /// appended to the id, so only a session with the same restriction matches.
     pub(super) fn resumption_request(&mut self, id: &str, h: u32, env: &Env<'_>) -> Effect {
         // Each login of a guest has a new address, so the id names the earlier one.
         if let Peer::LoggedIn(AuthenticatedClient {
@@ -148,6 +148,7 @@ impl Stream {
             self.presented_tokens.get_or_insert_default().new_guest =
                 Some(std::mem::replace(account, earlier));
         }
+
         let id = [id, self.restriction().unwrap_or_default()].concat();
         Effect::RequestSession(SessionRequest::Resume { id, h })
     }
@@ -216,11 +217,12 @@ impl Stream {
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         let requests = login.requests.as_ref();
-        let session = requests.and_then(|requests| Some(requests.resume.as_ref()?.0.clone()));
+        let session = requests.and_then(|requests| Some(requests.resume.as_ref()?.previd.clone()));
         if session.is_none() && requests.is_some_and(|requests| requests.bind.is_some()) {
             let next = login.exchange.handle_verifier(None);
             return self.perform_sasl_step(login, next, step);
         }
+
         Ok(wait_for(
             Effect::FindVerifier(account, Box::new(VerifierQuery { wanted, session })),
             login,
@@ -240,12 +242,15 @@ impl Stream {
         } else {
             ns::SASL
         };
-        let begins = element.name()
-            == if ns == ns::SASL2 {
-                "authenticate"
-            } else {
-                "auth"
-            };
+        let first_name = if ns == ns::SASL2 {
+            "authenticate"
+        } else {
+            "auth"
+        };
+        let begins = element.name() == first_name;
+
+        // An element that continues the login returns from its arm. The other arms
+        // yield the failure.
         let mut begun = None;
         let failure = match (state, element.name()) {
             (State::AwaitingStartTls, _) if begins => Failure::EncryptionRequired,
@@ -284,6 +289,7 @@ impl Stream {
             (State::Unauthenticated, "abort") => Failure::Aborted,
             _ => Failure::MalformedRequest,
         };
+
         let named = || LoginMethod {
             mechanism: name(element.attr("mechanism").unwrap_or_default()),
             software: InlineRequests::read(element).software(),
@@ -295,16 +301,12 @@ impl Stream {
                 account_named(&message, self.domain.as_deref().unwrap_or_default())
             }),
         };
-        self.refuse_login(
-            ns,
-            Refusal {
-                is_guess: false,
-                ..Refusal::from(failure)
-            },
-            method,
-            account,
-            step,
-        )
+
+        let refusal = Refusal {
+            is_guess: false,
+            ..Refusal::from(failure)
+        };
+        self.refuse_login(ns, refusal, method, account, step)
     }
 
     /// Why the domain of the stream accepts no logins.
@@ -319,6 +321,7 @@ impl Stream {
             .is_some_and(|domain| env.options.refusal_before_login(domain).is_some())
     }
 
+    /// Begins an exchange from `<auth/>` or `<authenticate/>`, and returns it with its first step.
     fn start_login(
         &mut self,
         element: &Element,
@@ -329,6 +332,7 @@ impl Stream {
             .as_deref()
             .and_then(|name| env.options.domain(name));
         let domain = domain.as_deref().ok_or(Failure::TemporaryAuthFailure)?;
+
         let name = element.attr("mechanism").unwrap_or_default();
         let mechanism = if element.has_child("fast", ns::FAST) {
             self.choose_for_token(name, domain, env)?
@@ -336,6 +340,7 @@ impl Stream {
             self.choose_mechanism(name, domain, env)?
         };
         let initial = initial(element)?;
+
         let is_bound =
             |mechanism: &Mechanism| matches!(mechanism, Mechanism::Scram { bound: true, .. });
         let requests = (element.ns() == ns::SASL2).then(|| Box::new(InlineRequests::read(element)));
@@ -361,17 +366,17 @@ impl Stream {
                 .imported
                 .clone(),
         };
+
         let (exchange, next) = Exchange::start(mechanism, initial.as_deref(), at);
-        Ok((
-            Box::new(LoginState {
-                exchange,
-                requests,
-                begin: None,
-            }),
-            next,
-        ))
+        let login = LoginState {
+            exchange,
+            requests,
+            begin: None,
+        };
+        Ok((Box::new(login), next))
     }
 
+    /// The mechanism with this name, if the stream has offered it.
     fn choose_mechanism(
         &self,
         name: &str,
@@ -388,7 +393,7 @@ impl Stream {
         }
     }
 
-    /// XEP-0484 §3.4.
+    /// The token mechanism with this name, if the stream has offered it (XEP-0484 §3.4).
     fn choose_for_token(
         &self,
         name: &str,
@@ -422,6 +427,7 @@ impl Stream {
             },
             _ => return Ok(State::CheckingCredentials(login)),
         };
+
         self.perform_sasl_step(login, next, step)
     }
 
@@ -485,6 +491,7 @@ impl Stream {
                 } else if let Some(upgrade) = login.take_upgrade() {
                     return Ok(Self::start_task(login, upgrade, data, step));
                 }
+
                 step.push(Effect::LoggedIn(account.clone(), login.method()));
                 if let Some(keys) = login.exchange.take_new_keys() {
                     step.push(Effect::SaveKeys {
@@ -492,14 +499,17 @@ impl Stream {
                         keys,
                     });
                 }
+
                 self.note_login(&mut login.exchange);
                 self.peer = Peer::LoggedIn(AuthenticatedClient { account, anonymous });
                 if let Channel::Tls(tls_info) = &mut self.channel {
                     *tls_info = None;
                 }
+
                 if let Some(requests) = login.requests {
                     return Ok(self.start_inline_requests(requests, login.exchange, data, step));
                 }
+
                 step.element(&el("success", ns).text_of(data.unwrap_or_default()));
                 self.restart();
                 Ok(State::Reopening)
@@ -534,6 +544,7 @@ impl Stream {
     ) -> Result<State, StreamError> {
         // The next attempt needs its own lookup, which counts against the limits.
         self.withdraw_credentials();
+
         let unavailability = self.unavailability(step);
         let failure = match refusal.failure {
             // A suspended domain does not ask its sources. The password can be correct, so the
@@ -549,6 +560,7 @@ impl Stream {
             method,
             refusal,
         });
+
         let text = text.map(|text| el("text", ns).text_of(text.as_str()));
         step.element(
             &el("failure", ns)
@@ -558,19 +570,22 @@ impl Stream {
         self.count_failure(is_free)
     }
 
-    /// Returns the state for the next attempt, unless too many have failed.
+    /// Counts a failed login, and returns the state for the next attempt. It ends the stream after
+    /// too many failures. `is_free`: the failure counts against [`FREE_FAILURES_MAX`] first.
     pub(super) fn count_failure(&mut self, is_free: bool) -> Result<State, StreamError> {
         if is_free && self.free_failures < FREE_FAILURES_MAX {
             self.free_failures += 1
         } else {
             self.failures += 1
         }
+
         if self.failures >= FAILURES_MAX {
             return Err(StreamError::with_text(
                 StreamCondition::PolicyViolation,
                 "too many failed logins",
             ));
         }
+
         Ok(if self.channel == Channel::Clear {
             State::AwaitingStartTls
         } else {

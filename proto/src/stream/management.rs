@@ -71,6 +71,15 @@ pub(super) struct SmCounters {
     pub(super) closing: Option<Box<Closing>>,
 }
 
+/// A client's `<resume/>` (§5).
+#[derive(Debug)]
+pub(super) struct ResumeRequest {
+    /// The id of the session.
+    pub(super) previd: String,
+    /// The number of stanzas that the client has handled in that session.
+    pub(super) h: u32,
+}
+
 /// `<r/>` or `<a/>`, which managed clients send with every few stanzas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AckElement {
@@ -140,15 +149,20 @@ impl SmCounters {
         }
     }
 
+    /// Passes `<r/>` or `<a/>` to the session. The peer's count is first converted to the
+    /// numbers of the session.
     fn handle_ack_element(&mut self, ack: AckElement, step: &mut StreamStep<'_>) {
         let AckElement::Ack(h) = ack else {
             return step.push(Effect::SmEvent(SmEvent::AckRequested(self.received)));
         };
+
+        // The peer has not counted the stanzas that were too large to write.
         if let Some(egress) = &mut self.egress {
             self.base = self
                 .base
                 .wrapping_add(egress.acknowledge(h.wrapping_add(self.base)));
         }
+
         let h = h.wrapping_add(self.base);
         if h != self.acked {
             self.acked = h;
@@ -216,10 +230,12 @@ impl Stream {
         if counters.is_unacknowledged {
             return false;
         }
+
         let is_between = self.reader.as_ref().is_some_and(Reader::is_between_stanzas);
         let Some((ack, rest)) = parse_ack_element(bytes).filter(|_| is_between) else {
             return false;
         };
+
         counters.handle_ack_element(ack, step);
         *bytes = rest;
         true
@@ -270,12 +286,13 @@ impl Stream {
 
     /// Handles `<resume/>` (§5).
     fn resume(&mut self, element: &Element, step: &mut StreamStep<'_>) -> State {
-        let Some((id, h)) = parse_resume(element) else {
+        let Some(ResumeRequest { previd, h }) = parse_resume(element) else {
             return refuse(State::Unbound, Condition::BadRequest, step);
         };
-        let request = self.resumption_request(&id, h, step);
+
+        let request = self.resumption_request(&previd, h, step);
         step.push(request);
-        State::Resuming(id)
+        State::Resuming(previd)
     }
 
     /// The session continues on this connection.
@@ -297,12 +314,10 @@ impl Stream {
         resumption: Resumption,
     ) -> (FullJid, Element) {
         self.sm_counters = Some(Box::new(SmCounters::resumed(&resumption)));
-        (
-            resumption.jid,
-            el("resumed", ns::SM)
-                .with("previd", previd)
-                .with("h", resumption.handled.to_string()),
-        )
+        let resumed = el("resumed", ns::SM)
+            .with("previd", previd)
+            .with("h", resumption.handled.to_string());
+        (resumption.jid, resumed)
     }
 
     /// Whether the session counts the client's stanzas.
@@ -342,8 +357,8 @@ impl Stream {
         });
     }
 
-    /// The stream itself answers a stanza. Counted stanzas must pass the session,
-    /// in both directions.
+    /// Sends the stream's own answer to a stanza of the peer, if there is one. On a managed stream
+    /// the session counts all stanzas in both directions, so the answer passes through the session.
     pub(super) fn answer(
         &mut self,
         answer: Option<Stanza>,
@@ -356,6 +371,7 @@ impl Stream {
             (Profile::Server, Some(counters)) => Some(counters.count()),
             _ => self.count(),
         };
+
         let to_client = |answer: Stanza| {
             if self.is_client() {
                 answer.with_to(jid.clone())
@@ -363,6 +379,7 @@ impl Stream {
                 answer
             }
         };
+
         match (number, answer.map(to_client)) {
             (Some(number), answer) => step.push(Effect::SmEvent(SmEvent::Answered(number, answer))),
             (None, Some(answer)) => step.stanza(&answer),
@@ -380,6 +397,7 @@ impl Stream {
         else {
             return false;
         };
+
         step.write(|framing, bytes| {
             framing.enclose(bytes, |bytes| counters.write_ack_request(bytes))
         });
@@ -398,6 +416,7 @@ impl Stream {
         let Some(counters) = self.sm_counters.as_mut() else {
             return WriteOutcome::OutOfOrder;
         };
+
         if number != counters.written.wrapping_add(1) {
             return if is_ahead(number, counters.written) {
                 WriteOutcome::OutOfOrder
@@ -405,6 +424,7 @@ impl Stream {
                 WriteOutcome::Duplicate
             };
         }
+
         let mut wrote = WriteOutcome::Written;
         let start = bytes.len();
         match &mut counters.egress {
@@ -416,10 +436,12 @@ impl Stream {
                 }
             }
         }
+
         counters.written = number;
         if !counters.peer_confirms() {
             return wrote;
         }
+
         counters.since_ack_request += 1;
         if counters.since_ack_request >= ACK_REQUEST_INTERVAL {
             framing.enclose(bytes, |bytes| counters.write_ack_request(bytes));
@@ -433,6 +455,7 @@ impl Stream {
         let Some(counters) = &mut self.sm_counters else {
             return;
         };
+
         let h = counters.next_ack(h).wrapping_sub(counters.received_base);
         framing.enclose(bytes, |bytes| {
             drop(write!(bytes, "<a xmlns='{}' h='{h}'/>", ns::SM))
@@ -442,18 +465,21 @@ impl Stream {
     /// The other server has enabled stream management. From now on both sides count.
     pub(super) fn enable_acks(&mut self) {
         if let Some(counters) = &mut self.sm_counters {
-            (counters.is_unacknowledged, counters.base) = (false, counters.written);
-            for egress in counters.egress.iter_mut() {
+            counters.is_unacknowledged = false;
+            counters.base = counters.written;
+            if let Some(egress) = &mut counters.egress {
                 egress.skipped.clear();
             }
         }
+
         self.start_counting();
     }
 
     /// The other server counts its stanzas from now on.
     pub(super) fn start_counting(&mut self) {
         if let Some(counters) = &mut self.sm_counters {
-            (counters.received_base, counters.ack_sent) = (counters.received, counters.received);
+            counters.received_base = counters.received;
+            counters.ack_sent = counters.received;
         }
     }
 
@@ -499,6 +525,7 @@ impl Stream {
 pub(crate) fn enabled(id: Option<String>, max: u32) -> Element {
     let resume = id.is_some().then_some("true");
     let max = id.is_some().then(|| max.to_string());
+
     el("enabled", ns::SM)
         .with_some("resume", resume)
         .with_some("id", id)
@@ -512,6 +539,7 @@ pub(crate) fn parse_enable(element: &Element) -> Option<SmEvent> {
         Some("true" | "1") => true,
         Some(_) => return None,
     };
+
     let max = match element.attr("max").map(str::trim) {
         None => None,
         Some(max) if !max.is_empty() && max.bytes().all(|byte| byte.is_ascii_digit()) => {
@@ -519,6 +547,7 @@ pub(crate) fn parse_enable(element: &Element) -> Option<SmEvent> {
         }
         Some(_) => return None,
     };
+
     Some(SmEvent::Enable { resume, max })
 }
 
@@ -528,6 +557,7 @@ fn parse_ack_element(bytes: &[u8]) -> Option<(AckElement, &[u8])> {
     let (name, rest) = bytes.strip_prefix(b"<")?.split_first()?;
     let single = rest.strip_prefix(b" xmlns='urn:xmpp:sm:3'");
     let rest = single.or_else(|| rest.strip_prefix(b" xmlns=\"urn:xmpp:sm:3\""))?;
+
     let (ack, rest) = match name {
         b'r' => (AckElement::Request, rest),
         b'a' => {
@@ -542,17 +572,22 @@ fn parse_ack_element(bytes: &[u8]) -> Option<(AckElement, &[u8])> {
         }
         _ => return None,
     };
+
     let end = rest
         .strip_prefix(b"/>")
         .or_else(|| rest.strip_prefix(b" />"));
     Some((ack, end?))
 }
 
-/// The session that a client wants to resume, and how many stanzas it has handled there.
-pub(super) fn parse_resume(element: &Element) -> Option<(String, u32)> {
-    Some((element.attr("previd")?.to_owned(), h(element)?))
+/// Reads `<resume/>`. `None`: an attribute is missing or invalid.
+pub(super) fn parse_resume(element: &Element) -> Option<ResumeRequest> {
+    Some(ResumeRequest {
+        previd: element.attr("previd")?.to_owned(),
+        h: h(element)?,
+    })
 }
 
+/// The attribute `h`: the number of stanzas that the sender has handled.
 fn h(element: &Element) -> Option<u32> {
     element.attr("h")?.trim().parse().ok()
 }

@@ -37,6 +37,7 @@ impl Stream {
         let Some(messages) = &mut self.messages else {
             return;
         };
+
         let mut text = TEXT_BUFFER.take();
         text.clear();
         let done = match messages.frames.read(bytes, &mut text) {
@@ -56,6 +57,7 @@ impl Stream {
             Err(why) => Err(bad_format(why)),
         };
         TEXT_BUFFER.set(text);
+
         if let Err(error) = done {
             self.fail(error, step);
         }
@@ -73,6 +75,7 @@ impl Stream {
             if !std::mem::replace(&mut messages.has_begun, true) && *first != b'<' {
                 return Err(bad_format("a WebSocket message must begin with <"));
             }
+
             if messages.is_complete {
                 if text.iter().all(u8::is_ascii_whitespace) {
                     break;
@@ -80,14 +83,16 @@ impl Stream {
                     return Err(bad_format("a WebSocket message must hold one element only"));
                 }
             }
+
             let is_complete = self.advance(&mut text, step);
             if matches!(self.state, State::PeerDone(_) | State::Closed) {
                 return Ok(());
             }
-            for messages in self.messages.iter_mut() {
+            if let Some(messages) = &mut self.messages {
                 messages.is_complete = is_complete;
             }
         }
+
         if let (Some(messages), true) = (&mut self.messages, is_last) {
             messages.has_begun = false;
             if !std::mem::take(&mut messages.is_complete) {

@@ -2,6 +2,9 @@
 //!
 //! It parses, negotiates TLS, login and resource, and then yields checked stanzas. It returns no
 //! errors to its caller: a fault is written as a stream error, followed by [`Effect::Close`].
+//!
+//! Begin with [`Stream::handle`] in `transitions.rs`. It passes each [`Input`] to the file for the
+//! present state, such as `header.rs`, `login.rs` or `bound.rs`.
 
 mod batches;
 mod bound;
@@ -430,8 +433,11 @@ impl Stream {
         {
             // A web page cannot read the channel bindings of its connection, so the
             // stream offers none.
-            (tls.exporter, tls.unique, tls.server_end_point) = (None, None, None);
+            tls.exporter = None;
+            tls.unique = None;
+            tls.server_end_point = None;
         }
+
         self.framing = framing;
         self.messages = (framing == Framing::WebSocket).then(Box::default);
         self

@@ -40,6 +40,7 @@ impl Egress {
         let Err(excess) = self.write_checked(stanza, bytes) else {
             return WriteOutcome::Written;
         };
+
         let error = refusal("The receiving server or service", &excess);
         if stanza.is_answer()
             && self
@@ -51,9 +52,12 @@ impl Egress {
                 "the head of an answer exceeds the limit of the peer"
             );
         }
+
         WriteOutcome::Refused(without_content(stanza).error(error))
     }
 
+    /// Writes a stanza. If it exceeds a limit of the peer, removes it from `bytes` again and
+    /// returns the excess.
     fn write_checked(&self, stanza: &Stanza, bytes: &mut Vec<u8>) -> Result<(), StreamError> {
         // A component announces no limit, and can request a roster that is larger than any stanza.
         let is_requested =
@@ -63,6 +67,7 @@ impl Egress {
         } else {
             self.limits
         };
+
         let start = bytes.len();
         stanza.without_internal().write(bytes);
         limits
@@ -94,6 +99,7 @@ impl Stream {
             Some(server) => server.bytes_max.unwrap_or(limits.stanza_bytes_max),
             None => server_bytes_max(&limits.xml()),
         };
+
         Egress {
             limits: Outbound::new(&limits.xml(), bytes_max),
             profile: self.profile,
@@ -130,6 +136,7 @@ impl Stream {
                 reason,
             });
         }
+
         if stanza.is_answer() && (self.is_client() || stanza.to.is_some()) {
             self.handle_stanza(jid, failed_answer(&stanza, &error), step)
         } else {
@@ -153,11 +160,13 @@ pub(super) fn announced(parent: &Element) -> Option<usize> {
     Some(STANZA_BYTES_MIN.max(bytes.text().trim().parse().ok()?))
 }
 
+/// The error for the sender of a stanza over a limit. `subject` names the party that has the limit.
 fn refusal(subject: &str, excess: &StreamError) -> StanzaError {
     let reason = excess.text.as_deref().unwrap_or(excess.condition.name());
     Condition::PolicyViolation.text(format!("{subject} does not accept this content: {reason}."))
 }
 
+/// A copy of the stanza without its children and its language.
 pub(super) fn without_content(stanza: &Stanza) -> Stanza {
     let mut head = stanza.clone();
     head.set_children([]);

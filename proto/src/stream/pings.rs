@@ -48,6 +48,7 @@ impl Stream {
         ) else {
             return;
         };
+
         let pings = Pings {
             from: own.name.as_str().into(),
             to: to.clone(),
@@ -57,7 +58,8 @@ impl Stream {
         counters.pings = Some(Box::new(pings));
     }
 
-    /// Whether the stanza answers such a ping. An error is an answer, too.
+    /// Handles the answer to one of these pings as an acknowledgement. Returns whether the stanza
+    /// is such an answer. An error is an answer, too.
     pub(super) fn take_ping_reply(&mut self, stanza: &Stanza, step: &mut StreamStep<'_>) -> bool {
         let Some(counters) = &mut self.sm_counters else {
             return false;
@@ -65,6 +67,7 @@ impl Stream {
         let Some(pings) = &mut counters.pings else {
             return false;
         };
+
         let is_answer = matches!(stanza.kind, Kind::Iq(IqType::Result | IqType::Error))
             && stanza
                 .to
@@ -77,6 +80,7 @@ impl Stream {
         let Some(number) = number.filter(|_| is_answer) else {
             return false;
         };
+
         pings.are_answered = true;
         if is_ahead(number, counters.acked) && !is_ahead(number, counters.written) {
             counters.acked = number;

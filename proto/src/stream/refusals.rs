@@ -25,6 +25,7 @@ impl Stream {
         if self.is_outgoing() && !self.is_bidirectional() {
             return Err(StreamCondition::NotAuthorized.into());
         }
+
         match self.check_addresses(&jid, &stanza, step) {
             Err(error) => self.log_and_refuse(jid, stanza, error, None, step),
             Ok(()) if self.is_client() => self.handle_client_stanza(jid, stanza, step),
@@ -46,6 +47,7 @@ impl Stream {
         {
             return Err(error.into());
         }
+
         match (self.profile, &stanza.from, &stanza.to) {
             (Profile::Client, ..) => Ok(()),
             (_, Some(from), _) if from.domain() != jid.domain() => {
@@ -90,6 +92,7 @@ impl Stream {
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         self.check_from(&jid, &stanza)?;
+
         if !self.is_client() || error.condition == Condition::JidMalformed {
             let reason = error
                 .text
@@ -101,6 +104,7 @@ impl Stream {
                 reason,
             });
         }
+
         self.refuse_stanza(jid, stanza, error, step)
     }
 
@@ -113,6 +117,7 @@ impl Stream {
         step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         self.check_from(&jid, &stanza)?;
+
         // The other side could end its stream for an error between other domains
         // (RFC 6120 §4.9.3.6, §4.9.3.9).
         if !self.is_client()
@@ -123,6 +128,7 @@ impl Stream {
         {
             stanza.from = Some(jid.to_domain().into());
         }
+
         let is_local = |to: &Jid| is_served(step.options, to.domain().as_str());
         if self.profile == Profile::Server && !stanza.to.as_ref().is_some_and(is_local) {
             stanza = without_content(&stanza);
@@ -131,6 +137,7 @@ impl Stream {
                 .as_deref()
                 .and_then(|domain| Jid::stored(domain).ok());
         }
+
         self.answer(stanza.error(error), &jid, step);
         Ok(State::Open(jid))
     }

@@ -69,6 +69,7 @@ impl Stream {
         else {
             return Err(StreamCondition::NotAuthorized.into());
         };
+
         let needs_invitation = !domain.registration && self.invitation().is_none();
         match (iq.kind, &*payload.ns) {
             (Kind::Iq(IqType::Set), ns::PARS) => {
@@ -107,9 +108,9 @@ impl Stream {
                 Ok(state)
             }
             (Kind::Iq(IqType::Set), ns::REGISTER) => {
-                match parse_registration(&iq, domain)
-                    .and_then(|request| check_not_reserved(request, step))
-                {
+                match parse_registration(&iq, domain).and_then(|(account, password)| {
+                    Ok((check_not_reserved(account, step)?, password))
+                }) {
                     Ok((account, password)) => {
                         let invitation = self.invitation().cloned();
                         step.push(Effect::Register(Registrant {
@@ -170,19 +171,18 @@ fn without_content(mut iq: Stanza) -> Stanza {
     iq
 }
 
-/// Refuses a reserved name, because the new account would get the rights of that name.
-fn check_not_reserved(
-    request: (BareJid, String),
-    env: &Env<'_>,
-) -> Result<(BareJid, String), StanzaError> {
-    let request = (env.options.canonical(request.0), request.1);
-    if env.options.is_reserved(&request.0) {
+/// Returns the canonical address for a new account. A reserved name is refused, because the account
+/// would get the rights of that name.
+fn check_not_reserved(account: BareJid, env: &Env<'_>) -> Result<BareJid, StanzaError> {
+    let account = env.options.canonical(account);
+    if env.options.is_reserved(&account) {
         Err(Condition::Conflict.text("This user name is taken."))
     } else {
-        Ok(request)
+        Ok(account)
     }
 }
 
+/// Reads the requested address and the password from a registration, and checks both.
 fn parse_registration(iq: &Stanza, domain: &Domain) -> Result<(BareJid, String), StanzaError> {
     let query = iq
         .child("query", ns::REGISTER)
@@ -191,14 +191,17 @@ fn parse_registration(iq: &Stanza, domain: &Domain) -> Result<(BareJid, String),
         let text = "Log in first to remove your account.";
         return Err(Condition::RegistrationRequired.text(text));
     }
+
     let form = Form::inside(&query)?;
     let value = |name| value(&query, form.as_ref(), name).filter(|value| !value.is_empty());
     let missing = || {
         StanzaError::from(Condition::NotAcceptable).text("A user name and a password are needed.")
     };
+
     let username = value("username").ok_or_else(missing)?;
     let password = value("password").ok_or_else(missing)?;
     check(&password, domain.password_chars_min)?;
+
     let account = BareJid::of(&username, &domain.name);
     let refusal =
         |error| Condition::JidMalformed.text(format!("This cannot be a user name: {error}."));

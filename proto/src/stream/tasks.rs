@@ -46,12 +46,14 @@ impl Stream {
         let tasks = el("tasks", ns::SASL2).child(el("task", ns::SASL2).text_of(TASK));
         let text = "Your account gets keys for a stronger login.";
         let text = el("text", ns::SASL2).text_of(text);
+
         step.element(
             &el("continue", ns::SASL2)
                 .children_of(data)
                 .child(tasks)
                 .child(text),
         );
+
         State::RunningTask(Box::new(Task {
             login,
             upgrade,
@@ -93,6 +95,7 @@ impl Stream {
             // XEP-0388 §6.2: no second login.
             _ => return Err(StreamCondition::PolicyViolation.into()),
         };
+
         let account = task.login.exchange.account().cloned();
         let method = LoginMethod {
             mechanism: TASK.to_owned(),
@@ -112,6 +115,7 @@ impl Stream {
         let Some(account) = login.exchange.account().cloned() else {
             return Ok(State::Closed);
         };
+
         let next = match saved {
             Ok(true) | Err(_) => Step::Success {
                 account,

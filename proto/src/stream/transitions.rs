@@ -20,11 +20,13 @@ impl Stream {
         let is_relayed_login = matches!(self.peer, Peer::Relayed(_));
         let first_after_end = self.has_sent_end().then_some(out.len());
         let step = &mut StreamStep::new(env, self.framing(), out);
+
         match input {
             Input::Close(error) => self.close(error, step),
             Input::ContinueClose { is_peer_silent } => self.continue_close(is_peer_silent, step),
             input => self.handle_input(input, step),
         }
+
         // RFC 6120 §4.4: nothing follows the closing tag.
         if let Some(effects) = first_after_end.map(|first| out.split_off(first)) {
             out.extend(
@@ -33,15 +35,19 @@ impl Stream {
                     .filter(|effect| !matches!(effect, Effect::Write(_))),
             );
         }
+
         if is_relayed_login {
             self.answer_visited_site(out);
         }
     }
 
+    /// Handles an input in the present state. After a transition it parses the bytes that have
+    /// waited for it. An error ends the stream.
     pub(super) fn handle_input(&mut self, input: Input<'_>, step: &mut StreamStep<'_>) {
         // Consumed by each step: an error leaves the stream closed.
         let state = std::mem::replace(&mut self.state, State::Closed);
         let securing = matches!(state, State::TlsHandshake);
+
         let next = match (state, input) {
             (State::Closed, _) => return,
             (State::PeerDone(reason), Input::Safe) => Ok(step.end(*reason)),
@@ -75,6 +81,7 @@ impl Stream {
             }
             (state, input) => self.step(state, input, step),
         };
+
         match next {
             Ok(state) => {
                 self.state = state;
@@ -212,6 +219,7 @@ impl Stream {
         self.awaits_keepalive &= bytes.is_empty();
         let bytes = self.hold_early_bytes(bytes);
         let mut rest = &*bytes;
+
         while self.wants_bytes()
             && !rest.is_empty()
             && !self.is_batch_full(bytes.len() - rest.len(), step)
@@ -222,6 +230,7 @@ impl Stream {
                 Framing::WebSocket => self.receive_frame(&mut rest, step),
             }
         }
+
         match self.state {
             // Unencrypted bytes after <starttls/> may come from an attacker (RFC 6120 §5.4.3.3).
             State::TlsHandshake | State::PeerDone(_) | State::Closed => self.pending = Vec::new(),
@@ -240,9 +249,11 @@ impl Stream {
         if self.take_ack_element(bytes, step) {
             return true;
         }
+
         let mut reader = self.reader.take().unwrap_or_else(|| self.new_reader(step));
         let event = reader.read(bytes);
         self.reader = Some(reader);
+
         let state = std::mem::replace(&mut self.state, State::Closed);
         let is_complete = matches!(event, Ok(Some(_)));
         let next = match event {
@@ -250,6 +261,7 @@ impl Stream {
             Ok(None) => Ok(state),
             Err(error) => Err(error),
         };
+
         match next {
             Ok(state) => self.state = state,
             Err(error) => self.fail(error, step),
@@ -265,6 +277,7 @@ impl Stream {
         }
     }
 
+    /// An XML reader for this framing. Before the login it accepts only small elements.
     pub(super) fn new_reader(&self, env: &Env<'_>) -> Reader {
         let mut reader = match self.framing() {
             Framing::Document => Reader::new(&env.options.limits.xml()),
@@ -272,6 +285,7 @@ impl Stream {
                 Reader::of_messages(&env.options.limits.xml())
             }
         };
+
         if self.account().is_none() {
             reader.set_bytes_max(NONZA_BYTES_MAX.min(env.options.limits.stanza_bytes_max));
         } else {
@@ -280,6 +294,7 @@ impl Stream {
         reader
     }
 
+    /// Returns the next state after the reader has produced an event.
     fn event(
         &mut self,
         state: State,
@@ -331,6 +346,8 @@ impl Stream {
         }
     }
 
+    /// Handles an element that is not a stanza, such as those of STARTTLS, SASL or
+    /// stream management.
     pub(super) fn nonza(
         &mut self,
         state: State,
@@ -416,8 +433,10 @@ impl Stream {
         if !self.is_header_sent {
             self.write_header(None, step);
         }
+
         step.stream_error(&error);
         self.state = step.end(CloseReason::Failed(error));
-        (self.pending, self.reader) = (Vec::new(), None);
+        self.pending = Vec::new();
+        self.reader = None;
     }
 }

@@ -80,6 +80,7 @@ impl Decoder {
                 }
                 continue;
             };
+
             let is_control = frame.opcode >= CLOSE;
             let buffer = if is_control {
                 &mut self.control
@@ -87,10 +88,12 @@ impl Decoder {
                 &mut *text
             };
             let has_payload = frame.unmask(input, buffer);
+
             if frame.bytes_left > 0 {
                 self.frame = Some(frame);
                 return Ok((has_payload && !is_control).then_some(Piece::Text { is_last: false }));
             }
+
             match frame.opcode {
                 PING => return Ok(Some(Piece::Ping(std::mem::take(&mut self.control)))),
                 CLOSE => return Ok(Some(Piece::Close)),
@@ -114,6 +117,7 @@ impl Decoder {
                 let header = self.header;
                 return self.begin(&header[..size]).map(Some);
             }
+
             let Some((byte, rest)) = input.split_first() else {
                 return Ok(None);
             };
@@ -127,12 +131,14 @@ impl Decoder {
     fn begin(&mut self, header: &[u8]) -> Result<Frame, &'static str> {
         let is_last = header[0] & FIN != 0;
         let opcode = header[0] & 0xf;
+
         if header[0] & RESERVED != 0 {
             return Err("a WebSocket frame with an extension that was not negotiated");
         }
         if header[1] & MASKED == 0 {
             return Err("a WebSocket frame without a mask");
         }
+
         let (length, mask) = header[2..].split_at(header.len() - 6);
         let bytes_left = match length {
             [] => u64::from(header[1] & !MASKED),
@@ -140,6 +146,7 @@ impl Decoder {
                 .iter()
                 .fold(0, |sum, byte| sum << 8 | u64::from(*byte)),
         };
+
         match opcode {
             CLOSE | PING | PONG if !is_last || bytes_left > CONTROL_BYTES_MAX => {
                 return Err("a WebSocket control frame that is too long or in pieces");
@@ -153,6 +160,7 @@ impl Decoder {
             // RFC 7395 §3.2.
             _ => return Err("a WebSocket message that is not text"),
         }
+
         if opcode < CLOSE {
             self.empty_frames = if bytes_left > 0 {
                 0
@@ -163,6 +171,7 @@ impl Decoder {
         if self.empty_frames > EMPTY_FRAMES_MAX {
             return Err("too many empty WebSocket frames");
         }
+
         Ok(Frame {
             opcode,
             is_last,
@@ -179,8 +188,10 @@ impl Frame {
             .unwrap_or(usize::MAX)
             .min(input.len());
         let (now, later) = input.split_at(taken);
+
         let masked = now.iter().enumerate();
         out.extend(masked.map(|(at, byte)| byte ^ self.mask[at % 4]));
+
         self.mask.rotate_left(taken % 4);
         self.bytes_left -= taken as u64;
         *input = later;
@@ -205,6 +216,7 @@ pub(super) fn write_text(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend_from_slice(&[0; USUAL]);
     write(out);
+
     let len = out.len() - start - USUAL;
     let mut header = vec![FIN | TEXT];
     match (u8::try_from(len), u16::try_from(len)) {
@@ -218,6 +230,7 @@ pub(super) fn write_text(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
             header.extend_from_slice(&(len as u64).to_be_bytes());
         }
     }
+
     drop(out.splice(start..start + USUAL, header));
 }
 

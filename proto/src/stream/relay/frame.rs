@@ -118,13 +118,16 @@ impl RelayFrame {
         let Some(([kind, length @ ..], rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
         };
+
         let length = usize::try_from(u32::from_be_bytes(*length)).map_err(|_| BadFrame)?;
         if *kind > CONTROL || length > FRAME_BYTES_MAX - HEADER_BYTES {
             return Err(BadFrame);
         }
+
         let Some(content) = rest.get(..length) else {
             return Ok(None);
         };
+
         let frame = match *kind {
             DATA => Self::Data(content.to_vec()),
             _ => jid::untrusted(|| serde_json::from_slice(content)).map_err(|_| BadFrame)?,

@@ -39,11 +39,13 @@ impl Stream {
             mechanisms,
         } = relayed;
         env.options.domain(&domain)?;
+
         let is_of_branch = visited != SiteId::PRIMARY;
         // The home cannot verify that a branch has seen a client certificate.
-        for tls in tls.iter_mut().filter(|_| is_of_branch) {
+        if is_of_branch && let Some(tls) = &mut tls {
             tls.client_identities.clear();
         }
+
         let mut stream = Self {
             id,
             state: State::Unauthenticated,
@@ -57,6 +59,9 @@ impl Stream {
             lang: lang.filter(|lang| is_language(lang)),
             ..Self::new(tls.map_or(Channel::Plain, Channel::tls), seed).framed(framing)
         };
+
+        // The reader needs the client's start tag, because it declares the
+        // namespaces of the stream.
         let mut reader = stream.new_reader(env);
         if start_tag.is_some_and(|tag| {
             !matches!(reader.read(&mut tag.as_bytes()), Ok(Some(Event::Header(_))))
@@ -79,6 +84,7 @@ impl Stream {
         else {
             return Err(StreamCondition::BadFormat.into());
         };
+
         login.is_answer_due = true;
         self.nonza(state, &element, step)
     }
@@ -98,6 +104,7 @@ impl Stream {
             }
             _ => return,
         };
+
         effects.push(Effect::Relay(RelayEffect::Send(answer)));
     }
 }

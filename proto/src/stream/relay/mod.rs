@@ -72,14 +72,15 @@ impl RemoteLogin {
             (Framing::WebSocket, 127) => 10,
             (Framing::WebSocket, _) => 2,
         };
+
         let xml = self.answer.get(header_bytes..)?;
         let tag = format!("<success xmlns='{}'", self.ns);
         (!tag.as_bytes().starts_with(xml)).then(|| xml.starts_with(tag.as_bytes()))
     }
 }
 
-/// Ends a stream that the home has claimed without a success, as after a stream error. The home
-/// gets no further input.
+/// Ends a relay in which the home has sent [`RelayFrame::TakenOver`] without a `<success/>`, as it
+/// does after a stream error. The client's bytes are not passed on.
 fn end_relay(step: &mut StreamStep<'_>) -> State {
     send(RelayFrame::Disconnected, step);
     State::RelayEnding
@@ -100,6 +101,7 @@ pub(super) fn with_initial_response(mut begin: Element, response: &Element) -> E
     let text = Some(response.text())
         .filter(|text| !text.trim().is_empty())
         .unwrap_or_else(|| "=".into());
+
     if begin.ns() == ns::SASL2 {
         begin.append_child(el("initial-response", ns::SASL2).text_of(text));
     } else {
@@ -135,6 +137,7 @@ pub(super) fn handle_relayed_input(
         // The home runs the timers.
         _ => return state,
     };
+
     send(last, step);
     State::RelayEnding
 }
@@ -178,6 +181,7 @@ impl Stream {
             }
             _ => {}
         }
+
         self.perform_sasl_step(login, next, step)
     }
 
@@ -197,6 +201,7 @@ impl Stream {
             answer: Vec::new(),
             is_takeover_requested: false,
         });
+
         let is_offer_guessed = matches!(&self.peer, Peer::Named(named) if named.is_offer_guessed && named.account == login.account);
         let why = match (step.options.location(&login.account), &self.peer) {
             (Location::Moving | Location::Here, _) => "the account moves to another site",
@@ -214,15 +219,18 @@ impl Stream {
                 return Ok(State::AwaitingHome(login));
             }
         };
+
         self.refuse_remote_login(*login, why.into(), step)
     }
 
+    /// The state that the home needs to continue this stream.
     fn to_relayed(&self, env: &Env<'_>) -> RelayedStream {
         let domain = self.domain.clone().unwrap_or_default();
         let mechanisms = env
             .options
             .domain(&domain)
             .map(|domain| self.mechanisms(&domain, env));
+
         RelayedStream {
             id: self.id,
             framing: self.framing,
@@ -278,7 +286,8 @@ impl Stream {
             (State::AwaitingHome(login), Input::RelayLost(why)) => {
                 self.refuse_remote_login(*login, why.into(), step)
             }
-            // A client whose turn it is learns of a loss after its response.
+            // The client must send the next element. If the relay was lost, it
+            // learns so after that.
             (state, _) => Ok(state),
         }
     }
@@ -303,7 +312,8 @@ impl Stream {
             Some(false) => end_relay(step),
             Some(true) => {
                 step.push(Effect::Relay(RelayEffect::TakenOver));
-                (self.reader, self.peer) = (None, Peer::Unknown);
+                self.reader = None;
+                self.peer = Peer::Unknown;
                 if let Channel::Tls(tls_info) = &mut self.channel {
                     *tls_info = None;
                 }
@@ -312,6 +322,7 @@ impl Stream {
         }
     }
 
+    /// Refuses a login that could not reach its home, with a temporary failure.
     fn refuse_remote_login(
         &mut self,
         login: RemoteLogin,

@@ -30,6 +30,7 @@ impl Stream {
             return Err(StreamCondition::HostUnknown.into());
         }
         self.domain = Some(to.as_str().into());
+
         let peer = parse_domain(header.from.as_deref());
         if peer
             .as_ref()
@@ -41,6 +42,7 @@ impl Stream {
                 why,
             ));
         }
+
         self.write_header(peer.as_ref(), step);
         let mut features = vec![];
         let next = match (state, self.account().cloned(), &self.channel) {
@@ -74,6 +76,7 @@ impl Stream {
                 Phase::Unauthenticated
             }
         };
+
         self.server().peer = peer;
         super::super::header::write_features(&features, step);
         Ok(State::Server(next))
@@ -148,6 +151,7 @@ impl Stream {
             .ok()
             .and_then(|name| String::from_utf8(name).ok());
         let named = named.filter(|name| !name.is_empty());
+
         let peer = match named {
             Some(name) => parse_domain(Some(&name)),
             None => self.server().peer.clone(),
@@ -158,6 +162,7 @@ impl Stream {
             step.element(&el("failure", ns::SASL).child(el("not-authorized", ns::SASL)));
             return self.count_auth_failure();
         };
+
         step.element(&el("success", ns::SASL));
         self.peer = Peer::LoggedIn(super::AuthenticatedClient {
             account: peer,
@@ -181,6 +186,7 @@ impl Stream {
         }
     }
 
+    /// Reads the claim in a `<db:result/>`. `None`: `from` or `to` is not a domain.
     fn parse_claim(&self, element: &Element, env: &Env<'_>) -> Option<DialbackClaim> {
         let to = parse_domain(element.attr("to"))?;
         let from = parse_domain(element.attr("from"))?;
@@ -208,18 +214,19 @@ impl Stream {
         let claim = self
             .parse_claim(element, step)
             .ok_or(StreamCondition::ImproperAddressing)?;
-        let refusal = match () {
-            () if !is_served(step.options, &claim.to) => Condition::ItemNotFound,
-            () if !is_federated(step.options, &claim.from) => Condition::NotAllowed,
+
+        let refusal = if !is_served(step.options, &claim.to) {
+            Condition::ItemNotFound
+        } else if !is_federated(step.options, &claim.from) {
+            Condition::NotAllowed
+        } else if self.has_certificate_for(&claim.from) {
             // A valid certificate makes the verification unnecessary (XEP-0344 §2.1).
-            () if self.has_certificate_for(&claim.from) => {
-                return Ok(self.accept_claim(claim, step));
-            }
-            () => {
-                step.push(Effect::VerifyDialback(claim.clone()));
-                return Ok(State::Server(Phase::Verifying(Box::new(claim))));
-            }
+            return Ok(self.accept_claim(claim, step));
+        } else {
+            step.push(Effect::VerifyDialback(claim.clone()));
+            return Ok(State::Server(Phase::Verifying(Box::new(claim))));
         };
+
         write_error(&claim, refusal, step);
         self.count_auth_failure()
     }
@@ -247,6 +254,8 @@ impl Stream {
         }
     }
 
+    /// Requests a session for a proven claim. The claim is answered only when the session has
+    /// accepted the connection.
     fn accept_claim(&mut self, claim: DialbackClaim, step: &mut StreamStep<'_>) -> State {
         let from = claim.from.clone();
         let to = claim.to.clone();
@@ -265,6 +274,7 @@ impl Stream {
         let (Some(from), Some(to), Some(id)) = (from, to, element.attr("id")) else {
             return Err(StreamCondition::ImproperAddressing.into());
         };
+
         let is_valid = step.options.server_secret.accepted().iter().any(|secret| {
             let expected = dialback_key(secret, from.as_str(), to.as_str(), id);
             expected
@@ -277,6 +287,7 @@ impl Stream {
         } else {
             "invalid"
         };
+
         write(
             "verify",
             &[

@@ -129,6 +129,7 @@ impl Stream {
         {
             return Err(StreamCondition::UnsupportedVersion.into());
         }
+
         if self.is_outgoing() {
             self.server().peer_id = header.id.as_deref().unwrap_or_default().into();
             return Ok(State::Server(Phase::Features));
@@ -157,10 +158,12 @@ impl Stream {
                 .filter(|char| !char.is_control())
                 .take(REASON_CHARS_MAX)
                 .collect();
+
             let why = format!("the other server says: {condition} {text}");
             let error = StreamError::with_text(StreamCondition::RemoteConnectionFailed, why);
             return Ok(step.answer_close(&state, CloseReason::Failed(error)));
         }
+
         match (&state, element.name(), &*element.ns()) {
             (State::Open(_), "a" | "r", ns::SM) => self.handle_sm_element(state, element, step),
             _ if self.is_outgoing() => self.handle_outgoing_nonza(state, element, step),
@@ -173,6 +176,7 @@ impl Stream {
     pub(super) fn server_idle(&mut self, state: State, step: &mut StreamStep<'_>) -> State {
         let wrote = self.last_written().unwrap_or_default();
         let before = std::mem::replace(&mut self.server().written_at_last_idle, wrote);
+
         if matches!(state, State::Open(_)) && self.is_outgoing() && before == wrote {
             self.begin_close(None, step);
         }
@@ -195,6 +199,7 @@ impl Stream {
         if let Channel::Tls(tls_info) = &mut self.channel {
             *tls_info = None;
         }
+
         step.push(Effect::RequestSession(SessionRequest::Server(
             self.direction(local_domain),
         )));
@@ -241,6 +246,7 @@ impl Stream {
         let Channel::Tls(Some(tls_info)) = &self.channel else {
             return false;
         };
+
         let domain = dns_name(domain.as_str()).to_lowercase();
         tls_info
             .server_names

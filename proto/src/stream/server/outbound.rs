@@ -35,6 +35,7 @@ impl Stream {
         let Some(outgoing) = self.server().outgoing.clone() else {
             return Err(StreamCondition::BadFormat.into());
         };
+
         match (state, element.name(), &*element.ns()) {
             (State::Server(Phase::Features), "features", ns::STREAM) => {
                 self.handle_peer_features(&outgoing, element, step)
@@ -81,7 +82,9 @@ impl Stream {
         }
     }
 
-    /// Handles the stream features of the peer.
+    /// Chooses the next step from the peer's stream features. TLS comes first. A stream that only
+    /// verifies a claim then sends that request. Any other stream authenticates, by SASL EXTERNAL
+    /// if it is offered and else by dialback.
     fn handle_peer_features(
         &mut self,
         outgoing: &Outgoing,
@@ -95,11 +98,13 @@ impl Stream {
             step.element(&el("starttls", ns::TLS));
             return Ok(State::Server(Phase::StartingTls));
         }
+
         self.server().bytes_max = oversize::announced(features);
         if self.server().is_authenticated {
             self.server().acknowledges = features.has_child("sm", ns::SM);
             return Ok(self.request_server_session(outgoing.to.clone(), &outgoing.from, step));
         }
+
         if step
             .options
             .federation
@@ -110,6 +115,7 @@ impl Stream {
         {
             return Err(refused("the other server has no valid certificate"));
         }
+
         if let Some(claim) = &outgoing.claim {
             let attributes = [
                 ("from", &*claim.to),
@@ -119,10 +125,12 @@ impl Stream {
             inbound::write("verify", &attributes, &escaped(&claim.key), step);
             return Ok(State::Server(Phase::Dialback));
         }
+
         if features.has_child("bidi", ns::BIDI_FEATURE) && may_be_bidirectional(step.options) {
             step.element(&el("bidi", ns::BIDI).child(oversize::announcement(step)));
             self.server().is_bidirectional = true;
         }
+
         let mechanisms = features.get_child("mechanisms", ns::SASL);
         let has_external =
             mechanisms.is_some_and(|all| all.children().any(|it| it.text() == "EXTERNAL"));
@@ -131,6 +139,7 @@ impl Stream {
             step.element(&auth.text_of(STANDARD.encode(outgoing.from.as_bytes())));
             return Ok(State::Server(Phase::External));
         }
+
         Ok(self.send_dialback_key(outgoing, step))
     }
 
@@ -143,6 +152,7 @@ impl Stream {
             &outgoing.from,
             &self.server().peer_id,
         );
+
         inbound::write(
             "result",
             &[("from", &outgoing.from), ("to", outgoing.to.as_str())],
