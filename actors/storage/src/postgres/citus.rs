@@ -71,6 +71,8 @@ pub(super) struct Shard {
 }
 
 impl Shard {
+    /// Connects to the worker of this shard. Fails if the address leads to a server with another
+    /// start time, or without the tables.
     async fn connect(&self, server: &Server, database: &str) -> Result<(i32, Connection), String> {
         let (host, port) = &self.address;
         let failed = |error: Error| format!("{host}:{port}: {}", errors::text(&error));
@@ -78,6 +80,7 @@ impl Shard {
             .connect_to_worker(host, *port, database)
             .await
             .map_err(failed)?;
+
         let text = format!(
             "SELECT {STARTED} = {} AND to_regclass('slots') IS NOT NULL",
             self.started
@@ -108,6 +111,7 @@ impl Placement {
         if !is_distributed(client).await? {
             return Ok(None);
         }
+
         let text = SHARDS
             .replace("$started", STARTED)
             .replace("$unavailable", WORKER_UNAVAILABLE);
@@ -129,15 +133,18 @@ impl Placement {
                 names: names.collect(),
             }
         });
+
         let mut shards: Vec<_> = shards.collect();
         shards.sort_by_key(|shard| shard.id);
         let ids: Vec<_> = shards.iter().map(|shard| shard.id).collect();
+
         let text = format!(
             "SELECT ARRAY(SELECT array_position(ARRAY{ids:?}::BIGINT[], get_shard_id_for_distribution_column('slots', slot)) - 1
             FROM generate_series(0, {SLOTS} - 1) AS slot)"
         );
         // After a split between the two statements, a position is `NULL`, which is an error here.
         let positions: Vec<i32> = run(client, &text, &[]).await?[0].try_get(0)?;
+
         let of_slot = positions
             .iter()
             .map(|at| at.unsigned_abs() as usize)
@@ -205,6 +212,8 @@ impl Placement {
     }
 }
 
+/// Builds nested `IF` statements that find the shard `_shard[i]` among `shards`, which are sorted
+/// by id. Each branch has `code` with the table names of its shard.
 fn binary_search(shards: &[Shard], code: &str) -> String {
     if let [shard] = shards {
         let is_separator = |it: char| !it.is_ascii_alphanumeric() && !"_'".contains(it);
@@ -216,6 +225,7 @@ fn binary_search(shards: &[Shard], code: &str) -> String {
         }
         return renamed;
     }
+
     let (low, high) = shards.split_at(shards.len() / 2);
     let id = high[0].id;
     let low = binary_search(low, code);

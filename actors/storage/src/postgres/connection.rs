@@ -44,6 +44,7 @@ impl Connection {
             .application_name(&name)
             .connect(tls.clone())
             .await?;
+
         let (sender, dropped) = oneshot::channel();
         let token = client.cancel_token();
         let serve = async move {
@@ -63,6 +64,9 @@ impl Connection {
                 }
             }
         };
+
+        // After the drop, the connection normally ends by itself. If a statement still
+        // runs, it is cancelled.
         let cancel = async move {
             let _ = dropped.await;
             tokio::time::sleep(END_TIME_MAX).await;
@@ -71,6 +75,7 @@ impl Connection {
                 tokio::time::sleep(time_max).await;
             }
         };
+
         tokio::spawn(async move {
             futures_util::future::select(pin!(serve), pin!(cancel)).await;
         });

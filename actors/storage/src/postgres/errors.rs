@@ -21,6 +21,7 @@ pub(super) fn retry_action(error: &Error) -> RetryAction {
     let Some(code) = error.code() else {
         return RetryAction::Reconnect;
     };
+
     if [
         SqlState::T_R_SERIALIZATION_FAILURE,
         SqlState::T_R_DEADLOCK_DETECTED,
@@ -30,6 +31,7 @@ pub(super) fn retry_action(error: &Error) -> RetryAction {
     {
         return RetryAction::Retry;
     }
+
     // A new session creates missing functions. Behind a pooler, a failover does not always
     // end the connection.
     let is_blocked = [
@@ -42,6 +44,7 @@ pub(super) fn retry_action(error: &Error) -> RetryAction {
     let is_of_server = ["08", "53", "57", "58", "XX"]
         .iter()
         .any(|class| code.code().starts_with(class));
+
     if is_blocked || is_of_server {
         RetryAction::Reconnect
     } else {

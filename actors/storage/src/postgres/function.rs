@@ -66,65 +66,114 @@ impl<'a> Call<'a> {
     }
 }
 
-/// A parameter of a function: an array with one element for each call. It has a name, a type and
-/// the source of its elements.
-type Parameter = (
-    &'static str,
-    &'static str,
-    Type,
-    for<'a> fn(&Call<'a>) -> Value<'a>,
-);
+/// A parameter of a function: an array with one element for each call.
+struct Parameter {
+    name: &'static str,
+    /// The SQL type of an element.
+    element_type: &'static str,
+    array_type: Type,
+    /// Takes the element from a call.
+    element: for<'a> fn(&Call<'a>) -> Value<'a>,
+}
 
 /// A function has only those parameters that its text uses.
 static PARAMETERS: [Parameter; 16] = [
-    ("_statement", "INT", Type::INT4_ARRAY, |call| {
-        Value::index(call.statement)
-    }),
-    ("_joined", "INT", Type::INT4_ARRAY, |call| {
-        Value::index(call.joined)
-    }),
-    ("_request", "INT", Type::INT4_ARRAY, |call| {
-        Value::index(call.request)
-    }),
-    ("_slot", "INT", Type::INT4_ARRAY, |call| {
-        Value::Int(Some(call.slot.0.into()))
-    }),
-    ("_shard", "BIGINT", Type::INT8_ARRAY, |call| {
-        Value::Number(Some(call.shard))
-    }),
-    ("_owner", "BYTEA", Type::BYTEA_ARRAY, |call| {
-        Value::Bytes(call.owner.as_bytes())
-    }),
-    ("_collection", "TEXT", Type::TEXT_ARRAY, |call| {
-        Value::Text(call.collection)
-    }),
-    ("_field", "BYTEA", Type::BYTEA_ARRAY, |call| {
-        Value::Bytes(call.field.as_bytes())
-    }),
-    ("_value", "BYTEA", Type::BYTEA_ARRAY, |call| {
-        Value::Bytes(call.value)
-    }),
-    ("_expected", "BYTEA", Type::BYTEA_ARRAY, |call| {
-        Value::Bytes(call.expected)
-    }),
-    ("_id", "BIGINT", Type::INT8_ARRAY, |call| {
-        Value::Number(Some(call.id))
-    }),
-    ("_before", "BIGINT", Type::INT8_ARRAY, |call| {
-        Value::Number(Some(call.before))
-    }),
-    ("_limit", "BIGINT", Type::INT8_ARRAY, |call| {
-        Value::Number(Some(call.limit))
-    }),
-    ("_tag", "INT", Type::INT4_ARRAY, |call| {
-        Value::Int(call.tag.map(u32::cast_signed))
-    }),
-    ("_epoch", "BIGINT", Type::INT8_ARRAY, |call| {
-        Value::Number(Some(signed(call.epoch.0)))
-    }),
-    ("_writer", "BIGINT", Type::INT8_ARRAY, |call| {
-        Value::Number(call.writer.map(u64::cast_signed))
-    }),
+    Parameter {
+        name: "_statement",
+        element_type: "INT",
+        array_type: Type::INT4_ARRAY,
+        element: |call| Value::index(call.statement),
+    },
+    Parameter {
+        name: "_joined",
+        element_type: "INT",
+        array_type: Type::INT4_ARRAY,
+        element: |call| Value::index(call.joined),
+    },
+    Parameter {
+        name: "_request",
+        element_type: "INT",
+        array_type: Type::INT4_ARRAY,
+        element: |call| Value::index(call.request),
+    },
+    Parameter {
+        name: "_slot",
+        element_type: "INT",
+        array_type: Type::INT4_ARRAY,
+        element: |call| Value::Int(Some(call.slot.0.into())),
+    },
+    Parameter {
+        name: "_shard",
+        element_type: "BIGINT",
+        array_type: Type::INT8_ARRAY,
+        element: |call| Value::Number(Some(call.shard)),
+    },
+    Parameter {
+        name: "_owner",
+        element_type: "BYTEA",
+        array_type: Type::BYTEA_ARRAY,
+        element: |call| Value::Bytes(call.owner.as_bytes()),
+    },
+    Parameter {
+        name: "_collection",
+        element_type: "TEXT",
+        array_type: Type::TEXT_ARRAY,
+        element: |call| Value::Text(call.collection),
+    },
+    Parameter {
+        name: "_field",
+        element_type: "BYTEA",
+        array_type: Type::BYTEA_ARRAY,
+        element: |call| Value::Bytes(call.field.as_bytes()),
+    },
+    Parameter {
+        name: "_value",
+        element_type: "BYTEA",
+        array_type: Type::BYTEA_ARRAY,
+        element: |call| Value::Bytes(call.value),
+    },
+    Parameter {
+        name: "_expected",
+        element_type: "BYTEA",
+        array_type: Type::BYTEA_ARRAY,
+        element: |call| Value::Bytes(call.expected),
+    },
+    Parameter {
+        name: "_id",
+        element_type: "BIGINT",
+        array_type: Type::INT8_ARRAY,
+        element: |call| Value::Number(Some(call.id)),
+    },
+    Parameter {
+        name: "_before",
+        element_type: "BIGINT",
+        array_type: Type::INT8_ARRAY,
+        element: |call| Value::Number(Some(call.before)),
+    },
+    Parameter {
+        name: "_limit",
+        element_type: "BIGINT",
+        array_type: Type::INT8_ARRAY,
+        element: |call| Value::Number(Some(call.limit)),
+    },
+    Parameter {
+        name: "_tag",
+        element_type: "INT",
+        array_type: Type::INT4_ARRAY,
+        element: |call| Value::Int(call.tag.map(u32::cast_signed)),
+    },
+    Parameter {
+        name: "_epoch",
+        element_type: "BIGINT",
+        array_type: Type::INT8_ARRAY,
+        element: |call| Value::Number(Some(signed(call.epoch.0))),
+    },
+    Parameter {
+        name: "_writer",
+        element_type: "BIGINT",
+        array_type: Type::INT8_ARRAY,
+        element: |call| Value::Number(call.writer.map(u64::cast_signed)),
+    },
 ];
 
 /// Each statement follows one index in its order. Its plan is made once and must not depend on the
@@ -161,11 +210,14 @@ pub(super) struct Source {
 }
 
 impl Source {
+    /// The PL/pgSQL code of the function, with all placeholders replaced. It first checks that the
+    /// server is still the one that the connection has found.
     fn body(&self, placement: Option<&Placement>) -> String {
         let is_archive = format!(
             "_collection[i] IN ('{}')",
             compression::ARCHIVES.join("', '")
         );
+
         let mut cases = "CASE _statement[i]".to_owned();
         for (number, text) in self.statements.iter().enumerate() {
             let code = format!("{}{};", self.prefix, text.replace("$archive", ARCHIVE));
@@ -175,6 +227,7 @@ impl Source {
             let _ = write!(cases, "\nWHEN {number} THEN {code}");
         }
         cases += "\nEND CASE";
+
         let body = match placement {
             None => self.body.replace("$statement", &cases),
             Some(placement) => {
@@ -189,6 +242,7 @@ impl Source {
                 format!("PERFORM {}(_shards); {check} {body}", lock_function().name)
             }
         };
+
         format!(
             "BEGIN IF {STARTED} <> _started THEN
                 RAISE connection_exception USING MESSAGE = 'another server has taken over';
@@ -227,14 +281,9 @@ impl Definition {
     /// Creates the function unless it exists.
     async fn create(&self, client: &Client, distribution: Distribution) -> Result<(), Error> {
         let Self { name, text } = self;
-        if run(
-            client,
-            "SELECT to_regproc($1) IS NOT NULL",
-            &[Value::Text(name)],
-        )
-        .await?[0]
-            .get(0)
-        {
+        let sql = "SELECT to_regproc($1) IS NOT NULL";
+        let exists: bool = run(client, sql, &[Value::Text(name)]).await?[0].get(0);
+        if exists {
             return Ok(());
         }
 
@@ -336,11 +385,12 @@ impl Function {
         let body = source.body(placement.as_deref());
         let parameters: Vec<_> = PARAMETERS
             .iter()
-            .filter(|(name, ..)| body.contains(&format!("{name}[")))
+            .filter(|parameter| body.contains(&format!("{}[", parameter.name)))
             .collect();
+
         let declared: Vec<_> = parameters
             .iter()
-            .map(|(name, kind, ..)| format!("{name} {kind}[]"))
+            .map(|parameter| format!("{} {}[]", parameter.name, parameter.element_type))
             .collect();
         let declared = declared.join(", ");
         let returns = source.returns;
@@ -349,6 +399,7 @@ impl Function {
         } else {
             ""
         };
+
         let text = format!(
             "(_started BIGINT, {routing}{declared}) RETURNS {returns} LANGUAGE plpgsql {SETTINGS} AS $${body}$$"
         );
@@ -387,9 +438,11 @@ impl Function {
         if calls.is_empty() {
             return Ok(Vec::new());
         }
+
         let Some(placement) = &self.placement else {
             return self.select(client, self.started.to_string(), calls).await;
         };
+
         let worker = |call: &Call<'_>| placement.shard(call.slot).worker;
         let mut calls = Vec::from_iter(calls.iter().map(|call| Call {
             shard: placement.shard(call.slot).id,
@@ -397,6 +450,7 @@ impl Function {
         }));
         calls.sort_by_key(|call| (worker(call), call.shard));
         let of_workers: Vec<_> = calls.chunk_by(|a, b| worker(a) == worker(b)).collect();
+
         let mut rows = Vec::new();
         let mut direct = Vec::new();
         for calls in of_workers {
@@ -412,6 +466,7 @@ impl Function {
                 None => rows.extend(self.select(client, first, calls).await?),
             }
         }
+
         for result in join_all(direct).await {
             rows.extend(result?);
         }
@@ -429,10 +484,12 @@ impl Function {
             "SELECT * FROM {}({first}, {})",
             self.name, self.placeholders
         );
-        let arrays = self.parameters.iter().map(|(_, _, kind, element)| {
-            (calls.iter().map(element).collect::<Vec<_>>(), kind.clone())
+        let arrays = self.parameters.iter().map(|parameter| {
+            let elements: Vec<_> = calls.iter().map(parameter.element).collect();
+            (elements, parameter.array_type.clone())
         });
         let arrays: Vec<_> = arrays.collect();
+
         client
             .query_typed_raw(&select, arrays)
             .await?

@@ -17,8 +17,8 @@ use super::errors::{self, RetryAction};
 use super::server::Server;
 use super::session::{Value, run, signed};
 
-/// Work that must be repeated after a cancellation gets so many timeouts. The connection for
-/// checks lasts as long.
+/// A statement whose result is needed late may take this many timeouts before it is cancelled. The
+/// connection for checks is replaced after the same time.
 const TIMEOUTS_MAX: u32 = 6;
 const LOST: &str = "the primary of PostgreSQL does not serve the connection";
 
@@ -33,8 +33,9 @@ const FIND: &str = "SELECT wait_event IS NOT DISTINCT FROM 'SyncRep',
 /// late statement opens it.
 pub(super) type Monitor = tokio::sync::Mutex<Option<(Instant, Connection)>>;
 
-/// Awaits the work of the connection with this name. `is_needed_late`: its result is still useful
-/// after the timeout.
+/// Awaits `work`, which runs on the connection with this name. After each timeout it asks the
+/// primary whether that connection is still served. `is_needed_late` says that the result is still
+/// useful after the timeout, so the statement is cancelled later.
 ///
 /// # Errors
 /// The connection is lost, and the caller must drop it.
@@ -51,6 +52,7 @@ pub(super) async fn watch<T>(
         1
     };
     let cancel_at = Instant::now() + timeouts * server.timeout();
+
     let lost = async {
         let mut pause = server.timeout();
         loop {
@@ -63,6 +65,7 @@ pub(super) async fn watch<T>(
             };
         }
     };
+
     tokio::select! {
         biased;
         result = work => Ok(result),
@@ -83,6 +86,7 @@ async fn is_served(server: &Server, name: &str, cancel_at: Instant) -> Option<bo
             (Instant::now() + TIMEOUTS_MAX * server.timeout(), client)
         }
     };
+
     let values = [
         Value::Text(name),
         Value::Number(Some(signed(server.timeout().as_millis() / 2))),
@@ -91,6 +95,7 @@ async fn is_served(server: &Server, name: &str, cancel_at: Instant) -> Option<bo
     let rows = time::timeout(server.timeout(), run(&client, FIND, &values))
         .await
         .ok()?;
+
     let is_refused = |error: &Error| errors::retry_action(error) == RetryAction::None;
     let is_served = match rows {
         Ok(rows) => {
@@ -104,6 +109,7 @@ async fn is_served(server: &Server, name: &str, cancel_at: Instant) -> Option<bo
         Err(error) if is_refused(&error) => false,
         Err(_) => return None,
     };
+
     *monitor = Some((until, client));
     Some(is_served)
 }

@@ -58,6 +58,7 @@ pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
     let has_index = config.indexes_archives;
     let recent = RecentWrites::new(config, connections);
     let none = RecentWrites::new(config, 0);
+
     let connect = move || async move {
         server.is_distributed = schema::prepare(&server, has_index).await?;
         let server = Arc::new(server);
@@ -75,6 +76,7 @@ pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
             allows_multi_slot,
         })
     };
+
     let of_slot = |slot: Slot, workers: usize| slot.index() % workers;
     let store = remote::worker::open(config, "store-postgres", of_slot, connect).await?;
     Ok(store.with_commit_delay(COMMIT_DELAY, COMMIT_DELAY_UNDER_LOAD))

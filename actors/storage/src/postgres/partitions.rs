@@ -43,6 +43,7 @@ pub(super) async fn create(session: &PostgresSession, ids: &[i64]) -> Result<(),
         .map(|id| (id / DAY).to_string())
         .collect();
     let days = Vec::from_iter(days).join(", ");
+
     // The lock is a write, whose commit waits for the standbys. So only a missing
     // partition takes it.
     let exists = format!("EXISTS (SELECT FROM {PARTITIONS} AND relname = to_char(start, {NAME}))");
@@ -89,6 +90,7 @@ pub(super) async fn drop_empty(session: &PostgresSession, limits: &str) -> Resul
         "SELECT relname::TEXT FROM {PARTITIONS} AND relname ~ '^archives_[0-9]+$'
         AND relname < to_char(now() - interval '2 days', {NAME})"
     );
+
     for row in run(&session.client, &past, &[]).await? {
         let name: &str = row.get(0);
         let is_empty = format!("SELECT min(slot) IS NULL FROM {name}");

@@ -31,6 +31,7 @@ pub(super) fn rounds(group: &[Request]) -> (Vec<Round>, Vec<usize>) {
             RequestBody::Close(_) => {}
         }
     }
+
     while !waiting.is_empty() {
         let mut round = Round::default();
         let mut written = HashSet::new();
@@ -41,6 +42,7 @@ pub(super) fn rounds(group: &[Request]) -> (Vec<Round>, Vec<usize>) {
                 postponed.extend(group[*at].slots());
                 return true;
             }
+
             if *writes {
                 written.extend(group[*at].slots());
                 round.writes.push(*at);

@@ -117,6 +117,7 @@ pub(super) async fn read(
             read_recent_first(&mut calls);
         }
     }
+
     let mut found: Vec<_> = queries.iter().map(|_| Vec::new()).collect();
     for row in execute(session, &calls).await? {
         found[row.get::<_, i32>(0).unsigned_abs() as usize].push(row);
@@ -137,6 +138,7 @@ pub(super) async fn marks(session: &PostgresSession, keys: &[MarkKey]) -> Result
             ..Call::default()
         });
     }
+
     for row in execute(session, &calls).await? {
         numbers[row.get::<_, i32>(0).unsigned_abs() as usize] = row.get::<_, i64>(2).unsigned_abs();
     }
@@ -157,6 +159,7 @@ async fn execute(session: &PostgresSession, calls: &[Call<'_>]) -> Result<Vec<Ro
     confirmed.and(rows)
 }
 
+/// Appends the calls that answer a query: one, or one for each name of a [`Query::Fields`].
 fn add_calls<'a>(request: usize, query: &'a Query, calls: &mut Vec<Call<'a>>) {
     let call = |sql: Sql| Call {
         request,
@@ -168,6 +171,7 @@ fn add_calls<'a>(request: usize, query: &'a Query, calls: &mut Vec<Call<'a>>) {
         limit: signed(page.limit),
         ..call(if page.newest { newest } else { oldest })
     };
+
     let only = match query {
         Query::Document(_) => call(Sql::Document),
         Query::Field(_, field) => Call {
@@ -208,6 +212,7 @@ fn read_recent_first(calls: &mut Vec<Call<'_>>) {
     let Some(call) = calls.last_mut().filter(|call| call.is_archive()) else {
         return;
     };
+
     let now = SystemTime::UNIX_EPOCH
         .elapsed()
         .map_or(0, |time| signed(time.as_micros()));
@@ -217,7 +222,8 @@ fn read_recent_first(calls: &mut Vec<Call<'_>>) {
             before: last_older + 1,
             ..*call
         };
-        (call.id, call.joined) = (last_older, 1);
+        call.id = last_older;
+        call.joined = 1;
         calls.push(older);
     }
 }
@@ -226,6 +232,7 @@ fn read_recent_first(calls: &mut Vec<Call<'_>>) {
 pub(super) fn reply(query: &Query, rows: &[Row]) -> Result<Reply, StoreError> {
     let number = |row: &Row| row.get::<_, Option<i64>>(2).map_or(0, i64::unsigned_abs);
     let entry = |row: &Row| (number(row), row.get(3));
+
     Ok(match query {
         Query::Document(_) | Query::Field(..) => {
             Reply::Document(rows.first().map(|row| row.get(3)))

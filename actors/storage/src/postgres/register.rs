@@ -32,6 +32,7 @@ pub(super) async fn load(session: &PostgresSession) -> Result<Option<Vec<u8>>, E
     let Some(row) = rows.first() else {
         return Ok(None);
     };
+
     let mut view = session.view.lock();
     if let Some(changed) = row.get::<_, Option<Vec<u8>>>(0) {
         *view = changed;
@@ -52,13 +53,10 @@ pub(super) async fn swap(
     } else {
         NEXT_VIEW
     };
-    Ok(!run(
-        client,
-        text,
-        &[number(expected.0), number(epoch.0), Value::Bytes(view)],
-    )
-    .await?
-    .is_empty())
+    let values = [number(expected.0), number(epoch.0), Value::Bytes(view)];
+
+    let changed = run(client, text, &values).await?;
+    Ok(!changed.is_empty())
 }
 
 /// Takes the lease key if the view has this epoch. Returns whether the holder has the key.
@@ -70,11 +68,8 @@ pub(super) async fn claim(
 ) -> Result<bool, Error> {
     let holder = holder.0.to_be_bytes();
     let time = time.min(LEASE_KEY_TIME_MAX).as_millis();
-    Ok(!run(
-        client,
-        CLAIM,
-        &[number(epoch.0), Value::Bytes(&holder), number(time)],
-    )
-    .await?
-    .is_empty())
+    let values = [number(epoch.0), Value::Bytes(&holder), number(time)];
+
+    let changed = run(client, CLAIM, &values).await?;
+    Ok(!changed.is_empty())
 }

@@ -40,6 +40,7 @@ fn statements(is_distributed: bool) -> Vec<String> {
     if !is_distributed {
         return TABLES.map(str::to_owned).into();
     }
+
     let mut statements = Vec::new();
     for sql in TABLES {
         let word = if sql.contains("WHERE") {
@@ -69,11 +70,13 @@ pub(crate) async fn scan(
         .await
         .map_err(silent)?;
     let client = client.map_err(|error| schema::unavailable(&error))?;
+
     answer(client.batch_execute(BEGIN)).await?;
     if !answer(schema::exists(&client, "register")).await? {
         return Ok(ControlFlow::Continue(()));
     }
     schema::check_version(&client).await?;
+
     let placement = answer(citus::newest_placement(&client)).await?;
     if placement.is_some() {
         // Each further connection to a worker would have another snapshot.
@@ -82,6 +85,7 @@ pub(crate) async fn scan(
     }
     // A snapshot does not keep the rows of a partition that is dropped later.
     answer(client.batch_execute("LOCK TABLE archives IN ACCESS SHARE MODE")).await?;
+
     for sql in statements(placement.is_some()) {
         let mut rows =
             pin!(answer(client.query_typed_raw(&sql, std::iter::empty::<(i32, Type)>())).await?);
@@ -92,6 +96,7 @@ pub(crate) async fn scan(
             }
         }
     }
+
     if placement.is_some() {
         answer(client.batch_execute("COMMIT")).await?;
         // The snapshot of a worker lacks the rows of a shard that has arrived later.
@@ -104,12 +109,14 @@ pub(crate) async fn scan(
     Ok(ControlFlow::Continue(()))
 }
 
+/// Awaits a request of the scan, at most for [`SILENCE_TIME_MAX`].
 async fn answer<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, ScanError> {
     let silent = |_| ScanError::Interrupted("PostgreSQL does not answer".to_owned());
     let answer = timeout(SILENCE_TIME_MAX, request).await.map_err(silent)?;
     answer.map_err(|error| ScanError::Interrupted(errors::text(&error)))
 }
 
+/// The record in a row of one of the [`TABLES`]. `None`: the row is malformed.
 fn record(row: &Row) -> Option<Record<'_>> {
     let position = match (
         row.try_get::<_, Option<&[u8]>>(2).ok()?,

@@ -85,6 +85,7 @@ async fn create(client: &Client, has_index: bool) -> Result<(), Error> {
         );
         client.batch_execute(&text).await?;
     }
+
     let found = version(client).await?;
     let is_plain = found == VERSION && !citus::is_distributed(client).await?;
     if is_plain && exists(client, "pg_dist_partition").await? {
@@ -92,6 +93,7 @@ async fn create(client: &Client, has_index: bool) -> Result<(), Error> {
             "the tables are older than the extension Citus, so no worker has data; restore a backup into an empty database"
         );
     }
+
     // Citus does not support the triggers of the index.
     if has_index && is_plain {
         search::create(client).await
@@ -110,6 +112,7 @@ pub(super) async fn prepare(server: &Server, has_index: bool) -> Result<bool, St
         .connect()
         .await
         .map_err(|error| unavailable(&error))?;
+
     for attempt in 1.. {
         match create(&client, has_index).await {
             Ok(()) => break,
@@ -121,6 +124,7 @@ pub(super) async fn prepare(server: &Server, has_index: bool) -> Result<bool, St
             Err(error) => return Err(unavailable(&error)),
         }
     }
+
     check_version(&client).await?;
     let rest = async {
         let session = PostgresSession::new(client).await?;

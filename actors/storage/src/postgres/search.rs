@@ -83,6 +83,7 @@ pub(super) async fn create(client: &Client) -> Result<(), Error> {
     {
         return Ok(());
     }
+
     client.batch_execute(SCHEMA).await
 }
 
@@ -106,18 +107,22 @@ pub(super) async fn find(
     } else {
         None
     };
+
     let Some(indexed) = indexed else {
         return Ok(search::merge(page, index.page(page).await?));
     };
+
     let mut unfiltered = index.page(&search::unindexed(page, &indexed)).await?;
     if page.newest && unfiltered.len() >= page.limit {
         return Ok(search::merge(page, unfiltered));
     }
+
     unfiltered.extend(
         index
             .select(&format!("{ROWS} AND tokens IS NULL"), page, "")
             .await?,
     );
+
     let matching = "search_matches($7::TSQUERY) WHERE owner = $2 AND collection = $3";
     let mut found = Vec::new();
     for expression in search::lookups(archive, page, search, &indexed, OPERATORS) {
@@ -130,6 +135,7 @@ pub(super) async fn find(
             break;
         }
     }
+
     found.append(&mut unfiltered);
     Ok(search::merge(page, found))
 }
@@ -227,6 +233,7 @@ impl Index<'_> {
                     AND id < ((date_part('epoch', now()) - 120) * 1000000)::BIGINT ORDER BY id LIMIT $6)
             ) AS missing ORDER BY id LIMIT $6"
         );
+
         let newer = Page {
             after: indexed.as_ref().map(|indexed| *indexed.end()),
             limit,
@@ -236,11 +243,13 @@ impl Index<'_> {
         if missing.len() < search::STEP_MIN {
             return Ok(indexed);
         }
+
         let tokens = search::tokens(self.archive, search, &entries(&missing));
         let rows = missing[..tokens.len()].iter();
         let (ids, digests): (Vec<_>, Vec<_>) = rows
             .map(|row| (row.get::<_, i64>(0), row.get::<_, &[u8]>(2)))
             .unzip();
+
         // Another connection can have changed an entry meanwhile. A later change waits for the
         // lock, so its trigger sees the new row.
         let sql = format!(

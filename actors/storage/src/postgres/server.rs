@@ -40,6 +40,8 @@ pub(super) struct Server {
 }
 
 impl Server {
+    /// Reads the settings, without connecting.
+    ///
     /// # Errors
     /// A setting is invalid, or a file cannot be read.
     pub(super) fn new(config: &Config) -> Result<Self, StartError> {
@@ -54,6 +56,7 @@ impl Server {
             // `Prefer` would accept any certificate, or none.
             settings.ssl_mode(SslMode::Disable);
         }
+
         let timeout = config.timeout();
         // A lost machine does not refuse connections. It must not delay the error for long.
         let hosts = u32::try_from(settings.get_hosts().len())
@@ -64,6 +67,7 @@ impl Server {
             .connect_timeout(timeout / hosts)
             .tcp_user_timeout(timeout)
             .target_session_attrs(TargetSessionAttrs::ReadWrite);
+
         Ok(Self {
             hosts: each_host(&settings),
             settings,
@@ -92,14 +96,17 @@ impl Server {
     pub(super) async fn connect(&self) -> Result<Connection, tokio_postgres::Error> {
         let mut hosts = Vec::from_iter(&self.hosts);
         hosts.shuffle(&mut rand::rng());
+
         let attempt = async |index: usize, pause| {
             tokio::time::sleep(pause).await;
             (index, self.connect_with(hosts[index].clone()).await)
         };
+
         let mut untried = 0..hosts.len();
         let mut attempts = FuturesUnordered::new();
         let mut failures = BTreeMap::new();
         let head_start = HEAD_START_MAX.min(self.timeout / 4);
+
         while failures.len() < hosts.len() {
             attempts.extend(untried.next().map(|index| attempt(index, Duration::ZERO)));
             let Ok(Some((index, outcome))) =
@@ -114,6 +121,7 @@ impl Server {
             // A standby can become the primary while another host hangs.
             attempts.push(attempt(index, RETRY.max));
         }
+
         let rank = |error: &tokio_postgres::Error| {
             (errors::is_login_refused(error), error.code().is_some())
         };
@@ -136,6 +144,8 @@ impl Server {
         self.connect_with(settings).await
     }
 
+    /// Connects with these settings and the present content of the password file. An attempt that
+    /// hangs is repeated, so the caller must limit the time.
     async fn connect_with(
         &self,
         mut settings: tokio_postgres::Config,
@@ -143,6 +153,7 @@ impl Server {
         if let Ok(Some(password)) = read_password("password_file", self.password_file.as_deref()) {
             settings.password(password);
         }
+
         loop {
             // `connect_timeout` covers only TCP. A server can accept a connection and then hang.
             let attempt = Connection::open(settings.clone(), self.tls.clone(), self.timeout);
@@ -159,12 +170,14 @@ fn each_host(all: &tokio_postgres::Config) -> Vec<tokio_postgres::Config> {
     let hosts = all.get_hosts();
     let addresses = all.get_hostaddrs();
     let ports = all.get_ports();
+
     if hosts.len() < 2
         || ![0, hosts.len()].contains(&addresses.len())
         || ![0, 1, hosts.len()].contains(&ports.len())
     {
         return vec![all.clone()];
     }
+
     let of = |(index, host): (usize, &Host)| {
         let mut one = without_hosts(all);
         one.load_balance_hosts(all.get_load_balance_hosts())
@@ -182,6 +195,7 @@ fn each_host(all: &tokio_postgres::Config) -> Vec<tokio_postgres::Config> {
             .map(|timeout| one.connect_timeout(*timeout));
         one
     };
+
     hosts.iter().enumerate().map(of).collect()
 }
 

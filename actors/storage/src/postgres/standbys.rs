@@ -79,6 +79,7 @@ async fn read_asynchronous(client: &Client) -> Result<Vec<AsynchronousStandby>, 
     Ok(standbys)
 }
 
+/// Runs `read` on a new connection to the primary.
 async fn ask<T>(
     config: &Config,
     read: impl AsyncFnOnce(&Client) -> Result<T, Error>,

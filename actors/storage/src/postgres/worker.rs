@@ -71,6 +71,7 @@ impl Worker for StoreWorker {
     }
 
     async fn probe(&mut self) -> Result<(), String> {
+        // The session is taken out and put back only on success, so an error drops the connection.
         let session = self.session.take().ok_or(REPLACED)?;
         let found = late::watch(
             &self.server,
@@ -79,10 +80,12 @@ impl Worker for StoreWorker {
             started(&session.client),
         )
         .await?;
+
         if found.map_err(|error| errors::text(&error))? != session.started {
             drop(session);
             return self.connect().await;
         }
+
         if self.is_current(&session) {
             self.recent.trim(Instant::now());
             self.session = Some(session);
@@ -102,6 +105,7 @@ impl Worker for StoreWorker {
             serve(&session, group),
         )
         .await?;
+
         self.record(&session, group, served.as_deref().unwrap_or_default())?;
         // `serve` has already handled errors that a single request caused.
         if served
@@ -125,6 +129,7 @@ impl Worker for StoreWorker {
             matches!(it, Outcome::Written(Ok(_)))
                 || matches!(it, Outcome::Rows(rows) if !rows.is_empty())
         });
+
         for (request, outcome) in group.into_iter().zip(outcomes) {
             match (request.into_body(), outcome) {
                 (RequestBody::Query(query, answer), Outcome::Rows(rows)) => {
@@ -145,6 +150,7 @@ impl Worker for StoreWorker {
                 _ => {}
             }
         }
+
         if is_confirmed {
             self.recent.trim(now);
         }
@@ -170,6 +176,7 @@ impl StoreWorker {
         if self.server.checked_at.lock().elapsed() < PROBE_TIME {
             return true;
         }
+
         *self.server.checked_at.lock() = Instant::now();
         let keys: Vec<MarkKey> = placement
             .sample_slots()
@@ -179,6 +186,7 @@ impl StoreWorker {
         let is_same = within(self.server.timeout(), queries::marks(session, &keys))
             .await
             .is_ok();
+
         if !is_same {
             // All connections stop until they have checked the recent writes.
             *self.server.identity.write() = 0;
@@ -186,6 +194,7 @@ impl StoreWorker {
         is_same
     }
 
+    /// Whether the session leads to the server that the workers have found last.
     fn is_current(&self, session: &PostgresSession) -> bool {
         session.identity == *self.server.identity.read()
     }
@@ -195,6 +204,7 @@ impl StoreWorker {
         self.session = None;
         let client = within(time_max, self.server.connect()).await?;
         let name = client.name.clone();
+
         let prepare = async {
             let mut session = PostgresSession::new(client)
                 .await
@@ -209,6 +219,7 @@ impl StoreWorker {
                 .await
                 .map(|()| session)
         };
+
         self.session = Some(late::watch(&self.server, &name, true, prepare).await??);
         Ok(())
     }
@@ -227,6 +238,7 @@ impl StoreWorker {
         if session.identity != *identity {
             return Err(REPLACED.to_owned());
         }
+
         let now = Instant::now();
         for (request, outcome) in group.iter().zip(outcomes) {
             if let (RequestBody::Write(batch, Some(id), _), Outcome::Written(Ok(changes))) =
@@ -272,12 +284,16 @@ async fn within<T>(
         .map_err(|error| errors::text(&error))
 }
 
+/// Executes a group, and returns one outcome for each request, in the same order. Requests to the
+/// register come first. The others run in [rounds](plan::rounds).
 async fn serve(session: &PostgresSession, group: &[Request]) -> Result<Vec<Outcome>, Error> {
     let mut outcomes: Vec<Option<Outcome>> = group.iter().map(|_| None).collect();
     let (rounds, register) = plan::rounds(group);
+
     for at in register {
         outcomes[at] = Some(register_call(session, &group[at].body).await?);
     }
+
     for mut round in rounds {
         // A search has several statements of its own.
         for at in &round.queries {
@@ -292,6 +308,7 @@ async fn serve(session: &PostgresSession, group: &[Request]) -> Result<Vec<Outco
             }
         }
         round.queries.retain(|at| outcomes[*at].is_none());
+
         let asked = round
             .queries
             .iter()
@@ -304,11 +321,13 @@ async fn serve(session: &PostgresSession, group: &[Request]) -> Result<Vec<Outco
         for (at, rows) in round.queries.iter().zip(rows) {
             outcomes[*at] = Some(Outcome::Rows(rows));
         }
+
         let written = write(session, group, &round.writes).await?;
         for (at, done) in round.writes.iter().zip(written) {
             outcomes[*at] = Some(Outcome::Written(done));
         }
     }
+
     Ok(outcomes
         .into_iter()
         .map(|outcome| outcome.expect("each request is in one round"))
@@ -334,10 +353,12 @@ async fn write(
             _ => None,
         })
         .collect();
+
     match writes::write(session, &batches).await {
         Err(error) if is_invalid(&error) => {}
         written => return written,
     }
+
     let mut outcomes = Vec::new();
     for batch in batches {
         outcomes.push(match writes::write(session, &[batch]).await {

@@ -133,6 +133,7 @@ pub(super) async fn write(
         None => calls(batches),
         Some(placement) => calls_by_shard(placement, batches),
     };
+
     let rows = match session
         .write
         .execute(&session.client, &session.workers, &calls)
@@ -152,9 +153,12 @@ pub(super) async fn write(
         }
         rows => rows?,
     };
+
+    // The rows by slot: `NULL` for a stale batch, or the number of a change of access.
     let rows =
         BTreeMap::<i32, Option<i64>>::from_iter(rows.iter().map(|row| (row.get(0), row.get(1))));
     let number = |slot: Slot| Some((slot, (*rows.get(&slot.0.into())?)?.unsigned_abs()));
+
     let mut outcomes = Vec::with_capacity(batches.len());
     for (batch, id) in batches {
         let of_condition = batch.conditions().next().map(|(key, _)| slots::slot(key));
@@ -163,6 +167,7 @@ pub(super) async fn write(
             outcomes.push(Err(StoreError::Stale));
             continue;
         }
+
         let slots = access_log::numbered_slots(batch, *id);
         let mut changes = Vec::from_iter(slots.iter().copied().filter_map(number));
         // An earlier attempt has written the batch.
@@ -181,6 +186,7 @@ pub(super) async fn write(
         }
         outcomes.push(Ok(changes));
     }
+
     Ok(outcomes)
 }
 
@@ -191,7 +197,8 @@ fn calls_by_shard<'a>(
 ) -> Vec<Call<'a>> {
     let mut shards = BTreeMap::<_, Vec<_>>::new();
     for batch in batches {
-        let shard = slots::of_batch(batch.0)
+        let (writes, _) = batch;
+        let shard = slots::of_batch(writes)
             .first()
             .map(|slot| placement.shard(*slot).id);
         shards.entry(shard).or_default().push(*batch);
@@ -208,6 +215,7 @@ fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
         let Some(request) = slots.first().copied().map(Slot::index) else {
             continue;
         };
+
         let writer = batch_id.map(|id| id.writer);
         let id = batch_id.map_or(0, |id| signed(id.number));
         let check = |sql: Sql, slot| Call {
@@ -218,6 +226,7 @@ fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
             id,
             ..Call::default()
         };
+
         if let Some(FencingToken {
             slot,
             epoch,
@@ -236,18 +245,21 @@ fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
                 ..check(sql, slot)
             });
         }
+
         calls.extend(
             slots
                 .iter()
                 .filter(|_| batch_id.is_some())
                 .map(|slot| check(Sql::Mark, *slot)),
         );
+
         let numbered = access_log::numbered_slots(batch, *batch_id);
         let number = |slot| Call {
             writer: batch_id.map(access_log::receipt_writer),
             ..check(Sql::Number, slot)
         };
         calls.extend(numbered.into_iter().map(number));
+
         for write in &batch.writes {
             if write.is_condition() {
                 calls.push(Call {
@@ -264,6 +276,7 @@ fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
             }
         }
     }
+
     calls.sort_unstable_by_key(|call| (call.statement, call.slot));
     // Both sorts are stable, so the writes to one row keep their order. No write passes a
     // removal of several rows.
@@ -275,6 +288,7 @@ fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
     {
         rows.sort_by_key(|call| (call.field, call.id));
     }
+
     calls.append(&mut records);
     for run in calls.chunk_by_mut(can_join) {
         run[0].joined = run.len() - 1;
@@ -304,6 +318,7 @@ fn can_join(a: &Call<'_>, b: &Call<'_>) -> bool {
         && (key(a), a.field, a.id) != (key(b), b.field, b.id)
 }
 
+/// The call that performs a write.
 fn call(write: &Write) -> Call<'_> {
     let call = |sql: Sql| Call::of(sql as usize, write.key());
     match write {

@@ -38,10 +38,12 @@ impl ClusterConnector {
             .map(|server| with_password(server, password))
             .collect();
         let mut connection = client(known, self.timeout)?.get_async_connection().await?;
+
         let ranges: Vec<Vec<Value>> = cmd("CLUSTER")
             .arg("SLOTS")
             .query_async(&mut connection)
             .await?;
+
         let mut servers = self.configured.clone();
         // A range has its first and last slot, its master, and its replicas.
         for server in ranges
@@ -53,6 +55,7 @@ impl ClusterConnector {
                 servers.push(server);
             }
         }
+
         *self.known.lock() = servers;
         Ok(connection)
     }
@@ -63,6 +66,7 @@ impl ClusterConnector {
         let [Value::BulkString(name), Value::Int(number), ..] = entry.as_sequence()? else {
             return None;
         };
+
         let first = self.configured.first()?;
         let mut address = first.addr().clone();
         let (ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. }) =
@@ -70,6 +74,7 @@ impl ClusterConnector {
         else {
             return None;
         };
+
         *host = String::from_utf8(name.clone())
             .ok()
             .filter(|name| !name.is_empty() && name != "?")?;

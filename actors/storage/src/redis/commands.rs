@@ -102,12 +102,14 @@ pub(super) fn of_request(
     }
 }
 
+/// The commands of a query. [`reply`] converts their results.
 fn of_query(query: &Query, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
     let on = |command: &str, key: &Key| {
         let mut command = cmd(command);
         command.arg(redis_key(prefix, key));
         command
     };
+
     match query {
         Query::Document(key) => vec![on("GET", key)],
         Query::Field(key, field) => {
@@ -168,6 +170,7 @@ fn name_range(range: &FieldRange, is_backwards: bool) -> [String; 4] {
     };
     let high = format!("({end}");
     let limit = i64::try_from(range.limit).unwrap_or(-1).to_string();
+
     if is_backwards {
         ["ZREVRANGEBYLEX".to_owned(), high, low, limit]
     } else {
@@ -185,6 +188,7 @@ fn range(page: &Page) -> (&'static str, String, String, i64) {
         .before
         .map_or_else(|| "+inf".to_owned(), |before| format!("({before}"));
     let limit = i64::try_from(page.limit).unwrap_or(-1);
+
     if page.newest {
         ("ZREVRANGEBYSCORE", high, low, limit)
     } else {
@@ -192,7 +196,8 @@ fn range(page: &Page) -> (&'static str, String, String, i64) {
     }
 }
 
-/// The script call that writes a batch. With a batch id it is idempotent.
+/// The script call that writes a batch. With a batch id it is idempotent. The comment of `BATCH` in
+/// `script.rs` describes the keys and the arguments that this function builds.
 pub(super) fn write(
     batch: &Batch,
     batch_id: Option<BatchId>,
@@ -201,6 +206,7 @@ pub(super) fn write(
 ) -> Cmd {
     let mut keys = Vec::with_capacity(batch.writes.len() + 1);
     let mut arguments: Vec<Vec<u8>> = Vec::with_capacity(batch.writes.len() * 4 + 1);
+
     match batch.fence.filter(|fence| fence.source.is_none()) {
         Some(fence) => {
             keys.push(format!("{prefix}:{{{}}}:epoch", fence.slot));
@@ -208,6 +214,7 @@ pub(super) fn write(
         }
         None => arguments.push(Vec::new()),
     }
+
     // The marks of this writer do not expire.
     let repeated_change = batch_id.filter(|id| id.writer == ACCESS_WRITER);
     let batch_id = batch_id.filter(|_| repeated_change.is_none());
@@ -221,12 +228,14 @@ pub(super) fn write(
     for (slot, batch_id) in marked.iter().zip(batch_id.iter().cycle()) {
         keys.push(mark_key(prefix, *slot, batch_id.writer));
     }
+
     let mut add = |key: &str, command: &str, parts: &[&[u8]]| {
         keys.push(key.to_owned());
         arguments.push(command.as_bytes().to_vec());
         arguments.push(parts.len().to_string().into_bytes());
         arguments.extend(parts.iter().map(|part| part.to_vec()));
     };
+
     if let Some(FencingToken {
         slot,
         epoch,
@@ -243,6 +252,7 @@ pub(super) fn write(
     for (key, value) in batch.conditions() {
         add(&redis_key(prefix, key), "REQUIRE", &[value]);
     }
+
     if let Some((id, first)) = repeated_change.zip(batch.writes.first()) {
         let counter = mark_key(prefix, slots::slot(first.key()), ACCESS_WRITER);
         add(&counter, "RAISE", &[id.number.to_string().as_bytes()]);
@@ -258,6 +268,7 @@ pub(super) fn write(
             &[],
         );
     }
+
     for write in &batch.writes {
         let key = redis_key(prefix, write.key());
         of_write(write, |command, parts| add(&key, command, parts));
@@ -270,6 +281,7 @@ pub(super) fn write(
             _ => {}
         }
     }
+
     let mut call = script::call(ScriptKind::Batch, by);
     call.arg(keys.len()).arg(keys).arg(arguments);
     call
@@ -354,6 +366,7 @@ fn fields(value: Value) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
         value @ Value::ServerError(_) => return Err(errors::store_error(&value)),
         value => redis::from_redis_value(value).map_err(|_| errors::unexpected())?,
     };
+
     let mut fields = found
         .into_iter()
         .map(|(name, value)| {
@@ -380,10 +393,13 @@ fn names(value: Value) -> Result<BTreeMap<String, ()>, StoreError> {
     found.into_iter().map(name).collect()
 }
 
+/// The entries in the members of a sorted set, in rising order of id. With `newest`, Redis has
+/// sent them in reverse.
 fn entries(value: Value, newest: bool) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
     let Value::Array(members) = value else {
         return Err(errors::store_error(&value));
     };
+
     let mut entries = Vec::with_capacity(members.len());
     for member in members {
         let mut member = bytes(member)?;
@@ -394,6 +410,7 @@ fn entries(value: Value, newest: bool) -> Result<Vec<(u64, Vec<u8>)>, StoreError
         member.drain(..8);
         entries.push((id, member));
     }
+
     if newest {
         entries.reverse();
     }
@@ -432,6 +449,7 @@ pub(super) fn written(
     else {
         return succeeded(values)?.then(Vec::new).ok_or(StoreError::Stale);
     };
+
     let slots = access_log::numbered_slots(batch, batch_id).into_iter();
     let known = slots
         .zip(numbers)

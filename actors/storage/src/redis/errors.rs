@@ -21,6 +21,7 @@ pub(super) fn retry_action(value: &Value) -> RetryAction {
     let Value::ServerError(error) = value else {
         return RetryAction::None;
     };
+
     match error.kind() {
         Some(ServerErrorKind::NoScript) => RetryAction::SendScripts,
         // The server is no longer the master, or the slot is no longer there.
@@ -45,6 +46,7 @@ pub(super) fn store_error(value: &Value) -> StoreError {
     let Value::ServerError(error) = value else {
         return unexpected();
     };
+
     let text = error.to_string();
     if text.contains("OOM ") || error.code() == "OOM" {
         StoreError::Unavailable("Redis is out of memory; raise its maxmemory".to_owned())

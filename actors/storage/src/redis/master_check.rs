@@ -50,6 +50,7 @@ impl MasterGeneration {
         let Some(sentinels) = &self.sentinels else {
             return;
         };
+
         let mut sentinels = sentinels.lock().await;
         loop {
             time::sleep(POLL_INTERVAL).await;

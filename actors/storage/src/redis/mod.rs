@@ -43,12 +43,15 @@ pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
     .await
 }
 
+/// Connects for the first time, starts to poll the sentinels, and creates the workers.
 async fn connect(mut server: Server) -> Result<Workers<StoreWorker>, StartError> {
     server.start().await?;
     let server = Arc::new(server);
+
     let watched = Arc::clone(&server);
     let watch = async move { watched.master_generation().watch().await };
     tokio::spawn(muster_cluster::critical::task("sentinels", watch));
+
     let count = if server.is_cluster() {
         CLUSTER_WORKERS
     } else {
@@ -73,6 +76,7 @@ async fn connect(mut server: Server) -> Result<Workers<StoreWorker>, StartError>
 pub(super) async fn clock_offset(config: &Config) -> Result<ClockOffset, String> {
     let server = Server::new(config).map_err(|error| error.to_string())?;
     let link = server.connect().await.map_err(|error| error.to_string())?;
+
     let reading = async {
         // A Redis Cluster would send the command TIME to all its masters. A script goes to one.
         let mut time = ::redis::cmd("EVAL");
@@ -83,6 +87,7 @@ pub(super) async fn clock_offset(config: &Config) -> Result<ClockOffset, String>
         };
         Ok::<_, ::redis::RedisError>(seconds + microseconds / 1e6)
     };
+
     ClockOffset::measure(reading)
         .await
         .map_err(|error| error.to_string())
@@ -94,13 +99,14 @@ pub(super) async fn asynchronous_standbys(
 ) -> Result<Vec<crate::AsynchronousStandby>, String> {
     let mut server = Server::new(config).map_err(|error| error.to_string())?;
     server.start().await.map_err(|error| error.to_string())?;
+
     let reading = async {
         let names = match server.connect().await? {
             Link::Single(_) if config.replicas_min > 0 => Vec::new(),
             Link::Single(mut connection) => {
-                let role: (String, u64, Vec<Vec<String>>) =
+                let (_role, _offset, replicas): (String, u64, Vec<Vec<String>>) =
                     ::redis::cmd("ROLE").query_async(&mut connection).await?;
-                role.2
+                replicas
                     .iter()
                     .filter_map(|replica| Some(replica.get(..2)?.join(":")))
                     .collect()

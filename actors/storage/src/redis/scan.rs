@@ -61,12 +61,15 @@ pub(crate) async fn scan(
         link,
         timeout: config.timeout(),
     };
+
     let start = format!("{}:{{", config.prefix);
+    // Each character is escaped, so that `MATCH` takes the prefix literally.
     let pattern: String = start
         .chars()
         .flat_map(|char| ['\\', char])
         .chain(['*'])
         .collect();
+
     let masters = reader.masters().await?;
     for master in &masters {
         let mut cursor = 0_u64;
@@ -79,6 +82,7 @@ pub(crate) async fn scan(
                 .arg("COUNT")
                 .arg(PAGE);
             let (next, keys): (u64, Vec<String>) = reader.run(&command, master.hash_slot).await?;
+
             let keys: Vec<_> = keys
                 .iter()
                 .filter_map(|key| Some((key, names(key, &start)?)))
@@ -92,12 +96,14 @@ pub(crate) async fn scan(
                     }
                 }
             }
+
             cursor = next;
             if cursor == 0 {
                 break;
             }
         }
     }
+
     // The client follows a failover silently, but a cursor is valid on one process only.
     if reader.masters().await? != masters {
         return Err(failed(
@@ -142,6 +148,7 @@ impl Reader {
                 }
             }
         };
+
         let answer = timeout(self.timeout, answer)
             .await
             .map_err(|_| failed("Redis does not answer"))?;
@@ -157,6 +164,7 @@ impl Reader {
                 state: String::new(),
             }]);
         }
+
         let mut masters = Vec::new();
         let mut is_served = vec![false; HASH_SLOTS];
         while let Some(index) = is_served.iter().position(|is_served| !is_served) {
@@ -166,6 +174,7 @@ impl Reader {
                 .lines()
                 .find(|line| line.contains("myself,master"))
                 .unwrap_or_default();
+
             // The ninth and later words are slots, ranges of slots, and migrations in brackets.
             let ranges: Vec<_> = own.split(' ').skip(8).collect();
             for range in &ranges {
@@ -176,11 +185,13 @@ impl Reader {
                     .ok_or_else(|| failed("the Redis Cluster is moving slots; try again later"))?
                     .fill(true);
             }
+
             if !is_served[index] {
                 return Err(failed(format!(
                     "no master of the Redis Cluster serves the hash slot {index}"
                 )));
             }
+
             let info: String = self.run(cmd("INFO").arg("server"), hash_slot).await?;
             let process = info
                 .lines()
@@ -194,6 +205,7 @@ impl Reader {
         Ok(masters)
     }
 
+    /// Finds the type of a key, and reads the first part of its value.
     async fn first_page(&self, key: &str) -> Result<Page, ScanError> {
         match self
             .run::<String>(cmd("TYPE").arg(key), None)
@@ -261,6 +273,7 @@ impl Reader {
                         .ok_or_else(|| failed(format!("{key} is malformed")))?
                 }
             };
+
             let flow = values.iter().try_for_each(|&(position, value)| {
                 visit(Record {
                     collection,
@@ -269,6 +282,7 @@ impl Reader {
                     value,
                 })
             });
+
             page = match (&page, values.last()) {
                 _ if flow.is_break() => return Ok(flow),
                 (&Page::Fields(cursor @ 1.., _), _) => self.fields(key, cursor).await?,

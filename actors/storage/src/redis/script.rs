@@ -5,15 +5,25 @@ use std::sync::LazyLock;
 
 use redis::{Cmd, Script, cmd};
 
-/// Writes a batch. `ARGV[1]` is the epoch or empty. With an epoch, `KEYS[1]` holds the highest
-/// epoch seen. `ARGV[2]` is the batch number or empty. `ARGV[3]` counts the keys that record this
-/// number, which come next. Each further key belongs to one command. `ARGV` has the command's name,
-/// argument count and arguments. Returns 0 if the epoch is stale. The script itself implements five
-/// commands. `SWAP expected value` is a compare-and-set. `RAISE number` ends the batch unless it
-/// raises the number in its key. `REQUIRE value` returns 0 unless its key has the value.
-/// `FENCE source epoch` returns 0 if its hash has a higher epoch for that source, and otherwise
-/// stores the epoch. Both precede all other commands. `NOTE` stores the result of the preceding
-/// command for an hour. The script returns these results, also for a repeated batch.
+/// Writes a batch.
+///
+/// The first arguments describe the batch:
+/// - `ARGV[1]` is the epoch, or empty. With an epoch, `KEYS[1]` holds the highest epoch seen.
+/// - `ARGV[2]` is the batch number, or empty.
+/// - `ARGV[3]` counts the keys that record this number. These keys come next.
+///
+/// Each further key belongs to one command. `ARGV` has the command's name, the number of its
+/// arguments, and those arguments. The script itself implements five commands:
+/// - `FENCE source epoch` refuses the batch if its hash has a higher epoch for that source.
+///   Otherwise it stores the epoch.
+/// - `REQUIRE value` refuses the batch unless its key has the value. `FENCE` and `REQUIRE` precede
+///   all other commands.
+/// - `RAISE number` ends the batch unless it raises the number in its key.
+/// - `SWAP expected value` is a compare-and-set.
+/// - `NOTE` stores the result of the preceding command for an hour.
+///
+/// The script returns 0 if the epoch is stale or the batch is refused. Otherwise it returns the
+/// noted results, also for a repeated batch, or 1 if there are none.
 ///
 /// The batch number is recorded last. A failing command ends the script, so the batch does not
 /// count as written. A repeated batch also writes, because `WAIT` covers only the writes of
@@ -135,6 +145,7 @@ pub(super) fn call(which: ScriptKind, by: ScriptReference) -> Cmd {
     static CLAIM_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(CLAIM));
     static SIZE_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(SIZE));
     static NAMES_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(NAMES));
+
     let (script, text) = match which {
         ScriptKind::Batch => (&BATCH_SCRIPT, BATCH),
         ScriptKind::Load => (&LOAD_SCRIPT, LOAD),
@@ -143,6 +154,7 @@ pub(super) fn call(which: ScriptKind, by: ScriptReference) -> Cmd {
         ScriptKind::Size => (&SIZE_SCRIPT, SIZE),
         ScriptKind::Names => (&NAMES_SCRIPT, NAMES),
     };
+
     let mut call = cmd(if by == ScriptReference::Hash {
         "EVALSHA"
     } else {

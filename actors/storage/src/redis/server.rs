@@ -63,6 +63,7 @@ impl Server {
                 reason: CA_NEEDS_SINGLE_SERVER,
             });
         }
+
         let servers = servers(config)?;
         let first = match &servers[..] {
             [] => {
@@ -81,6 +82,7 @@ impl Server {
             }
             [first, ..] => first.clone(),
         };
+
         let mut master_generation = MasterGeneration::default();
         let connector = match config.topology {
             Topology::Standalone => Connector::Standalone(Box::new(client(first, config)?)),
@@ -92,6 +94,7 @@ impl Server {
                 Connector::Sentinels(Box::new(Mutex::new(Sentinels::new(config)?)))
             }
         };
+
         Ok(Self {
             config: config.clone(),
             connector,
@@ -105,6 +108,7 @@ impl Server {
         let outcome =
             outcome.unwrap_or_else(|_| Err(RedisError::from((ErrorKind::Io, "no answer in time"))));
         outcome.map_err(|error| start_error(&self.config, &error))?;
+
         if self.is_cluster() && self.config.ca.is_some() {
             return Err(StartError::Setting {
                 setting: "ca",
@@ -120,6 +124,8 @@ impl Server {
         Ok(())
     }
 
+    /// Checks that a server answers, and warns about its unsafe settings. If a standalone address
+    /// belongs to a Redis Cluster, it switches to the connector for clusters.
     async fn detect_topology(&mut self) -> RedisResult<()> {
         if let Connector::Standalone(_) | Connector::Sentinels(_) = self.connector
             && let Link::Single(mut connection) = self.connect().await?
@@ -136,6 +142,7 @@ impl Server {
                 )?));
             }
         }
+
         if let Connector::Cluster(cluster) = &self.connector {
             cluster.connect(None).await?;
         }
@@ -163,7 +170,8 @@ impl Server {
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(Some(self.config.timeout()))
             .set_response_timeout(None);
-        let [password, _] = passwords(&self.config).unwrap_or_default();
+
+        let password = passwords(&self.config).unwrap_or_default().servers;
         match &self.connector {
             Connector::Standalone(client) => {
                 let client = Client::open(with_password(
@@ -191,15 +199,22 @@ impl Server {
     }
 }
 
-/// The passwords of the servers and of the sentinels, as their files have them now.
-fn passwords(config: &Config) -> Result<[Option<String>; 2], StartError> {
-    Ok([
-        read_password("password_file", config.password_file.as_deref())?,
-        read_password(
+/// The passwords for Redis.
+#[derive(Default, PartialEq, Eq)]
+struct Passwords {
+    servers: Option<String>,
+    sentinels: Option<String>,
+}
+
+/// The passwords, as their files have them now.
+fn passwords(config: &Config) -> Result<Passwords, StartError> {
+    Ok(Passwords {
+        servers: read_password("password_file", config.password_file.as_deref())?,
+        sentinels: read_password(
             "sentinel_password_file",
             config.sentinel_password_file.as_deref(),
         )?,
-    ])
+    })
 }
 
 /// The settings of a server with another password. `None` keeps the password.
@@ -213,7 +228,7 @@ pub(super) fn with_password(server: &ConnectionInfo, password: Option<&str>) -> 
 }
 
 fn servers(config: &Config) -> Result<Vec<ConnectionInfo>, StartError> {
-    let [password, _] = passwords(config)?;
+    let password = passwords(config)?.servers;
     config
         .addresses
         .iter()
@@ -224,15 +239,15 @@ fn servers(config: &Config) -> Result<Vec<ConnectionInfo>, StartError> {
 /// A client of the sentinels that follows the password files.
 pub(super) struct Sentinels {
     config: Config,
-    passwords: [Option<String>; 2],
+    passwords: Passwords,
     client: SentinelClient,
 }
 
 impl Sentinels {
     fn new(config: &Config) -> Result<Self, StartError> {
         let passwords = passwords(config)?;
-        let client =
-            sentinels(&servers(config)?, config, passwords[1].as_deref()).map_err(invalid)?;
+        let client = sentinels(&servers(config)?, config, passwords.sentinels.as_deref())
+            .map_err(invalid)?;
         Ok(Self {
             config: config.clone(),
             passwords,
@@ -256,6 +271,7 @@ fn client(server: ConnectionInfo, config: &Config) -> Result<Client, StartError>
     let Some(path) = &config.ca else {
         return Client::open(server).map_err(invalid);
     };
+
     let root_cert = fs::read(path).map_err(|error| StartError::Authority {
         path: path.clone(),
         reason: error.to_string(),
@@ -277,6 +293,7 @@ fn start_error(config: &Config, error: &RedisError) -> StartError {
         || error
             .code()
             .is_some_and(|code| matches!(code, "NOAUTH" | "WRONGPASS" | "NOPERM"));
+
     if is_login_error {
         StartError::RedisLoginRefused(reason)
     } else {
@@ -287,6 +304,7 @@ fn start_error(config: &Config, error: &RedisError) -> StartError {
     }
 }
 
+/// The connection settings for one `host:port`.
 fn server(
     address: &str,
     config: &Config,
@@ -302,6 +320,7 @@ fn server(
     if host.is_empty() {
         return Err(not_one());
     }
+
     let place = if config.tls {
         ConnectionAddr::TcpTls {
             host,
@@ -312,6 +331,7 @@ fn server(
     } else {
         ConnectionAddr::Tcp(host, port)
     };
+
     let mut settings = RedisConnectionInfo::default().set_db(config.database.into());
     if let Some(user) = &config.username {
         settings = settings.set_username(user);
@@ -319,6 +339,7 @@ fn server(
     if let Some(password) = password {
         settings = settings.set_password(password);
     }
+
     place
         .into_connection_info()
         .map(|info| info.set_redis_settings(settings))
@@ -335,6 +356,7 @@ fn sentinels(
     let master = &config.sentinel_master;
     let mut builder = SentinelClientBuilder::new(addresses, master, SentinelServerType::Master)?;
     builder = builder.set_client_to_redis_db(config.database.into());
+
     if let Some(user) = &config.username {
         builder = builder.set_client_to_redis_username(user);
     }
@@ -352,6 +374,7 @@ fn sentinels(
             .set_client_to_redis_tls_mode(TlsMode::Secure)
             .set_client_to_sentinel_tls_mode(TlsMode::Secure);
     }
+
     builder.build()
 }
 
@@ -362,6 +385,7 @@ fn warn(info: &str) {
             "Redis has appendonly off: acknowledged writes are lost when it restarts; set appendonly yes"
         );
     }
+
     let evicts = info.lines().any(|line| {
         line.strip_prefix("maxmemory_policy:")
             .is_some_and(|policy| policy.trim() != "noeviction")

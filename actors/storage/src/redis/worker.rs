@@ -51,15 +51,18 @@ impl Worker for StoreWorker {
         if self.master_generation != generation {
             self.disconnect();
         }
+
         if self.link.is_none() {
             self.master_generation = generation;
             self.link = Some(within(self.server.config().timeout(), self.server.connect()).await?);
         }
+
         if self.needs_replay {
             let replayed = self.recent_writes().replay(self, Instant::now()).await;
             replayed.inspect_err(|_| self.disconnect())?;
             self.needs_replay = false;
         }
+
         self.confirm_expired().await
     }
 
@@ -74,6 +77,7 @@ impl Worker for StoreWorker {
             let Some(refusal) = refusal(&values) else {
                 return Ok(values);
             };
+
             match errors::retry_action(refusal) {
                 RetryAction::SendScripts if by == ScriptReference::Hash => {
                     // The whole group is repeated to keep its order. All requests are idempotent.
@@ -95,6 +99,7 @@ impl Worker for StoreWorker {
     fn answer(&mut self, group: Vec<Request>, outcomes: Vec<Vec<Value>>) {
         let now = Instant::now();
         let known_view = Arc::clone(&self.view);
+
         for (request, values) in group.into_iter().zip(outcomes) {
             let slot = request.slot;
             match request.into_body() {
@@ -122,6 +127,7 @@ impl Worker for StoreWorker {
                 RequestBody::Close(_) => {}
             }
         }
+
         self.trim();
     }
 }
@@ -138,6 +144,7 @@ impl Replay for StoreWorker {
             ));
             reads.push((*slot, vec![read]));
         }
+
         let values = self.exchange(reads, 0).await?;
         let number = |value| {
             let text = commands::optional(value).map_err(|error| error.to_string())?;
@@ -153,6 +160,7 @@ impl Replay for StoreWorker {
         if let Some(refusal) = refusal(&values) {
             return Err(errors::store_error(refusal).to_string());
         }
+
         let outcome = |values| {
             commands::succeeded(values)?
                 .then_some(())
@@ -193,11 +201,13 @@ impl StoreWorker {
                 )
             })
             .collect();
+
         let replicas = if group.iter().any(is_write) {
             config.replicas_min
         } else {
             0
         };
+
         self.exchange(commands, replicas).await
     }
 
@@ -229,6 +239,7 @@ impl StoreWorker {
             probe.arg(format!("{}:{{{slot}}}:epoch", self.server.config().prefix));
             (slot, vec![probe])
         };
+
         let values = self
             .exchange(slots.into_iter().map(probe).collect(), 0)
             .await?;
@@ -239,6 +250,7 @@ impl StoreWorker {
         else {
             return Ok(());
         };
+
         self.disconnect();
         Err(errors::store_error(error).to_string())
     }
@@ -258,6 +270,8 @@ impl StoreWorker {
         values.inspect_err(|_| self.disconnect())
     }
 
+    /// Sends the commands as one pipeline, or in a cluster as one pipeline for each slot. Returns
+    /// the results of each request, in the order of `commands`.
     async fn round_trip(
         &mut self,
         commands: Vec<(Slot, Vec<Cmd>)>,
@@ -287,11 +301,13 @@ impl StoreWorker {
                     .iter()
                     .map(|(_, commands)| commands.len())
                     .collect();
+
                 for (at, (slot, commands)) in commands.into_iter().enumerate() {
                     let (places, all) = slots.entry(slot).or_default();
                     places.push(at);
                     all.extend(commands);
                 }
+
                 let sent =
                     slots.into_values().map(|(places, commands)| {
                         let mut connection = connection.clone();
@@ -299,6 +315,7 @@ impl StoreWorker {
                             RedisResult::Ok((places, send(&mut connection, commands, 0).await?))
                         }
                     });
+
                 let mut outcome = vec![Vec::new(); count];
                 for (places, values) in try_join_all(sent).await? {
                     let mut values = values.into_iter();
@@ -354,6 +371,7 @@ async fn send(
         // The timeout of the attempt bounds this wait, and drops the connection.
         pipeline.cmd("WAIT").arg(replicas).arg(0);
     }
+
     let count = pipeline.len();
     connection.req_packed_commands(&pipeline, 0, count).await
 }

@@ -37,6 +37,7 @@ impl ThreadLoads {
         } else {
             &self.writer
         };
+
         worker[slot].fetch_add(1, SeqCst);
         to_reader
     }
@@ -51,6 +52,7 @@ impl ThreadLoads {
         } else {
             &self.writer
         };
+
         for slot in slots {
             worker[slot.index()].fetch_add(1, SeqCst);
         }

@@ -111,7 +111,7 @@ impl Request {
         )
     }
 
-    /// Its share of a transaction.
+    /// The bytes that the request counts for in a transaction.
     fn bytes(&self) -> usize {
         if let Self::Query { permit, .. } | Self::Write { permit, .. } = self {
             permit.bytes()
@@ -140,6 +140,7 @@ impl Sqlite {
             Synchronous::Normal => Duration::ZERO,
             Synchronous::Full => COMMIT_INTERVAL,
         };
+
         Self::with_connections(
             schema::open(config)?,
             schema::open_to_read(config)?,
@@ -161,10 +162,12 @@ impl Sqlite {
             writes: crate::outage::observer(config),
             closed: AtomicBool::new(false),
         });
+
         let known = Arc::clone(&shared);
         let writer = Worker::start("store-write", move |requests| {
             writer::run(&writing, requests, &known, commit_interval)
         })?;
+
         let known = Arc::clone(&shared);
         let forward = writer.clone();
         let reader = Worker::start("store-read", move |requests| {
@@ -172,6 +175,7 @@ impl Sqlite {
             priority::lower_priority();
             reader::run(&reading, requests, &forward, &known);
         })?;
+
         Ok(Self {
             shared,
             writer,
@@ -192,6 +196,7 @@ impl Storage for Sqlite {
         let Some(slot) = slots::of_queries(&queries) else {
             return query_each(self, queries);
         };
+
         let (answer, pending) = Pending::channel();
         self.send_queries(slot, Queries::Several(queries, answer));
         pending
@@ -237,6 +242,7 @@ impl Backend for Sqlite {
 }
 
 impl Sqlite {
+    /// Passes the queries of one slot to the thread that keeps their order.
     fn send_queries(&self, slot: Slot, queries: Queries) {
         let permit = match self
             .shared
@@ -245,6 +251,7 @@ impl Sqlite {
             Ok(permit) => permit,
             Err(error) => return queries.answer(Err(error)),
         };
+
         let worker = if self.shared.loads.query(slot) {
             &self.reader
         } else {
@@ -257,11 +264,13 @@ impl Sqlite {
         });
     }
 
+    /// Passes a batch to the writer, or first to the reader if a query of its slots waits there.
     fn send(&self, batch_id: Option<BatchId>, batch: Arc<Batch>) -> Pending<()> {
         let permit = match self.shared.admit(budget::bytes_of(&batch.writes)) {
             Ok(permit) => permit,
             Err(error) => return Pending::ready(Err(error)),
         };
+
         let (answer, pending) = Pending::channel();
         let slots = slots::of_batch(&batch);
         let worker = if self.shared.loads.write(&slots) {

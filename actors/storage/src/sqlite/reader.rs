@@ -11,7 +11,12 @@ use super::{Queries, Request, Shared, Worker, errors, search};
 /// The maximum number of requests that are answered from one snapshot.
 const GROUP_MAX: usize = 256;
 
-type ReadRequest = (Queries, Slot, Permit);
+/// Queries that wait for the next snapshot.
+struct ReadRequest {
+    queries: Queries,
+    slot: Slot,
+    permit: Permit,
+}
 
 /// Serves requests until the thread is told to close or its sender is dropped.
 pub(super) fn run(
@@ -24,6 +29,7 @@ pub(super) fn run(
     while let Ok(first) = requests.recv() {
         let rest = requests.try_iter().take(GROUP_MAX - 1);
         let mut close = None;
+
         for request in std::iter::once(first).chain(rest) {
             match request {
                 Request::Query {
@@ -60,7 +66,11 @@ pub(super) fn run(
                             shared,
                         );
                     } else {
-                        group.push((queries, slot, permit));
+                        group.push(ReadRequest {
+                            queries,
+                            slot,
+                            permit,
+                        });
                     }
                 }
                 Request::Write {
@@ -95,6 +105,7 @@ pub(super) fn run(
                 }
             }
         }
+
         serve(connection, &mut group, shared);
         if let Some(done) = close {
             let _ = done.send(());
@@ -103,21 +114,37 @@ pub(super) fn run(
     }
 }
 
+/// Passes a request to the writer. It counts there before it stops counting at the reader, so no
+/// later request of its slots can overtake it.
 fn forward(request: Request, slots: &[Slot], writer: &Worker, shared: &Shared) {
     shared.loads.forwarded(slots);
     writer.send(request);
     shared.loads.reader_done(slots);
 }
 
+/// Answers the collected queries from one snapshot, and empties `group`.
 fn serve(connection: &Connection, group: &mut Vec<ReadRequest>, shared: &Shared) {
     if group.is_empty() {
         return;
     }
+
     // One snapshot for all queries takes the lock once. Otherwise each query is a
     // transaction of its own.
-    let is_single = matches!(group[..], [(Queries::One(..), ..)]);
+    let is_single = matches!(
+        group[..],
+        [ReadRequest {
+            queries: Queries::One(..),
+            ..
+        }]
+    );
     let snapshot = !is_single && connection.execute_batch("BEGIN").is_ok();
-    for (queries, slot, permit) in group.drain(..) {
+
+    for ReadRequest {
+        queries,
+        slot,
+        permit,
+    } in group.drain(..)
+    {
         let replies = queries
             .execute(connection)
             .map_err(|error| errors::request_error(&error));
@@ -126,6 +153,7 @@ fn serve(connection: &Connection, group: &mut Vec<ReadRequest>, shared: &Shared)
         queries.answer(replies);
         shared.loads.reader_done(&[slot]);
     }
+
     if snapshot {
         let _ = connection.execute_batch("COMMIT");
     }

@@ -35,16 +35,14 @@ fn read(connection: &Connection, visit: Visitor<'_>) -> rusqlite::Result<Control
                 ValueRef::Integer(id) => Position::Entry(id.unsigned_abs()),
                 field => Position::Field(field.as_str()?),
             };
-            let collection = row.get_ref(0)?.as_str()?;
-            let owner = row.get_ref(1)?.as_str()?;
-            if visit(Record {
-                collection,
-                owner,
+            let record = Record {
+                collection: row.get_ref(0)?.as_str()?,
+                owner: row.get_ref(1)?.as_str()?,
                 position,
                 value: row.get_ref(3)?.as_blob()?,
-            })
-            .is_break()
-            {
+            };
+
+            if visit(record).is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }

@@ -48,13 +48,16 @@ pub(super) fn open(config: &Config) -> Result<Connection, StartError> {
     create(config)?;
     let mut connection = connect(config)?;
     prepare(&mut connection, config).map_err(|error| errors::at_start(&config.path, &error))?;
+
     let mode: String = connection
         .pragma_query_value(None, "journal_mode", |row| row.get(0))
         .map_err(|error| errors::at_start(&config.path, &error))?;
     if mode != "wal" {
         return Err(StartError::NoWal(config.path.clone()));
     }
+
     create_tables(&mut connection, config)?;
+
     // No writer retries a batch after an hour, so older batch ids can be deleted.
     connection
         .execute("DELETE FROM marks WHERE at < unixepoch() - 3600", [])
@@ -85,6 +88,7 @@ fn create(config: &Config) -> Result<(), StartError> {
     if path.exists() {
         return Ok(());
     }
+
     OpenOptions::new()
         .write(true)
         .create(true)
@@ -101,10 +105,12 @@ fn connect(config: &Config) -> Result<Connection, StartError> {
         .map_err(|error| errors::at_start(&config.path, &error))
 }
 
+/// Applies the settings that both connections need.
 fn prepare(connection: &mut Connection, config: &Config) -> rusqlite::Result<()> {
     connection.busy_handler(Some(wait_for_lock))?;
     connection.set_prepared_statement_cache_capacity(64);
     connection.query_row("PRAGMA journal_mode = WAL", [], |_| Ok(()))?;
+
     connection.pragma_update(
         None,
         "synchronous",
@@ -113,6 +119,7 @@ fn prepare(connection: &mut Connection, config: &Config) -> rusqlite::Result<()>
             Synchronous::Full => "FULL",
         },
     )?;
+
     // Pages that many transactions change, such as the newest of each archive, are copied into
     // the file less often.
     connection.pragma_update(None, "wal_autocheckpoint", 8_000)?;
@@ -135,9 +142,11 @@ fn wait_for_lock(attempt: i32) -> bool {
     let now = Instant::now();
     let since = WAITING_SINCE.get().filter(|_| attempt > 0).unwrap_or(now);
     WAITING_SINCE.set(Some(since));
+
     if now.duration_since(since) >= LOCK_TIME_MAX {
         return false;
     }
+
     thread::sleep(Duration::from_micros(rand::random_range(
         200..lock_pause_micros_max(attempt),
     )));
@@ -162,6 +171,7 @@ pub(super) fn version(connection: &Connection, config: &Config) -> Result<u32, S
     let tables: i64 = connection
         .query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0))
         .map_err(to_error)?;
+
     if tables > 0 && application != i64::from(APPLICATION_ID) {
         return Err(StartError::ForeignDatabase(path.clone()));
     }
@@ -180,15 +190,19 @@ pub(super) fn version(connection: &Connection, config: &Config) -> Result<u32, S
     {
         return Err(StartError::OlderLayout);
     }
+
     Ok(found)
 }
 
+/// Creates the tables in a new file, and the full-text index if it is configured. The write lock is
+/// taken first, because several processes can start at once.
 fn create_tables(connection: &mut Connection, config: &Config) -> Result<(), StartError> {
     let path = &config.path;
     let to_error = |error: rusqlite::Error| errors::at_start(path, &error);
     let transaction = connection
         .transaction_with_behavior(TransactionBehavior::Immediate)
         .map_err(to_error)?;
+
     if version(&transaction, config)? == 0 {
         transaction.execute_batch(TABLES).map_err(to_error)?;
         transaction
@@ -198,9 +212,11 @@ fn create_tables(connection: &mut Connection, config: &Config) -> Result<(), Sta
             .pragma_update(None, "application_id", APPLICATION_ID)
             .map_err(to_error)?;
     }
+
     if config.indexes_archives {
         search::create(&transaction).map_err(to_error)?;
     }
+
     transaction.commit().map_err(to_error)
 }
 

@@ -56,8 +56,10 @@ pub(super) fn extend(connection: &Connection, query: &Query) -> rusqlite::Result
     else {
         return Ok(());
     };
+
     let entries = missing(connection, archive, search::step(page))?;
     let tokens = search::tokens(archive, search, &entries);
+
     let mut add_row = connection.prepare_cached(
         "INSERT OR REPLACE INTO search_entries (owner, collection, id, is_stale) VALUES (?1, ?2, ?3, 0)",
     )?;
@@ -66,6 +68,7 @@ pub(super) fn extend(connection: &Connection, query: &Query) -> rusqlite::Result
         rows.map(|(id, _)| add_row.insert(params![archive.owner, archive.collection, signed(*id)]));
     // FTS5 writes all tokens as one segment if no other statement runs between its inserts.
     let numbers = numbers.collect::<rusqlite::Result<Vec<_>>>()?;
+
     let mut add_tokens =
         connection.prepare_cached("INSERT INTO search_tokens (rowid, tokens) VALUES (?1, ?2)")?;
     numbers
@@ -84,11 +87,14 @@ pub(super) fn find(
     let Some(indexed) = indexed(connection, archive)?.filter(|_| search::uses_index(search)) else {
         return read_page(connection, archive, page);
     };
+
     let mut unfiltered = read_page(connection, archive, &search::unindexed(page, &indexed))?;
     if page.newest && unfiltered.len() >= page.limit {
         return Ok(unfiltered);
     }
+
     unfiltered.extend(stale(connection, archive, page)?);
+
     let mut found = Vec::new();
     for expression in search::lookups(archive, page, search, &indexed, OPERATORS) {
         let rest = Page {
@@ -100,6 +106,7 @@ pub(super) fn find(
             break;
         }
     }
+
     found.append(&mut unfiltered);
     Ok(search::merge(page, found))
 }

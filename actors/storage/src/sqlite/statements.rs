@@ -53,6 +53,7 @@ pub(super) fn query(connection: &Connection, query: &Query) -> rusqlite::Result<
     }
 }
 
+/// The fields of a map that have these names. Missing ones are left out.
 fn fields(
     connection: &Connection,
     key: &Key,
@@ -61,6 +62,7 @@ fn fields(
     let mut field = connection.prepare_cached(
         "SELECT value FROM fields WHERE owner = ?1 AND collection = ?2 AND field = ?3",
     )?;
+
     let mut found = Vec::with_capacity(names.len());
     for name in names {
         let value = field
@@ -78,6 +80,7 @@ const NAMES: &str = "SELECT field FROM fields
 const NAMES_BACKWARDS: &str = "SELECT field FROM fields
     WHERE owner = ?1 AND collection = ?2 AND field >= ?3 AND field < ?4 AND field <> ?5 ORDER BY field DESC LIMIT ?6";
 
+/// A page of the names of a map, with empty values.
 fn names(
     connection: &Connection,
     key: &Key,
@@ -91,6 +94,7 @@ fn names(
         &names.prefix
     };
     let limit = i64::try_from(names.limit).unwrap_or(i64::MAX);
+
     connection
         .prepare_cached(if is_backwards { NAMES_BACKWARDS } else { NAMES })?
         .query_map(
@@ -172,6 +176,8 @@ pub(super) fn read_page(
     )
 }
 
+/// Runs a statement for a page, and returns its entries in rising order of id. `which` is the
+/// statement's second parameter: the collection or the tag.
 fn entries(
     connection: &Connection,
     sql: &str,
@@ -186,6 +192,7 @@ fn entries(
             Ok((row.get::<_, i64>(0)?.unsigned_abs(), row.get(1)?))
         })?
         .collect::<rusqlite::Result<Vec<_>>>()?;
+
     if page.newest {
         entries.reverse();
     }
@@ -205,6 +212,7 @@ pub(super) fn check_fence(connection: &Connection, fence: FencingToken) -> rusql
         .prepare_cached("SELECT epoch FROM slots WHERE slot = ?1")?
         .query_row([fence.slot.0], |row| row.get(0))
         .optional()?;
+
     if seen.is_none_or(|seen| seen < epoch) {
         connection
             .prepare_cached("INSERT OR REPLACE INTO slots (slot, epoch) VALUES (?1, ?2)")?
@@ -242,6 +250,7 @@ pub(super) fn record_batch_id(
         "INSERT INTO marks (slot, writer, number, at) VALUES (?1, ?2, ?3, unixepoch())
          ON CONFLICT DO UPDATE SET number = excluded.number, at = excluded.at WHERE number < excluded.number",
     )?;
+
     for (at, slot) in slots.iter().enumerate() {
         let noted = note.execute(params![slot.0, writer(batch_id), signed(batch_id.number)])? > 0;
         if at == 0 {
@@ -362,6 +371,7 @@ pub(super) fn swap(
     if found.unwrap_or(0) != signed(expected.0) {
         return Ok(false);
     }
+
     let sql = "INSERT OR REPLACE INTO register (key, epoch, view) VALUES ('view', ?1, ?2)";
     run(connection, sql, params![signed(epoch.0), view])?;
     Ok(true)
@@ -384,17 +394,22 @@ pub(super) fn claim(
             })
             .optional()
     };
+
     let now = clock::now();
     let holder = holder.0.to_be_bytes();
+    // The row of the lease key has its end in the column `epoch`, and its holder in `view`. An end
+    // that is too far ahead is from before a restart of the machine.
     let time_of = |until: i64| Duration::from_millis(until.unsigned_abs());
     let is_taken = |(until, by): &(i64, Vec<u8>)| {
         by[..] != holder && now < time_of(*until) && time_of(*until) - now <= LEASE_KEY_TIME_MAX
     };
+
     if found("view")?.map_or(0, |(epoch, _)| epoch) != signed(epoch.0)
         || found("lease")?.is_some_and(|it| is_taken(&it))
     {
         return Ok(false);
     }
+
     let until = i64::try_from((now + time.min(LEASE_KEY_TIME_MAX)).as_millis()).unwrap_or(i64::MAX);
     let sql = "INSERT OR REPLACE INTO register (key, epoch, view) VALUES ('lease', ?1, ?2)";
     run(connection, sql, params![until, &holder[..]])?;

@@ -18,9 +18,11 @@ use super::{Request, Shared, errors, search, statements};
 const GROUP_MAX: usize = 2_048;
 /// The target time of a transaction. The view register and other processes wait for its end.
 const GROUP_TIME: Duration = Duration::from_millis(500);
-/// The shortest and the longest commit delay. A sleep cannot be much shorter, and a fast
+/// A shorter commit delay is skipped: a sleep cannot be much shorter, and a fast
 /// disk needs no delay.
-const COMMIT_DELAY: (Duration, Duration) = (Duration::from_micros(100), Duration::from_micros(500));
+const COMMIT_DELAY_MIN: Duration = Duration::from_micros(100);
+/// The longest commit delay.
+const COMMIT_DELAY_MAX: Duration = Duration::from_micros(500);
 
 /// The result of a request, which is reported when the transaction is durable.
 enum RequestResult {
@@ -48,8 +50,10 @@ pub(super) fn run(
     let mut commit_at = Instant::now();
     let mut limit = GroupLimit::new(GROUP_TIME);
     let mut serves_register = false;
+
     while backlog.wait(commit_time) {
         backlog.gather(commit_at);
+
         // The register and the other requests take turns.
         serves_register =
             !backlog.register.is_empty() && (!serves_register || backlog.requests.is_empty());
@@ -58,6 +62,8 @@ pub(super) fn run(
         } else {
             backlog.fill(&mut group, limit.bytes())
         }
+
+        // A search counts as a write, because it can extend the index.
         let writes = group.iter().any(|request| match request {
             Request::Query { queries, .. } => queries
                 .all()
@@ -71,16 +77,20 @@ pub(super) fn run(
             // than another transaction.
             backlog.fill(&mut group, limit.bytes());
         }
+
         let close = take_close(&mut group);
         let began = Instant::now();
         let bytes = group.iter().map(Request::bytes).sum();
         serve(connection, &mut group, begun, shared);
+
         if writes {
-            (commit_time, commit_at) = (began.elapsed(), began + commit_interval);
+            commit_time = began.elapsed();
+            commit_at = began + commit_interval;
         }
         if bytes > 0 {
             limit.record_success(bytes, began.elapsed());
         }
+
         if let Some(done) = close {
             let _ = done.send(());
             return;
@@ -118,11 +128,13 @@ impl Backlog<'_> {
     fn wait(&mut self, commit_time: Duration) -> bool {
         self.receive();
         if self.requests.is_empty() && self.register.is_empty() {
-            let (Ok(request), delay) = (self.channel.recv(), commit_time / 4) else {
+            let Ok(request) = self.channel.recv() else {
                 return false;
             };
-            if matches!(request, Request::Write { .. }) && delay >= COMMIT_DELAY.0 {
-                std::thread::sleep(delay.min(COMMIT_DELAY.1));
+
+            let delay = commit_time / 4;
+            if matches!(request, Request::Write { .. }) && delay >= COMMIT_DELAY_MIN {
+                std::thread::sleep(delay.min(COMMIT_DELAY_MAX));
             }
             self.push(request);
         }
@@ -176,6 +188,8 @@ fn begin(connection: &Connection, writes: bool) -> rusqlite::Result<()> {
         .map(drop)
 }
 
+/// Executes a group in the transaction that `begun` has opened, and answers its requests. If one
+/// request causes an error, each is repeated in a transaction of its own, so only that one fails.
 fn serve(
     connection: &Connection,
     group: &mut Vec<Request>,
@@ -230,6 +244,7 @@ fn attempt(connection: &Connection, group: &[Request]) -> rusqlite::Result<Vec<R
                 .execute([])
                 .map(|_| served)
         });
+
     // Some errors have already rolled the transaction back.
     if served.is_err() && !connection.is_autocommit() {
         connection.execute_batch("ROLLBACK")?;
@@ -237,6 +252,8 @@ fn attempt(connection: &Connection, group: &[Request]) -> rusqlite::Result<Vec<R
     served
 }
 
+/// Executes one request in the open transaction. A batch has no effect if it is stale or
+/// was written before.
 fn execute(connection: &Connection, request: &Request) -> rusqlite::Result<RequestResult> {
     match request {
         Request::Query { queries, .. } => {
@@ -256,6 +273,7 @@ fn execute(connection: &Connection, request: &Request) -> rusqlite::Result<Reque
                 .fence
                 .map_or(Ok(true), |fence| statements::check_fence(connection, fence))?
                 && statements::check_conditions(connection, batch)?;
+
             let first = match batch_id {
                 Some(batch_id) if held => {
                     statements::record_batch_id(connection, *batch_id, slots)?
@@ -268,6 +286,7 @@ fn execute(connection: &Connection, request: &Request) -> rusqlite::Result<Reque
                 }
                 None => true,
             };
+
             if held && first {
                 batch
                     .writes
@@ -293,6 +312,7 @@ fn execute(connection: &Connection, request: &Request) -> rusqlite::Result<Reque
     }
 }
 
+/// Sends the result of a request to its caller, and releases its place in the queue.
 fn answer(request: Request, served: Result<RequestResult, StoreError>, shared: &Shared) {
     match request {
         Request::Query {
