@@ -396,19 +396,16 @@ impl AccessChanges {
         }
         behind.sort_unstable_by_key(|(it, _)| it.at);
 
-        behind.sort_unstable_by_key(|((_, at, ..), _)| *at);
         let kept = &mut *self.kept.lock();
         let mut missing = Missing::default();
-        for (
-            &SlotToCheck {
+        for (checked, mark) in behind {
+            let SlotToCheck {
                 at,
                 slot,
                 last_number: last,
                 ..
-            },
-            mark,
-        ) in behind
-        {
+            } = *checked;
+
             let mut count = 0;
             let mut reached = mark;
             for (&(_, number), entry) in kept.changes.range((slot, mark + 1)..=(slot, last)) {
