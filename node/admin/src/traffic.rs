@@ -26,50 +26,103 @@ enum SeriesKind {
     Rate,
 }
 
-/// The series: name, metric with label, and kind.
-const SERIES: [(&str, &str, SeriesKind); 14] = [
-    (
-        "messages",
-        "muster_stanzas_total{kind=\"message\"",
-        SeriesKind::Rate,
-    ),
-    (
-        "presences",
-        "muster_stanzas_total{kind=\"presence\"",
-        SeriesKind::Rate,
-    ),
-    (
-        "requests",
-        "muster_stanzas_total{kind=\"iq\"",
-        SeriesKind::Rate,
-    ),
-    ("logins", "muster_logins_total", SeriesKind::Rate),
-    (
-        "login_failures",
-        "muster_login_failures_total",
-        SeriesKind::Rate,
-    ),
-    ("refused", "muster_refused_total", SeriesKind::Rate),
-    (
-        "store_requests",
-        "muster_storage_seconds_count",
-        SeriesKind::Rate,
-    ),
-    (
-        "store_seconds",
-        "muster_storage_seconds_sum",
-        SeriesKind::Rate,
-    ),
-    (
-        "store_errors",
-        "muster_storage_errors_total",
-        SeriesKind::Rate,
-    ),
-    ("link_bytes", "muster_link_bytes_total", SeriesKind::Rate),
-    ("cpu", "process_cpu_seconds_total", SeriesKind::Rate),
-    ("load", "muster_load", SeriesKind::Gauge),
-    ("memory", "process_resident_memory_bytes", SeriesKind::Gauge),
-    ("connections", "muster_connections", SeriesKind::Gauge),
+/// A quantity that each node samples.
+pub struct Series {
+    /// Its key in the API.
+    pub name: &'static str,
+    /// The unit of its samples, for display.
+    pub unit: &'static str,
+    /// The metric that it comes from, with the beginning of its labels.
+    metric: &'static str,
+    kind: SeriesKind,
+}
+
+/// All sampled quantities.
+pub const SERIES: [Series; 14] = [
+    Series {
+        name: "messages",
+        unit: "stanzas/s",
+        metric: "muster_stanzas_total{kind=\"message\"",
+        kind: SeriesKind::Rate,
+    },
+    Series {
+        name: "presences",
+        unit: "stanzas/s",
+        metric: "muster_stanzas_total{kind=\"presence\"",
+        kind: SeriesKind::Rate,
+    },
+    Series {
+        name: "requests",
+        unit: "stanzas/s",
+        metric: "muster_stanzas_total{kind=\"iq\"",
+        kind: SeriesKind::Rate,
+    },
+    Series {
+        name: "logins",
+        unit: "logins/s",
+        metric: "muster_logins_total",
+        kind: SeriesKind::Rate,
+    },
+    Series {
+        name: "login_failures",
+        unit: "logins/s",
+        metric: "muster_login_failures_total",
+        kind: SeriesKind::Rate,
+    },
+    Series {
+        name: "refused",
+        unit: "refusals/s",
+        metric: "muster_refused_total",
+        kind: SeriesKind::Rate,
+    },
+    Series {
+        name: "store_requests",
+        unit: "requests/s",
+        metric: "muster_storage_seconds_count",
+        kind: SeriesKind::Rate,
+    },
+    Series {
+        name: "store_seconds",
+        unit: "seconds/s",
+        metric: "muster_storage_seconds_sum",
+        kind: SeriesKind::Rate,
+    },
+    Series {
+        name: "store_errors",
+        unit: "errors/s",
+        metric: "muster_storage_errors_total",
+        kind: SeriesKind::Rate,
+    },
+    Series {
+        name: "link_bytes",
+        unit: "bytes/s",
+        metric: "muster_link_bytes_total",
+        kind: SeriesKind::Rate,
+    },
+    Series {
+        name: "cpu",
+        unit: "cores",
+        metric: "process_cpu_seconds_total",
+        kind: SeriesKind::Rate,
+    },
+    Series {
+        name: "load",
+        unit: "share of capacity",
+        metric: "muster_load",
+        kind: SeriesKind::Gauge,
+    },
+    Series {
+        name: "memory",
+        unit: "bytes",
+        metric: "process_resident_memory_bytes",
+        kind: SeriesKind::Gauge,
+    },
+    Series {
+        name: "connections",
+        unit: "connections",
+        metric: "muster_connections",
+        kind: SeriesKind::Gauge,
+    },
 ];
 
 /// The samples of the last hour, oldest first.
@@ -119,10 +172,10 @@ impl Traffic {
         let mut history = self.0.lock();
         let is_first = history.last.is_empty();
         let mut figures = [0.0; SERIES.len()];
-        for ((name, metric, how), figure) in SERIES.iter().zip(&mut figures) {
-            let value = sum(text, metric);
-            let before = history.last.insert(name, value).unwrap_or(value);
-            *figure = match how {
+        for (series, figure) in SERIES.iter().zip(&mut figures) {
+            let value = sum(text, series.metric);
+            let before = history.last.insert(series.name, value).unwrap_or(value);
+            *figure = match series.kind {
                 SeriesKind::Gauge => value as f32,
                 SeriesKind::Rate => {
                     ((value - before).max(0.0) / SAMPLE_INTERVAL.as_secs_f64()) as f32
@@ -144,12 +197,12 @@ impl Traffic {
 
     pub(crate) fn last_hour(&self) -> NodeTraffic {
         let history = self.0.lock();
-        let series = SERIES.iter().enumerate().map(|(index, (name, ..))| {
+        let series = SERIES.iter().enumerate().map(|(index, series)| {
             let values = history
                 .samples
                 .iter()
                 .map(|sample| (f64::from(sample[index]) * 1e5).round() / 1e5);
-            ((*name).to_owned(), values.collect())
+            (series.name.to_owned(), values.collect())
         });
         NodeTraffic {
             until: history.at,

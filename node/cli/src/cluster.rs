@@ -169,26 +169,23 @@ pub(super) fn print_settings(answer: &Value) {
 
 /// Prints the last value of each metric, with a column for each node.
 pub(super) fn print_traffic(traffic: &Value) {
-    let nodes = || traffic["nodes"].as_object().into_iter().flatten();
-    let mut rows = vec![Vec::from_iter(
-        ["METRIC".to_owned()]
-            .into_iter()
-            .chain(nodes().map(|it| it.0.clone())),
-    )];
-    for (metric, _) in nodes()
-        .find_map(|(_, node)| node["series"].as_object())
-        .into_iter()
-        .flatten()
-    {
-        let last = nodes().map(|(_, node)| {
-            elements(&node["series"][metric])
-                .last()
-                .and_then(Value::as_f64)
-        });
-        let cells = last
-            .map(|value| value.map_or("-".to_owned(), |it| ((it * 1e3).round() / 1e3).to_string()));
-        rows.push([metric.clone()].into_iter().chain(cells).collect());
+    let nodes = Vec::from_iter(traffic["nodes"].as_object().into_iter().flatten());
+
+    let mut header = vec!["METRIC".to_owned(), "UNIT".to_owned()];
+    header.extend(nodes.iter().map(|(name, _)| (*name).clone()));
+    let mut rows = vec![header];
+
+    for series in &muster_admin::traffic::SERIES {
+        let mut row = vec![series.name.to_owned(), series.unit.to_owned()];
+        for (_, node) in &nodes {
+            let values = elements(&node["series"][series.name]);
+            let last = values.last().and_then(Value::as_f64);
+            let rounded = last.map(|value| (value * 1e3).round() / 1e3);
+            row.push(rounded.map_or("-".to_owned(), |value| value.to_string()));
+        }
+        rows.push(row);
     }
+
     say!("{}", output::table(rows));
 }
 

@@ -6,7 +6,7 @@ import { imports, requestButton } from "./imports.js";
 import { list } from "./list.js";
 import { REASON, action, ask, attempt, confirm, facts, heading } from "./parts.js";
 import { history } from "./settings.js";
-import { count, date } from "./words.js";
+import { count, date, decimalSize } from "./words.js";
 
 const STATES = { active: "active", suspended: "suspended", removing: "being erased" };
 const MEGABYTE = 1_000_000;
@@ -143,8 +143,8 @@ function domain(main, name) {
         session.cluster && one.settings.accounts && ["Settings of the providers", JSON.stringify(one.settings.accounts, null, 1)],
         ["Accounts", usage(one.accounts)],
         ["Rooms", usage(one.rooms)],
-        ["Files", usage(one.upload_bytes, (bytes) => `${count(bytes / MEGABYTE)} MB`)],
-        ["Memory of groups", usage(one.group_bytes, (bytes) => `${count(bytes / MEGABYTE)} MB`)],
+        ["Files", usage(one.upload_bytes, decimalSize)],
+        ["Memory of groups", usage(one.group_bytes, decimalSize)],
         ["Certificate", certificate(one.certificate)]),
       unfinished,
       h("p", null, h("a", { href: `#${at(name)}/history` }, "History of changes")),

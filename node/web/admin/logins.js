@@ -2,7 +2,7 @@
 
 import { get, may } from "./api.js";
 import { h, update } from "./dom.js";
-import { table } from "./parts.js";
+import { oneLine, table } from "./parts.js";
 import { clock, count, date } from "./words.js";
 
 const row = (login) => h("tr", null,
@@ -12,7 +12,7 @@ const row = (login) => h("tr", null,
   h("td", null, login.address),
   h("td", null, login.node),
   h("td", null, login.transport, h("small", null, login.mechanism)),
-  h("td", { class: "wide" }, login.client ?? login.resource ?? "–"));
+  oneLine(login.client ?? login.resource));
 
 /** The page of an account, followed by its logins. They are shown also if the account is unknown or the store is unavailable. */
 export function withLogins(main, jid, page) {

@@ -132,3 +132,6 @@ export function table(label, head, rows) {
       h("thead", { role: "rowgroup" }, h("tr", { role: "row" }, head.map((name) => h("th", { role: "columnheader", scope: "col" }, name || h("span", { class: "skip" }, "Actions"))))),
       h("tbody", { role: "rowgroup" }, rows)));
 }
+
+/** A cell whose long text is cut to one line. Its tooltip has the whole text. */
+export const oneLine = (text) => h("td", null, h("span", { class: "one-line", title: text }, text ?? "–"));

@@ -6,7 +6,7 @@ import { groupLink } from "./groups.js";
 import { invitations, invite } from "./invitations.js";
 import { list } from "./list.js";
 import { withLogins } from "./logins.js";
-import { REASON, action, ask, attempt, confirm, facts, heading, manual, showLink, table, views } from "./parts.js";
+import { REASON, action, ask, attempt, confirm, facts, heading, manual, oneLine, showLink, table, views } from "./parts.js";
 import { ago, count, date, plural } from "./words.js";
 
 const at = (jid) => `/accounts/${encodeURIComponent(jid)}`;
@@ -174,7 +174,7 @@ function user(main, jid) {
     h("th", { scope: "row" }, client.resource),
     h("td", { class: "state-cell" }, client.resumable_until ? "disconnected, resumable" : client.available ? SHOWS[client.show] ?? "available" : "connected"),
     h("td", null, client.node ?? "–"),
-    h("td", { class: "wide" }, client.software ?? "–"),
+    oneLine(client.software),
     h("td", { class: "number" }, count(client.unacknowledged)),
     h("td", { class: "actions" }, action("accounts", "End", async () => {
       if (await attempt(() => call("DELETE", `${at(jid)}/sessions/${encodeURIComponent(client.resource)}`), "The session was ended.")) setTimeout(look, 500);

@@ -6,11 +6,15 @@ const compact = new Intl.NumberFormat("en", { notation: "compact", maximumFracti
 export const count = (value) => (value >= 100_000 ? compact : number).format(value ?? 0);
 export const plural = (value, one, many = `${one}s`) => `${count(value)} ${value === 1 ? one : many}`;
 
-/** A number of bytes. */
-export function size(bytes) {
-  const [unit, name] = [[2 ** 30, "GiB"], [2 ** 20, "MiB"], [2 ** 10, "KiB"]].find(([unit]) => bytes >= unit) ?? [1, "bytes"];
-  return `${number.format(bytes / unit)} ${name}`;
+function inUnits(bytes, base, names) {
+  const power = Math.max(names.findLastIndex((_, power) => bytes >= base ** power), 0);
+  return `${number.format(bytes / base ** power)} ${names[power]}`;
 }
+
+/** A number of bytes. */
+export const size = (bytes) => inUnits(bytes, 1024, ["bytes", "KiB", "MiB", "GiB", "TiB"]);
+/** The same for quotas, which operators enter in megabytes. */
+export const decimalSize = (bytes) => inUnits(bytes, 1000, ["bytes", "kB", "MB", "GB", "TB"]);
 
 export function duration(ms) {
   if (ms < 950) return `${Math.max(10, Math.round(ms / 10) * 10)} ms`;
