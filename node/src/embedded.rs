@@ -80,6 +80,7 @@ const PAGES: &[Page] = pages![
     Operate "overload" "Overload control" "docs/overload.md",
     Operate "protocol" "The protocol between nodes" "docs/protocol.md",
 
+    Reference "index" "Index" "docs/README.md",
     Reference "settings" "Settings" "muster.toml",
     Reference "commands" "Commands" "docs/commands.md",
     Reference "api-reference" "API reference" "docs/api-reference.md",
@@ -108,6 +109,7 @@ macro_rules! files {
 
 const PICTURES: &[(&str, &[u8])] = files!("../../docs/":
     "dashboard.png" "failover.png" "first-steps.png" "invitation.png" "settings.png" "sites.png" "users.png"
+    "cluster.svg" "performance/capacity.svg" "performance/real-use.svg" "performance/recovery.svg"
 );
 
 const FILES: &[(&str, &[u8])] = files!("../web/admin/":

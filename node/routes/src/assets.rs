@@ -10,7 +10,7 @@ static INSTALLED: OnceLock<Assets> = OnceLock::new();
 pub struct Assets {
     /// The pages of the manual.
     pub manual: &'static [Page],
-    /// The pictures of the manual, by the name of their file.
+    /// The pictures of the manual, by their path below `docs/`.
     pub pictures: &'static [(&'static str, &'static [u8])],
     /// The files of the dashboard, by name.
     pub dashboard: &'static [(&'static str, &'static [u8])],

@@ -155,7 +155,7 @@ fn routes(app: &mut ServiceConfig, listener: &HttpListener, shared: &Arc<Shared>
     // The pages of the dashboard link to the manual.
     if listener.serves(Service::Manual) || listener.serves(Service::Dashboard) {
         app.route("/manual", page::route().to(manual::contents))
-            .route("/manual/{page}", page::route().to(manual::page));
+            .route("/manual/{page:.+}", page::route().to(manual::page));
     }
     if listener.serves(Service::Chat) {
         app.app_data(Data::new(chat::Settings::new(

@@ -169,6 +169,7 @@ fn documents_link_to_files_that_exist() {
         .filter(|page| page.file.ends_with(".md"))
     {
         for event in Parser::new_ext(page.text, Options::ENABLE_TABLES) {
+            let is_picture = matches!(event, Event::Start(Tag::Image { .. }));
             let Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) = event
             else {
                 continue;
@@ -182,7 +183,7 @@ fn documents_link_to_files_that_exist() {
                 .pictures
                 .iter()
                 .any(|(name, _)| file.ends_with(name));
-            if dest_url.ends_with(".png") && !is_built_in {
+            if is_picture && !is_built_in {
                 faults.push(format!(
                     "{}: add {dest_url} to node/src/embedded.rs",
                     page.file
@@ -194,4 +195,13 @@ fn documents_link_to_files_that_exist() {
         }
     }
     assert!(faults.is_empty(), "\n{}", faults.join("\n"));
+}
+
+#[test]
+fn the_index_links_to_each_document() {
+    let index = std::fs::read_to_string(root().join("docs/README.md")).unwrap();
+
+    let mut missing = documents("docs");
+    missing.retain(|file| !index.contains(&format!("]({})", &file["docs/".len()..])));
+    assert_eq!(missing, ["docs/README.md"]);
 }
