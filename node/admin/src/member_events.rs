@@ -1,6 +1,6 @@
 //! Recent events of the cluster's nodes, as this node has observed them.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -63,6 +63,19 @@ struct MemberWatcher {
     members: HashMap<String, ObservedMember>,
     /// When the present move of slots started.
     moving_since: Option<Instant>,
+}
+
+/// The nodes that have failed or left within this period, each once. They may be running again.
+pub fn ended_nodes(state: &AdminState, period: Duration) -> BTreeSet<String> {
+    let period_millis = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
+    let since = muster_actors::now().0.saturating_sub(period_millis);
+
+    let events = state.events.all().into_iter();
+    events
+        .filter(|event| matches!(event.what, EventKind::Failed | EventKind::Left))
+        .filter(|event| event.at >= since)
+        .map(|event| event.node)
+        .collect()
 }
 
 /// Observes the members as long as the node runs.

@@ -1,6 +1,10 @@
 //! A lossless encoding of short messages. Zstandard saves little on them, because they consist of
 //! fixed markup and random ids.
 //!
+//! With Zstandard alone, the archives and their indexes in PostgreSQL take 2,396 bytes for an
+//! encrypted chat message with its receipt and marker, and 1,425 without encryption. This format
+//! reduces that to 1,781 and 1,003 bytes. `postgres/tests/sizes.rs` has the workload.
+//!
 //! A message is a list of [`symbols`] in fixed Huffman codes. A symbol is a byte, a phrase, or the
 //! start of a run such as a key.
 

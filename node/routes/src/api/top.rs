@@ -3,6 +3,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use actix_web::web::{Data, Json, Query, ReqData};
 use muster_actors::diagnostics::{TopCounts, TopLists};
@@ -15,9 +16,9 @@ use super::caller::Caller;
 use super::connections::ask_nodes;
 use super::error::ApiError;
 use crate::state::Shared;
-use muster_admin::rpc;
 use muster_admin::top::{MINUTES_MAX, NodeTop};
 use muster_admin::usage::Tenant;
+use muster_admin::{member_events, rpc};
 
 /// The default period.
 const MINUTES: usize = 5;
@@ -52,7 +53,7 @@ pub(super) struct Top {
     /// The same stanzas by IP address, or by IPv6 network of 64 bits. Null without rights in
     /// the whole cluster.
     addresses: Option<TopList>,
-    /// The nodes that have not answered. Their counts are missing.
+    /// The nodes that have not answered, or have ended within the period. Their counts are missing.
     unanswered: Vec<String>,
 }
 
@@ -152,6 +153,15 @@ pub(super) async fn show(
     let sees_all = caller.may(Target::Cluster);
     let tenants = (!sees_all).then(|| tenants_of(&caller, &shared));
     let (mut answers, mut unanswered) = ask_nodes(&shared, &rpc::Top(minutes, tenants)).await?;
+
+    // The request does not go to a node that has ended, but its counts are missing too.
+    let period = Duration::from_secs(60 * minutes as u64);
+    for node in member_events::ended_nodes(&shared.admin, period) {
+        if !unanswered.contains(&node) && answers.iter().all(|(name, _)| *name != node) {
+            unanswered.push(node);
+        }
+    }
+
     if let Some(wanted) = &query.node {
         answers.retain(|(node, _)| node == wanted);
         unanswered.retain(|node| node == wanted);
