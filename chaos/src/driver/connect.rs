@@ -1,6 +1,6 @@
 //! Sessions log in, lose their connection, and resume at another node.
 
-use muster_testbed::client::{ClientId, Clients};
+use muster_testbed::client::{ClientId, Clients, Loss, LossCause};
 use rand::Rng;
 
 use super::session::{SessionState, WrongCount};
@@ -37,12 +37,13 @@ impl TrafficDriver {
             let left = session.previous_node;
             let found = session.node;
             if let (Some(session_id), Some(from)) = (session_id, lost_at) {
-                let why = session.disconnect_reason.clone();
+                let Loss { cause, text: why } = session.last_loss.clone();
                 let absence = Disconnection {
                     life: session_id,
                     from,
                     to: now,
                     left,
+                    cause,
                     why,
                     tried,
                     found,
@@ -56,7 +57,7 @@ impl TrafficDriver {
             if let (Some(session_id), Some(why)) = (session.id, login_result.refused) {
                 let left = session.previous_node;
                 let node = session.node;
-                let lost = lost_at.map(|at| (at, session.disconnect_reason.clone()));
+                let lost = lost_at.map(|at| (at, session.last_loss.text.clone()));
                 let mut history = self.shared_history.write();
                 history.failed_resumptions.push(FailedResumption {
                     life: session_id,
@@ -117,7 +118,7 @@ impl TrafficDriver {
     }
 
     /// Handles a lost connection.
-    pub(super) fn on_disconnect(&mut self, id: ClientId, why: &str) {
+    pub(super) fn on_disconnect(&mut self, id: ClientId, why: &Loss) {
         let now = self.shared_history.now();
         let session = &mut self.sessions[id];
         if session.state == SessionState::Closed {
@@ -125,7 +126,7 @@ impl TrafficDriver {
         }
         if session.is_online() {
             session.lost_at = Some(now);
-            why.clone_into(&mut session.disconnect_reason);
+            session.last_loss.clone_from(why);
             session.previous_node = session.node;
         } else if let SessionState::LoggingIn { since } = session.state {
             let took = (now - since).as_secs_f64();
@@ -135,7 +136,7 @@ impl TrafficDriver {
                 record_failed_login(&mut self.shared_history.write(), id, since, &node, why);
             }
         }
-        if why.contains("handled-count-too-high") {
+        if why.cause == LossCause::HandledCountTooHigh {
             let what = format!("client {id}: {why}");
             self.shared_history.write().violations.push(Violation {
                 at: now,
@@ -145,7 +146,7 @@ impl TrafficDriver {
         }
         let pause = self
             .habits
-            .pause(self.sessions[id].tried.len(), why, &mut self.rng);
+            .pause(self.sessions[id].tried.len(), why.cause, &mut self.rng);
         let session = &mut self.sessions[id];
         session.state = SessionState::Disconnected { next: now + pause };
         session.asked_at = None;
@@ -164,7 +165,7 @@ impl TrafficDriver {
                         .is_some_and(|asked| self.habits.gives_up(asked, session.heard_at, now))
                     {
                         clients.drop_connection(id);
-                        self.on_disconnect(id, "no answer");
+                        self.on_disconnect(id, &Loss::other("no answer"));
                         continue;
                     }
                     let pause = if session.has_unacked() {
@@ -181,7 +182,7 @@ impl TrafficDriver {
                     if self.habits.gives_up(since, session.heard_at, now) =>
                 {
                     clients.drop_connection(id);
-                    self.on_disconnect(id, "no answer to a log-in");
+                    self.on_disconnect(id, &Loss::other("no answer to a log-in"));
                 }
                 SessionState::LoggingIn { .. } => {}
                 SessionState::Disconnected { next } if now >= next => {
@@ -230,7 +231,7 @@ impl TrafficDriver {
             drop(history);
             for id in 0..self.sessions.len() {
                 clients.drop_connection(id);
-                self.on_disconnect(id, "the client has lost its network");
+                self.on_disconnect(id, &Loss::other("the client has lost its network"));
             }
         }
     }

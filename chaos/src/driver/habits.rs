@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_testbed::client::LossCause;
 use rand::Rng;
 
 /// The behaviour of all clients of a run.
@@ -32,13 +33,13 @@ impl Habits {
         })
     }
 
-    /// The pause before the next attempt. `why` is the reason of the last failure.
-    pub(super) fn pause(self, failures: usize, why: &str, rng: &mut impl Rng) -> Duration {
+    /// The pause before the next attempt. `cause` belongs to the last failure.
+    pub(super) fn pause(self, failures: usize, cause: LossCause, rng: &mut impl Rng) -> Duration {
         let short = Duration::from_millis(rng.random_range(50..250));
         match self {
             Self::Prompt => short * if failures > 10 { 4 } else { 1 },
             // A load balancer would have skipped a node that does not listen.
-            Self::WebChat if failures == 0 || why.contains("Connection refused") => short,
+            Self::WebChat if failures == 0 || cause == LossCause::ConnectionRefused => short,
             Self::WebChat => Duration::from_secs_f64(
                 (failures as f64 / 2.0).min(5.0) * rng.random_range(0.5..1.0),
             ),

@@ -22,7 +22,7 @@ use crate::history::{Kind, Message, Placement, SharedHistory};
 use crate::traffic::{Traffic, WRONG_PASSWORDS};
 use crate::trial::Plan;
 use muster_testbed::body::StampReader;
-use muster_testbed::client::{ClientId, Clients, Load};
+use muster_testbed::client::{ClientId, Clients, Load, Loss};
 
 const TICK: Duration = Duration::from_millis(10);
 /// Interval between requests for an acknowledgement.
@@ -296,7 +296,7 @@ impl Load for TrafficDriver {
         self.sessions[id].heard_at = self.shared_history.now();
     }
 
-    fn lost(&mut self, id: ClientId, why: &str, _: &mut Clients) {
+    fn lost(&mut self, id: ClientId, why: &Loss, _: &mut Clients) {
         self.on_disconnect(id, why);
     }
 

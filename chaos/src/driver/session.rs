@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use muster_testbed::client::ResumeState;
+use muster_testbed::client::{Loss, ResumeState};
 
 use crate::history::{MessageId, SessionId};
 
@@ -43,7 +43,7 @@ pub(super) struct Session {
     /// When the connection was lost, if it is.
     pub(super) lost_at: Option<Duration>,
     /// Why it was lost the last time.
-    pub(super) disconnect_reason: String,
+    pub(super) last_loss: Loss,
     /// The nodes that the client has tried without success since then.
     pub(super) tried: Vec<String>,
     pub(super) asked_at: Option<Duration>,
@@ -74,7 +74,7 @@ impl Session {
             written: 0,
             acked: 0,
             lost_at: None,
-            disconnect_reason: String::new(),
+            last_loss: Loss::other(""),
             tried: vec![],
             asked_at: None,
             last_ask: Duration::ZERO,

@@ -196,6 +196,7 @@ mod tests {
             from: at(0),
             to: at(1),
             left: 0,
+            cause: muster_testbed::client::LossCause::Other,
             why,
             tried,
             found: 1,

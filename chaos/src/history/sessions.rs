@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_testbed::client::ClientId;
+use muster_testbed::client::{ClientId, LossCause};
 use serde::Serialize;
 
 /// The index of a session in the history.
@@ -32,6 +32,9 @@ pub struct Disconnection {
     pub to: Duration,
     /// The node of the lost connection.
     pub left: usize,
+    /// The cause of the loss.
+    #[serde(skip)]
+    pub cause: LossCause,
     /// The reason why the connection was lost.
     pub why: String,
     /// The nodes that the client has tried without success, with the duration and the reason.

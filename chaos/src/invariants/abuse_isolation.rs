@@ -103,6 +103,7 @@ mod tests {
             from: Duration::from_secs(seconds),
             to: Duration::from_secs(seconds + 1),
             left: 0,
+            cause: muster_testbed::client::LossCause::Other,
             why: "closed".into(),
             tried: vec![],
             found: 1,

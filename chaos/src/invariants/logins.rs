@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_testbed::client::ClientId;
+use muster_testbed::client::{ClientId, Loss, LossCause};
 
 use super::{Invariant, recorded_violations};
 use crate::history::{History, Violation};
@@ -24,9 +24,9 @@ pub(crate) fn record_failed_login(
     id: ClientId,
     since: Duration,
     node: &str,
-    why: &str,
+    why: &Loss,
 ) {
-    let is_refusal = why.contains("temporary-auth-failure");
+    let is_refusal = why.cause == LossCause::TemporaryAuthFailure;
     if is_refusal
         && !history
             .incidents
@@ -50,7 +50,11 @@ mod tests {
 
     #[test]
     fn a_refused_login_is_a_violation_unless_a_fault_explains_it() {
-        let violations = |fault: &'static str, second: u64, why: &str| {
+        let violations = |fault: &'static str, second: u64, cause: LossCause| {
+            let why = Loss {
+                cause,
+                text: String::new(),
+            };
             let incident = Incident {
                 fault,
                 from: at(10),
@@ -62,13 +66,13 @@ mod tests {
                 ..History::default()
             };
 
-            record_failed_login(&mut history, 0, at(second), "node 1", why);
+            record_failed_login(&mut history, 0, at(second), "node 1", &why);
             (ACCEPTED.check)(&history, &terms()).len()
         };
 
-        assert_eq!(violations("calm", 15, "temporary-auth-failure"), 1);
-        assert_eq!(violations("crash", 60, "temporary-auth-failure"), 1);
-        assert_eq!(violations("crash", 15, "temporary-auth-failure"), 0);
-        assert_eq!(violations("calm", 15, "no answer to a log-in"), 0);
+        assert_eq!(violations("calm", 15, LossCause::TemporaryAuthFailure), 1);
+        assert_eq!(violations("crash", 60, LossCause::TemporaryAuthFailure), 1);
+        assert_eq!(violations("crash", 15, LossCause::TemporaryAuthFailure), 0);
+        assert_eq!(violations("calm", 15, LossCause::Other), 0);
     }
 }

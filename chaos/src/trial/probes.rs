@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use muster_testbed::client::{ClientId, Clients, Load, attribute};
+use muster_testbed::client::{ClientId, Clients, Load, Loss, attribute};
 
 use crate::history::History;
 
@@ -99,9 +99,9 @@ impl Load for ProbeClients {
         }
     }
 
-    fn lost(&mut self, id: ClientId, why: &str, _: &mut Clients) {
+    fn lost(&mut self, id: ClientId, why: &Loss, _: &mut Clients) {
         if let Some(newcomer) = self.of(id) {
-            newcomer.why = Some(why.to_owned());
+            newcomer.why = Some(why.text.clone());
         }
     }
 

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use muster_testbed::body;
-use muster_testbed::client::{ClientId, Clients, Load, attribute};
+use muster_testbed::client::{ClientId, Clients, Load, Loss, attribute};
 
 use super::archives::ArchiveReader;
 use crate::history::History;
@@ -197,7 +197,7 @@ impl Load for Readers {
         }
     }
 
-    fn lost(&mut self, id: ClientId, _: &str, clients: &mut Clients) {
+    fn lost(&mut self, id: ClientId, _: &Loss, clients: &mut Clients) {
         self.reconnect_at.push((clients.now() + RETRY_AFTER, id));
     }
 

@@ -162,6 +162,7 @@ impl From<Problem> for Finding {
             is_error,
             what,
             fix,
+            ..
         }: Problem,
     ) -> Self {
         Check::Certificates.finding(

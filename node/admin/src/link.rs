@@ -19,7 +19,8 @@ use muster_runtime::accounts::{NO_ID, SUBJECT_BYTES_MAX};
 
 /// The number of accounts in one request.
 pub const ACCOUNTS_MAX: usize = 100;
-const NO_USER: &str = "that source has no user of this name, or several";
+/// The text of [`UserError::NotInSource`].
+pub(crate) const NO_USER: &str = "that source has no user of this name, or several";
 
 /// The system that checks the logins of an account.
 #[derive(
@@ -160,7 +161,7 @@ impl Linker<'_> {
             ));
         }
         let new = match self.credentials(&jid, entry, &old).await {
-            Err(UserError::Source(_, NO_USER)) => return Ok((LinkResult::Skipped, Some(NO_USER))),
+            Err(UserError::NotInSource(_)) => return Ok((LinkResult::Skipped, Some(NO_USER))),
             new => new?,
         };
         if has_binding(&old, &new) {
@@ -274,7 +275,7 @@ impl Linker<'_> {
                     .await;
                 let found =
                     found.map_err(|outage| UserError::SourceUnavailable(outage.reason.into()))?;
-                found.ok_or_else(|| refusal(jid, NO_USER))?.0
+                found.ok_or_else(|| UserError::NotInSource(jid.clone()))?.0
             }
             _ if find(Source::Ldap).or(find(Source::Http)).is_some() => {
                 return Err(refusal(

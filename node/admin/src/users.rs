@@ -59,6 +59,9 @@ pub enum UserError {
     /// The source of the account, present or requested, does not permit the change.
     #[error("{0}: {1}")]
     Source(BareJid, &'static str),
+    /// The requested source of the account has no user of this name, or several.
+    #[error("{0}: {text}", text = crate::link::NO_USER)]
+    NotInSource(BareJid),
     /// The source of the account does not answer.
     #[error("{0}")]
     SourceUnavailable(String),

@@ -214,7 +214,11 @@ fn entry<'a>(list: &'a mut Value, name: &str) -> &'a mut Value {
 
 /// An error in terms of flat keys.
 fn describe(issue: &ConfigIssue, tables: &Value) -> String {
-    let (path, message) = issue.message.split_once(": ").unwrap_or_default();
+    let path = issue.key.as_str();
+    let message = issue
+        .message
+        .strip_prefix(&format!("{path}: "))
+        .unwrap_or(&issue.message);
     let mut steps: Vec<_> = path.trim_end_matches(FILE_SUFFIX).split('.').collect();
     if let [list, index, ..] = &mut steps[..]
         && let Some(name) = index

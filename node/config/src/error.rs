@@ -11,7 +11,10 @@ use super::origin::Origin;
 pub struct ConfigIssue {
     /// File and line, or the environment variable.
     pub location: String,
-    /// The description of the error.
+    /// The dotted path of the key, such as `tls.certificate`. It is empty if the error
+    /// belongs to no key.
+    pub key: String,
+    /// The description of the error. It begins with the key, if there is one.
     pub message: String,
     /// The solution.
     pub fix: String,
@@ -20,8 +23,7 @@ pub struct ConfigIssue {
 impl ConfigIssue {
     /// Whether the error is in `certificate` or `key` of `[tls]`, `[cluster]` or a domain.
     pub(super) fn is_about_certificate(&self) -> bool {
-        let path = self.message.split(':').next().unwrap_or_default();
-        let steps: Vec<&str> = path.split('.').collect();
+        let steps: Vec<&str> = self.key.split('.').collect();
         matches!(
             steps.as_slice(),
             ["tls" | "cluster", "certificate" | "key"] | ["domain", _, "certificate" | "key"]
@@ -130,6 +132,7 @@ impl ConfigErrors {
             order,
             ConfigIssue {
                 location,
+                key: path.to_owned(),
                 message,
                 fix: fix.into(),
             },
@@ -153,6 +156,7 @@ impl ConfigErrors {
             line,
             ConfigIssue {
                 location,
+                key: String::new(),
                 message: message.into(),
                 fix: fix.into(),
             },
@@ -171,6 +175,7 @@ impl ConfigErrors {
             usize::MAX,
             ConfigIssue {
                 location,
+                key: String::new(),
                 message: message.into(),
                 fix: fix.into(),
             },

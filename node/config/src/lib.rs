@@ -169,6 +169,7 @@ impl Config {
         std::fs::read_to_string(file).map_err(|error| {
             let issue = ConfigIssue {
                 location: file.display().to_string(),
+                key: String::new(),
                 message: format!("cannot be read: {error}"),
                 fix:
                     "create it with `muster init`, or name an existing, readable file with --config"

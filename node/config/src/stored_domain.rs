@@ -5,8 +5,11 @@ use std::sync::Arc;
 
 use muster_proto::options;
 use muster_proto::push::Provider;
-use serde_json::{Map, Value, json};
+use serde::de::DeserializeOwned;
+use serde::de::value::MapDeserializer;
+use serde_json::{Map, Value};
 
+use super::accounts::{Http, Jwt, Oidc};
 use super::domain::{self, Domain};
 use super::error::ConfigErrors;
 use super::push::Push;
@@ -141,10 +144,39 @@ pub fn push_from_json(table: Value) -> Result<Vec<Arc<Provider>>, String> {
 
 /// Whether the table of a source has a file for this key. For example, `ldap` has `password_file`.
 pub fn source_has_file(source: &str, key: &str) -> bool {
-    let read = serde_json::from_value::<AccountSources>(
-        json!({ source: { format!("{key}{FILE_SUFFIX}"): "" } }),
-    );
-    !read.is_err_and(|error| error.to_string().starts_with("unknown field"))
+    let field = format!("{key}{FILE_SUFFIX}");
+    match source {
+        "ldap" => has_field::<muster_ldap::Settings>(&field),
+        "http" => has_field::<Http>(&field),
+        "jwt" => has_field::<Jwt>(&field),
+        "oidc" => has_field::<Oidc>(&field),
+        _ => false,
+    }
+}
+
+/// Whether a table that denies unknown fields has this field.
+fn has_field<T: DeserializeOwned>(field: &str) -> bool {
+    let table = MapDeserializer::<_, FieldError>::new(std::iter::once((field, "")));
+    !matches!(T::deserialize(table), Err(FieldError::Unknown))
+}
+
+/// Why a table with one field cannot be read.
+#[derive(Debug, thiserror::Error)]
+enum FieldError {
+    #[error("the field is unknown")]
+    Unknown,
+    #[error("the value is invalid, or another field is missing")]
+    Other,
+}
+
+impl serde::de::Error for FieldError {
+    fn custom<T: std::fmt::Display>(_: T) -> Self {
+        Self::Other
+    }
+
+    fn unknown_field(_: &str, _: &'static [&'static str]) -> Self {
+        Self::Unknown
+    }
 }
 
 /// The errors as one text. The API takes the content of a file under the key without its suffix.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::account::Part;
 use crate::input::Parsed;
-use crate::model::{Address, Item, Record, Skipped};
+use crate::model::{Address, Item, Record, SkipCause, Skipped};
 use crate::sorter::{self, Sorter};
 use crate::{Error, Progress, Records};
 
@@ -131,6 +131,17 @@ impl<'a> Collector<'a> {
         self.record(skipped(what, place, reason), 0);
     }
 
+    /// Like [`Self::skip`], with a cause that the import must know.
+    pub fn skip_because(
+        &mut self,
+        cause: SkipCause,
+        what: impl Display,
+        place: impl Display,
+        reason: impl Display,
+    ) {
+        self.record(skipped_because(cause, what, place, reason), 0);
+    }
+
     /// Counts entries that no reader understands. Each kind and place is reported once.
     pub fn unknown(&mut self, what: impl Display, place: impl Display, entries: u64) {
         let mut key = (printable(what), printable(place));
@@ -156,7 +167,8 @@ impl<'a> Collector<'a> {
     /// Sorts the facts.
     pub fn finish(mut self) -> Result<Records, Error> {
         for ((what, place), entries) in std::mem::take(&mut self.unknown) {
-            self.skip(
+            self.skip_because(
+                SkipCause::Unsupported,
                 what,
                 place,
                 format_args!("Muster does not import this kind of data. Entries: {entries}."),
@@ -179,10 +191,20 @@ impl<'a> Collector<'a> {
 
 /// The record for something that is left out.
 pub fn skipped(what: impl Display, place: impl Display, reason: impl Display) -> Record {
+    skipped_because(SkipCause::Other, what, place, reason)
+}
+
+fn skipped_because(
+    cause: SkipCause,
+    what: impl Display,
+    place: impl Display,
+    reason: impl Display,
+) -> Record {
     Record::Skipped(Skipped {
         what: printable(what),
         place: printable(place),
         reason: printable(reason),
+        cause,
     })
 }
 

@@ -1,10 +1,11 @@
 //! Finds the data of a server in a directory. Files are recognised by their content.
 
-use std::io::Read;
+use std::fmt;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use crate::input::{self, NOT_REGULAR};
-use crate::{Error, ejabberd, prosody, sql, uploads, xep0227};
+use crate::input::{self, NOT_REGULAR, NotRegular};
+use crate::{Error, SkipCause, ejabberd, prosody, sql, uploads, xep0227};
 
 /// The number of levels that data can be below the given directory, as in an unpacked
 /// `var/lib/prosody`.
@@ -47,7 +48,7 @@ pub struct Findings {
     pub exports: Vec<(bool, PathBuf)>,
     pub uploads: Vec<PathBuf>,
     /// Everything else, each with the reason why it is not read.
-    pub others: Vec<(PathBuf, String)>,
+    pub others: Vec<(PathBuf, Unread)>,
 }
 
 impl Findings {
@@ -74,7 +75,7 @@ impl Findings {
         Ok(findings)
     }
 
-    fn directory(&mut self, directory: &Path, depth: usize) -> std::io::Result<()> {
+    fn directory(&mut self, directory: &Path, depth: usize) -> io::Result<()> {
         let entries = input::list(directory)?;
         let is_host = |name| prosody::files::is_host(&directory.join(name));
         let has_hosts = entries
@@ -97,10 +98,10 @@ impl Findings {
             } else if depth >= DEPTH_MAX || has_hosts {
                 self.others.push((
                     path,
-                    "It has no data that belongs to the source.".to_owned(),
+                    Unread::Other("It has no data that belongs to the source."),
                 ));
             } else if let Err(error) = self.directory(&path, depth + 1) {
-                self.others.push((path, error.to_string()));
+                self.others.push((path, Unread::Directory(error)));
             }
         }
         Ok(())
@@ -111,15 +112,13 @@ impl Findings {
         if let Err(error) =
             input::open(&path).and_then(|file| file.take(HEAD_BYTES).read_to_end(&mut head))
         {
-            let reason = error.to_string();
-            return self.others.push((
-                path,
-                if reason == NOT_REGULAR {
-                    reason
-                } else {
-                    format!("{reason}.")
-                },
-            ));
+            let is_irregular = error.get_ref().is_some_and(|it| it.is::<NotRegular>());
+            let reason = if is_irregular {
+                Unread::Other(NOT_REGULAR)
+            } else {
+                Unread::File(error)
+            };
+            return self.others.push((path, reason));
         }
         let head = head.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&head);
         let is_sqlite = head.starts_with(b"SQLite format 3\0");
@@ -128,7 +127,7 @@ impl Findings {
             .find(|it| head.starts_with(it.0))
             .map(|it| it.1);
         if let Some(advice) = advice.or((head.get(257..262) == Some(b"ustar")).then_some(PACKED)) {
-            self.others.push((path, advice.to_owned()));
+            self.others.push((path, Unread::Other(advice)));
         } else if let Some(root) = xep0227::root(head) {
             self.exports.push((root != "server-data", path));
         } else if ejabberd::mnesia::is_dump(head) {
@@ -137,10 +136,40 @@ impl Findings {
         {
             self.databases.push((path, is_sqlite));
         } else {
-            self.others.push((path, UNKNOWN.to_owned()));
+            self.others.push((path, Unread::UnknownFormat));
         }
     }
 }
 
-/// The reason for a file of no known kind.
-pub const UNKNOWN: &str = "Its format is unknown.";
+/// Why a file or a directory is not read.
+pub enum Unread {
+    /// The file has no known format.
+    UnknownFormat,
+    /// The file cannot be opened or read.
+    File(io::Error),
+    /// The directory cannot be listed.
+    Directory(io::Error),
+    /// Another reason, as a text for the operator.
+    Other(&'static str),
+}
+
+impl Unread {
+    /// The cause that the report of the skipped path has.
+    pub fn cause(&self) -> SkipCause {
+        match self {
+            Self::File(error) | Self::Directory(error) => SkipCause::of(error),
+            Self::UnknownFormat | Self::Other(_) => SkipCause::Other,
+        }
+    }
+}
+
+impl fmt::Display for Unread {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::UnknownFormat => f.write_str("Its format is unknown."),
+            Self::File(error) => write!(f, "{error}."),
+            Self::Directory(error) => write!(f, "{error}"),
+            Self::Other(text) => f.write_str(text),
+        }
+    }
+}

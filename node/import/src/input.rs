@@ -19,6 +19,11 @@ pub const TOO_LARGE: &str = "It is larger than 16 MiB.";
 pub const NOT_REGULAR: &str =
     "It is not a regular file or directory. Symbolic links are not followed.";
 
+/// The error of [`open`] for a symbolic link, a pipe or a device.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", NOT_REGULAR)]
+pub struct NotRegular;
+
 /// A value, or the reason why a record is left out.
 pub type Parsed<T> = Result<T, &'static str>;
 
@@ -45,7 +50,7 @@ pub fn utf8(bytes: &[u8]) -> Parsed<&str> {
 
 /// Opens a regular file. A pipe cannot block the call.
 pub fn open(path: &Path) -> io::Result<File> {
-    let refused = || io::Error::other(NOT_REGULAR);
+    let refused = || io::Error::other(NotRegular);
     if !fs::symlink_metadata(path)?.is_file() {
         return Err(refused());
     }

@@ -85,6 +85,30 @@ pub struct Skipped {
     pub place: String,
     /// Why it is left out. It contains no password and no message text.
     pub reason: String,
+    /// The kind of the reason.
+    pub cause: SkipCause,
+}
+
+/// The kinds of reasons for a [`Skipped`] that an import treats differently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SkipCause {
+    /// Muster does not import this kind of data.
+    Unsupported,
+    /// The operating system could not read a file or a directory.
+    System,
+    /// Any other reason, such as a malformed record.
+    Other,
+}
+
+impl SkipCause {
+    /// The cause for a file or a directory that has failed with this error.
+    pub(crate) fn of(error: &std::io::Error) -> Self {
+        if error.raw_os_error().is_some() {
+            Self::System
+        } else {
+            Self::Other
+        }
+    }
 }
 
 /// An account.

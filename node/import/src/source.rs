@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use crate::collector::Collector;
-use crate::detect::{Findings, UNKNOWN};
+use crate::detect::{Findings, Unread};
 use crate::sql::{self, Database, Schema};
 use crate::{Error, Options, Progress, Records, ejabberd, prosody, uploads, xep0227};
 
@@ -65,7 +65,7 @@ impl Source {
                 Some(schema) => schemas.push((database, schema)),
                 None => findings.others.push((
                     database.location.into(),
-                    "It has no rows of Prosody or ejabberd.".into(),
+                    Unread::Other("It has no rows of Prosody or ejabberd."),
                 )),
             }
         }
@@ -104,7 +104,7 @@ impl Source {
             .clone()
             .map_or(findings.uploads, |directory| vec![directory]);
         for (path, reason) in &findings.others {
-            out.skip("file", path.display(), reason);
+            out.skip_because(reason.cause(), "file", path.display(), reason);
         }
         match format {
             Format::Prosody => {
@@ -235,7 +235,7 @@ fn format(
         let advised = findings
             .others
             .iter()
-            .find(|(_, reason)| reason != UNKNOWN)
+            .find(|(_, reason)| !matches!(reason, Unread::UnknownFormat))
             .or(findings.others.first());
         let example = advised
             .map(|(path, reason)| format!(" {}: {reason}", path.display()))

@@ -7,6 +7,9 @@ import { text } from "./texts.js";
 const CHECK_MS = 3_000;
 const PING_MS_MAX = 10_000;
 
+/** The site that a stanza error names as unreachable. The server gives the name only in the text of the error. */
+const unreachableSite = (error) => error?.textContent.match(/^The site (\S+) cannot be reached/)?.[1];
+
 /** `hosts` are the domains and services of this server. */
 export function markWaitingMessages({ api, state }, hosts) {
   const { html, stx, Strophe } = converse.env;
@@ -21,7 +24,7 @@ export function markWaitingMessages({ api, state }, hosts) {
     const answer = await api.sendIQ(ping, PING_MS_MAX, false).catch(() => null);
     checking.delete(chat);
     const error = answer?.querySelector('error[type="wait"]');
-    const site = error?.textContent.match(/^The site (\S+) cannot be reached/)?.[1];
+    const site = unreachableSite(error);
     if (site || (answer && !error)) messages.forEach((message) => message.collection && message.save({ in_transit: Boolean(site), awaited_site: site }));
   }
 

@@ -88,9 +88,6 @@ pub enum Step {
     Failure(Refusal, Option<BareJid>),
 }
 
-/// Only for the log. For the client this looks like a wrong password.
-pub const NO_ACCOUNT: &str = "there is no such account";
-
 /// A login attempt.
 #[derive(Debug)]
 pub struct Exchange {
@@ -321,7 +318,7 @@ impl Exchange {
                     _ => Err(Failure::NotAuthorized.because("the client sends no id")),
                 }
             }
-            _ => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
+            _ => Err(Refusal::unknown_account()),
         };
         self.or_failure(step)
     }
@@ -425,7 +422,7 @@ impl Exchange {
         self.new_keys = derived.new_keys;
         let step = match std::mem::replace(&mut self.state, State::Finished) {
             State::Comparison { known: true } if derived.is_correct => self.success(None),
-            State::Comparison { known: false } => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
+            State::Comparison { known: false } => Err(Refusal::unknown_account()),
             _ => Err(Failure::NotAuthorized.into()),
         };
         self.or_failure(step)
@@ -530,10 +527,7 @@ impl Exchange {
             .ok_or(Failure::MalformedRequest)?;
         let user = std::str::from_utf8(&message[..end]).map_err(|_| Failure::MalformedRequest)?;
         self.account = self.account_of(user);
-        let account = self
-            .account
-            .clone()
-            .ok_or_else(|| Failure::NotAuthorized.because(NO_ACCOUNT))?;
+        let account = self.account.clone().ok_or_else(Refusal::unknown_account)?;
         self.state = State::Token(message[end + 1..].to_vec());
         Ok(Step::Lookup(account))
     }

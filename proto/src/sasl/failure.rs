@@ -46,11 +46,22 @@ pub struct Refusal {
     pub reason: Cow<'static, str>,
     /// Whether a password was tested. Only such failures count against the rate limits.
     pub is_guess: bool,
+    /// Whether the account does not exist. The client must not learn this.
+    pub is_unknown_account: bool,
     /// The text for a client that has proved its credentials.
     pub explanation: Option<String>,
 }
 
 impl Refusal {
+    /// Refuses a login to an account that does not exist. For the client this looks
+    /// like a wrong password.
+    pub fn unknown_account() -> Self {
+        Self {
+            is_unknown_account: true,
+            ..Failure::NotAuthorized.because("there is no such account")
+        }
+    }
+
     /// Refuses correct credentials of a disabled account or a suspended domain. That is no guess,
     /// so apps that keep trying do not lock their user out when the access returns.
     pub fn explained(explanation: String) -> Self {
@@ -70,6 +81,7 @@ impl Failure {
             failure: self,
             reason: reason.into(),
             is_guess,
+            is_unknown_account: false,
             explanation: None,
         }
     }

@@ -21,7 +21,7 @@ pub use credentials::{
     Credentials, Derivation, Derived, Hash, ITERATIONS, ITERATIONS_MAX, ITERATIONS_MIN, Keys,
     PasswordCheck, PasswordError, is_password, prepare,
 };
-pub use exchange::{Exchange, NO_ACCOUNT, SaslContext, Step, account_named};
+pub use exchange::{Exchange, SaslContext, Step, account_named};
 pub use external::{External, ExternalState, Source};
 pub use failure::{Failure, Refusal};
 pub use mechanism::Mechanism;

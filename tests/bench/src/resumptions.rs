@@ -10,8 +10,8 @@ use std::time::Duration;
 use anyhow::ensure;
 use muster_dev::postgres::Postgres;
 use muster_testbed::client::{
-    Accounts, ClientId, ClientSettings, Clients, Engine, Load, Mechanism, Purpose, ResumeState,
-    Security, Targets,
+    Accounts, ClientId, ClientSettings, Clients, Engine, Load, Loss, Mechanism, Purpose,
+    ResumeState, Security, Targets,
 };
 use muster_testbed::interrupt;
 use muster_testbed::measure::Processes;
@@ -198,8 +198,8 @@ impl Load for Round {
 
     fn stanza(&mut self, _: ClientId, _: &[u8], _: &mut Clients) {}
 
-    fn lost(&mut self, _: ClientId, why: &str, _: &mut Clients) {
-        self.error = Some(why.into());
+    fn lost(&mut self, _: ClientId, why: &Loss, _: &mut Clients) {
+        self.error = Some(why.text.clone());
     }
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {

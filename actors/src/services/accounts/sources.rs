@@ -2,7 +2,7 @@
 
 use jid::BareJid;
 use muster_proto::accounts::{AccountEnvironment, AccountError, mirror};
-use muster_proto::sasl::{Credentials, External, Failure, NO_ACCOUNT, Refusal, Source};
+use muster_proto::sasl::{Credentials, External, Failure, Refusal, Source};
 
 use super::{AccountService, Process};
 use crate::account_providers::key_derivation::while_active;
@@ -51,7 +51,7 @@ impl AccountService {
             {
                 (Some(found), true) => Ok(found),
                 (Some(_), false) => Err(Failure::NotAuthorized.into()),
-                (None, _) => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
+                (None, _) => Err(Refusal::unknown_account()),
             };
         }
         for source in sources {
@@ -62,7 +62,7 @@ impl AccountService {
                     .ok_or_else(name_is_taken);
             }
         }
-        Err(Failure::NotAuthorized.because(NO_ACCOUNT))
+        Err(Refusal::unknown_account())
     }
 
     /// The account with the SCRAM keys that its source holds. The keys are neither

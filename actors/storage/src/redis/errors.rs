@@ -16,6 +16,39 @@ pub(super) enum RetryAction {
     None,
 }
 
+/// A state of the server in which it refuses writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum WriteRefusal {
+    /// The server is a replica.
+    ReadOnly,
+    /// The server has reached its `maxmemory`.
+    OutOfMemory,
+    /// The server cannot save its data.
+    DiskFailure,
+    /// The server has fewer replicas than `min-replicas-to-write`.
+    TooFewReplicas,
+}
+
+impl WriteRefusal {
+    /// Finds the refusal in an error with this code and this text.
+    ///
+    /// If a command fails inside a script, Redis can report the command's code only as a part of
+    /// the text. This function is the only one that searches that text.
+    fn parse(code: &str, text: &str) -> Option<Self> {
+        if text.contains("READONLY") {
+            Some(Self::ReadOnly)
+        } else if code == "OOM" || text.contains("OOM ") {
+            Some(Self::OutOfMemory)
+        } else if text.contains("MISCONF") {
+            Some(Self::DiskFailure)
+        } else if text.contains("NOREPLICAS") {
+            Some(Self::TooFewReplicas)
+        } else {
+            None
+        }
+    }
+}
+
 /// The reaction to this answer.
 pub(super) fn retry_action(value: &Value) -> RetryAction {
     let Value::ServerError(error) = value else {
@@ -33,10 +66,11 @@ pub(super) fn retry_action(value: &Value) -> RetryAction {
             | ServerErrorKind::TryAgain
             | ServerErrorKind::Ask,
         ) => RetryAction::Wait,
-        // A replica answers a command with `ReadOnly`. Inside a script, READONLY is only part
-        // of the error text.
-        _ if error.to_string().contains("READONLY") => RetryAction::Reconnect,
-        _ => RetryAction::None,
+        // A replica answers a command with `ReadOnly`, but a script can fail with another kind.
+        _ => match WriteRefusal::parse(error.code(), &error.to_string()) {
+            Some(WriteRefusal::ReadOnly) => RetryAction::Reconnect,
+            _ => RetryAction::None,
+        },
     }
 }
 
@@ -46,18 +80,18 @@ pub(super) fn store_error(value: &Value) -> StoreError {
         return unexpected();
     };
     let text = error.to_string();
-    if text.contains("OOM ") || error.code() == "OOM" {
-        StoreError::Unavailable("Redis is out of memory; raise its maxmemory".to_owned())
-    } else if text.contains("MISCONF") {
-        StoreError::Unavailable(format!(
+    match WriteRefusal::parse(error.code(), &text) {
+        Some(WriteRefusal::OutOfMemory) => {
+            StoreError::Unavailable("Redis is out of memory; raise its maxmemory".to_owned())
+        }
+        Some(WriteRefusal::DiskFailure) => StoreError::Unavailable(format!(
             "Redis cannot write to its disk; free some space ({text})"
-        ))
-    } else if text.contains("NOREPLICAS") {
-        StoreError::Unavailable("Redis has too few replicas to write to".to_owned())
-    } else if ["BUSY", "NOAUTH", "NOPERM"].contains(&error.code()) {
-        StoreError::Unavailable(text)
-    } else {
-        StoreError::Failed(text)
+        )),
+        Some(WriteRefusal::TooFewReplicas) => {
+            StoreError::Unavailable("Redis has too few replicas to write to".to_owned())
+        }
+        _ if ["BUSY", "NOAUTH", "NOPERM"].contains(&error.code()) => StoreError::Unavailable(text),
+        _ => StoreError::Failed(text),
     }
 }
 

@@ -246,6 +246,7 @@ impl Queue {
     pub(super) fn report_outage(&self) {
         let outage = &self.state.outage;
         let error = self.error.as_deref().unwrap_or(LATE);
+        // Only the wording depends on the text: the log line names the server once.
         if error.contains(self.server) {
             outage::record_failure(outage, error)
         } else {

@@ -1,6 +1,7 @@
 //! A site works while it is cut off.
 
 use muster_testbed::SITE_NAMES;
+use muster_testbed::client::LossCause;
 
 use super::{Invariant, RunConditions, delay, holds, messages_in};
 use crate::history::{History, Hold, Kind, SiteHistory};
@@ -24,12 +25,10 @@ fn check(history: &History, conditions: &RunConditions) -> Vec<String> {
     }
     // `no-session-lost` reports the sessions that have ended. A stream error for an overflow often
     // leaves a session that can be resumed.
-    let is_overflow =
-        |why: &str| why.contains("<policy-violation") || why.contains("<resource-constraint");
     for absence in history
         .disconnections
         .iter()
-        .filter(|absence| is_overflow(&absence.why))
+        .filter(|absence| absence.cause == LossCause::LimitExceeded)
     {
         let client = history.sessions[absence.life].client;
         let is_cut = history

@@ -5,6 +5,7 @@
 //! not free before. Each site erases its own part. The primary site removes the record after all
 //! others have finished.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -46,8 +47,6 @@ const TASK: Singleton = Singleton {
     interval: Duration::from_secs(1),
     takes_turns: true,
 };
-/// Why an erasure pauses without a failure.
-const TURN_IS_OVER: &str = "its turn is over";
 /// After this time, the erasure of a domain gives way to those of the other domains.
 const TURN_TIME_MAX: Duration = Duration::from_secs(10);
 /// The number of accounts, rooms or nodes that are erased at once.
@@ -91,10 +90,7 @@ pub fn start(system: &System, stored: Arc<StoredDomains>) {
             if erasure.check().is_err() {
                 return Ok(Next::End);
             }
-            match erasure.run().await {
-                Err(DomainError::Unavailable(why)) if why == TURN_IS_OVER => {}
-                result => result?,
-            }
+            erasure.run().await?;
             Ok(Next::Interval)
         }
     });
@@ -137,14 +133,13 @@ impl Erasure<'_> {
             .ok_or_else(|| unfinished("another node has the task"))
     }
 
-    /// Fails when the turn is over. Only a step that has erased something asks, so each
+    /// Whether the turn is over. Only a step that has erased something asks, so each
     /// turn makes progress.
-    fn check_turn(&self) -> Result<(), DomainError> {
-        (self.began.elapsed() < TURN_TIME_MAX)
-            .then_some(())
-            .ok_or_else(|| unfinished(TURN_IS_OVER))
+    fn is_turn_over(&self) -> bool {
+        self.began.elapsed() >= TURN_TIME_MAX
     }
 
+    /// Erases the data of the domain, until nothing is left or the turn is over.
     async fn run(&self) -> Result<(), DomainError> {
         let Domain {
             name,
@@ -176,20 +171,34 @@ impl Erasure<'_> {
             rules::store(&host, &RuleList::new(name, vec![]).map_err(unfinished)?).await?;
             self.revoke_rooms().await?;
         }
-        self.drain(ROOMS.table, conference, async |room, _| {
-            self.destroy_room(room).await
-        })
-        .await?;
-        self.drain(PUBSUB_NODES.table, pubsub, async |node, listing| {
-            self.delete_node(node, listing).await
-        })
-        .await?;
+        let rooms = self
+            .drain(ROOMS.table, conference, async |room, _| {
+                self.destroy_room(room).await
+            })
+            .await?;
+        if rooms.is_break() {
+            return Ok(());
+        }
+        let nodes = self
+            .drain(PUBSUB_NODES.table, pubsub, async |node, listing| {
+                self.delete_node(node, listing).await
+            })
+            .await?;
+        if nodes.is_break() {
+            return Ok(());
+        }
         // The ledgers of imported rooms and nodes outlive them.
         for service in [conference, pubsub] {
-            self.drain(IMPORTS.table, service, async |_, _| Ok(()))
+            let ledgers = self
+                .drain(IMPORTS.table, service, async |_, _| Ok(()))
                 .await?;
+            if ledgers.is_break() {
+                return Ok(());
+            }
         }
-        self.remove_accounts().await?;
+        if self.remove_accounts().await?.is_break() {
+            return Ok(());
+        }
         self.discard_imported_files().await?;
         accounts::resume(&host, name).await?;
         if REMOVALS.count(name).read(&host).await? > 0 {
@@ -277,17 +286,18 @@ impl Erasure<'_> {
             .unwrap_or_default())
     }
 
-    /// Erases the entities that an index names, and removes their entries.
+    /// Erases the entities that an index names, and removes their entries. Breaks
+    /// when the turn is over.
     async fn drain(
         &self,
         index: &'static Table,
         owner: &str,
         erase: impl AsyncFn(&str, &[u8]) -> Result<(), DomainError>,
-    ) -> Result<(), DomainError> {
+    ) -> Result<ControlFlow<()>, DomainError> {
         loop {
             let page = self.page(index, owner).await?;
             if page.is_empty() {
-                return Ok(());
+                return Ok(ControlFlow::Continue(()));
             }
             self.check()?;
             try_join_all(page.iter().map(|(name, value)| erase(name, value))).await?;
@@ -298,11 +308,14 @@ impl Erasure<'_> {
                     .collect(),
             )
             .await?;
-            self.check_turn()?;
+            if self.is_turn_over() {
+                return Ok(ControlFlow::Break(()));
+            }
         }
     }
 
-    async fn remove_accounts(&self) -> Result<(), DomainError> {
+    /// Removes the accounts of the domain. Breaks when the turn is over.
+    async fn remove_accounts(&self) -> Result<ControlFlow<()>, DomainError> {
         let host = self.admin.system.accounts();
         let remove = async |account: BareJid| match Operation::Remove.run(&host, &account).await {
             Ok(()) | Err(AccountError::Unknown) => Ok(()),
@@ -323,9 +336,11 @@ impl Erasure<'_> {
                 .await
                 .into_iter()
                 .collect::<Result<(), _>>()?;
-            self.check_turn()?;
+            if self.is_turn_over() {
+                return Ok(ControlFlow::Break(()));
+            }
         }
-        Ok(())
+        Ok(ControlFlow::Continue(()))
     }
 
     /// Sends a request that removes an entity. An entity that does not exist is no error.

@@ -36,8 +36,7 @@ fn options(node: &NodeSettings, machine: &Machine<'_>) -> Vec<String> {
         &node.text("").unwrap_or_default(),
         &[],
     );
-    let is_given = |message: &str| {
-        let key = message.split(':').next().unwrap_or_default();
+    let is_given = |key: &str| {
         let is_section = |(name, _): &(String, _)| name.split('.').next() == Some(key);
         key.starts_with("node.")
             || machine.options.sets(key)
@@ -47,7 +46,7 @@ fn options(node: &NodeSettings, machine: &Machine<'_>) -> Vec<String> {
         .err()
         .into_iter()
         .flat_map(|error| error.issues)
-        .filter(|issue| is_given(&issue.message));
+        .filter(|issue| is_given(&issue.key));
     issues
         .map(|issue| format!("{} ({})", issue.message, issue.fix))
         .collect()

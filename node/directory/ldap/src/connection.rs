@@ -222,7 +222,8 @@ fn read(file: &SecretSource) -> Result<Vec<u8>, Error> {
         .map_err(|error| Error::Settings(format!("{file} cannot be read: {error}")))
 }
 
-/// Active Directory names the reason of `invalidCredentials` by a Windows error code.
+/// Active Directory names the reason of `invalidCredentials` by a Windows error code. It sends
+/// that code only inside the diagnostic text, which this function parses.
 fn refusal(text: &str) -> Refusal {
     let reason = match text.split_once("data ").and_then(|(_, rest)| rest.get(..3)) {
         Some("530" | "531") => "the account may not log in at this time or from this machine",

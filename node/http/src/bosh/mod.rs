@@ -32,7 +32,6 @@ use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
 
 use super::budget::xml_cost;
-use super::clients::TOO_MANY;
 use super::connection::Demand;
 use super::listener::{HttpListener, header_text};
 use super::{Backend, exchange};
@@ -289,8 +288,8 @@ fn open(
     turn: Option<Box<LoginTurn>>,
 ) -> Result<Entry, Error> {
     let admitted = listener.admit_stream(backend, request.peer_addr());
-    let (system, mut admission) = admitted.map_err(|it| {
-        if it == TOO_MANY {
+    let (system, mut admission) = admitted.map_err(|(status, _)| {
+        if status == StatusCode::TOO_MANY_REQUESTS {
             POLICY_VIOLATION
         } else {
             Error::NotServing

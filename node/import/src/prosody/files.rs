@@ -13,7 +13,7 @@ use crate::account::filled;
 use crate::collector::Collector;
 use crate::input::{self, Cursor, NOT_REGULAR, Parsed, TOO_LARGE, Window};
 use crate::model::Address;
-use crate::{Error, stanzas};
+use crate::{Error, SkipCause, stanzas};
 
 /// Whether a directory has the stores of one host.
 pub fn is_host(directory: &Path) -> bool {
@@ -126,7 +126,12 @@ pub fn read(
                     || TRANSIENT.contains(&store) => {}
                 _ if in_sql.replaces(&owner.domain, store) => _ = replaced.insert(host),
                 (b"dat", Some((what, reader)), _) => {
-                    let result = Window::open(path)
+                    let opened = Window::open(path);
+                    let cause = opened
+                        .as_ref()
+                        .err()
+                        .map_or(SkipCause::Other, SkipCause::of);
+                    let result = opened
                         .map_err(|error| error.to_string())
                         .and_then(|window| {
                             let text =
@@ -139,7 +144,12 @@ pub fn read(
                             Ok(reader(owner, &document, out)?)
                         });
                     if let Err(reason) = result {
-                        out.skip(format_args!("{what} of {owner}"), path.display(), reason);
+                        out.skip_because(
+                            cause,
+                            format_args!("{what} of {owner}"),
+                            path.display(),
+                            reason,
+                        );
                     }
                 }
                 (b"list", _, Some(list)) => return read_list(list, owner, path, roots, out),
@@ -177,7 +187,8 @@ fn read_list(
     let mut window = match Window::open(path) {
         Ok(window) => window,
         Err(error) => {
-            out.skip(
+            out.skip_because(
+                SkipCause::of(&error),
                 format_args!("every {}", list.describe(owner)),
                 path.display(),
                 error,

@@ -150,17 +150,35 @@ impl Server {
     /// The error for a connection that has failed.
     pub fn refused(&self, error: &dyn std::error::Error) -> Error {
         let reason = reason(error);
-        let is_tls = ["tls", "ssl", "certificate"]
-            .iter()
-            .any(|word| reason.to_lowercase().contains(word));
-        let advice = match (is_tls, self.uses_tls) {
-            (true, true) => {
+        let advice = match (ConnectFailure::parse(&reason), self.uses_tls) {
+            (ConnectFailure::Tls, true) => {
                 "Add ?sslrootcert=FILE for a private certificate authority, or ?sslmode=disable for no TLS."
             }
-            (true, false) => "Add ?sslmode=verify-full to use TLS.",
-            (false, _) => "Check the address, the user and the password.",
+            (ConnectFailure::Tls, false) => "Add ?sslmode=verify-full to use TLS.",
+            (ConnectFailure::Other, _) => "Check the address, the user and the password.",
         };
         Error(format!("Cannot connect to {self}: {reason}. {advice}"))
+    }
+}
+
+/// Why a connection has failed. It selects the advice for the operator.
+enum ConnectFailure {
+    /// The handshake has failed, or the two sides disagree about the use of TLS.
+    Tls,
+    Other,
+}
+
+impl ConnectFailure {
+    /// `tokio-postgres` hides the kind of its errors, and PostgreSQL has no code of its own for a
+    /// connection that lacks TLS. So only the text shows the cause.
+    fn parse(reason: &str) -> Self {
+        let reason = reason.to_lowercase();
+        let mentions = |word: &str| reason.contains(word);
+        if mentions("tls") || mentions("ssl") || mentions("certificate") {
+            Self::Tls
+        } else {
+            Self::Other
+        }
     }
 }
 

@@ -6,11 +6,11 @@ use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::Error;
 use crate::collector::Collector;
 use crate::input::{self, Cursor, Parsed, Window};
 use crate::model::Address;
 use crate::xml::{self, Element, MALFORMED, Scope, Token};
+use crate::{Error, SkipCause};
 
 mod user;
 
@@ -107,7 +107,7 @@ fn read_file(
     let window = match Window::open(path) {
         Ok(window) => window,
         Err(error) => {
-            out.skip("file", path.display(), error);
+            out.skip_because(SkipCause::of(&error), "file", path.display(), error);
             return Ok(());
         }
     };
@@ -188,6 +188,8 @@ impl Document<'_> {
                 let head = Element::open(tag, attributes, &mut self.scope);
                 let opened =
                     head.and_then(|head| Ok(self.container().child(&head)?.map(|it| (it, head))));
+                // The parser has reached the end of the window inside the element.
+                let mut is_unfinished = false;
                 let result = match opened {
                     Ok(Some((container, head))) => {
                         if let Container::User(owner) = &container {
@@ -207,7 +209,11 @@ impl Document<'_> {
                         self.scope.truncate(outer);
                         input = Cursor(view);
                         other
-                            .and_then(|_| Element::read(&mut input, &mut self.scope))
+                            .and_then(|_| {
+                                let element = Element::read(&mut input, &mut self.scope);
+                                is_unfinished = element.is_err() && input.0.is_empty();
+                                element
+                            })
                             .and_then(|element| {
                                 if &*element.ns != "http://www.w3.org/2001/XInclude" {
                                     return user::record(self.container(), element, out);
@@ -227,8 +233,7 @@ impl Document<'_> {
                     }
                 };
                 if let Err(reason) = result {
-                    let is_cut =
-                        reason == MALFORMED && input.0.is_empty() && !self.window.shows_all();
+                    let is_cut = is_unfinished && !self.window.shows_all();
                     let reason = if is_cut { input::TOO_LARGE } else { reason };
                     out.skip(
                         self.container().describe(&String::from_utf8_lossy(tag)),

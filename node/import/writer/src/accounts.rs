@@ -15,22 +15,11 @@ use tokio::try_join;
 
 use super::ledger::{self, CHANGED_ON_BOTH};
 use super::report::{Kind, Outcome};
-use super::store::{ELSEWHERE, patiently};
-use super::{Import, Result};
+use super::store::patiently;
+use super::{Import, Refusal, Result};
 
 /// The field of the ledger with a [`Login`]. An account that has it came from an import.
 pub(super) const LOGIN: &str = "login";
-
-pub(super) const REMOVED_HERE: &str =
-    "It was removed on Muster after an earlier import, and does not come back.";
-pub(super) const EXISTS_HERE: &str = "Muster has an account of this name that no import created. It gets no data, contacts \
-    or rights of the old account. If both belong to one user, remove it with `muster user remove` while a node runs, \
-    and import again.";
-const BEING_REMOVED: &str = "An earlier account of this name is being removed. Import again when a running node has finished that.";
-const TOO_MANY_ITERATIONS: &str =
-    "Its keys have more than a million iterations, so login attempts could overload a node.";
-const NO_PASSWORD: &str = "The source has no password for it, so probably it was deleted. If the old server used LDAP, \
-                           configure [domain.accounts] and import again.";
 
 /// The user who has a local name of the source after the import.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,7 +57,7 @@ struct Login {
 /// The decision about the credentials of an account.
 enum LoginChange {
     /// The account is left out for this reason.
-    Refused(&'static str),
+    Refused(Refusal),
     /// The account is new. Its keys are costly, so they are derived only when its name is reserved.
     NeedsMaintenance,
     Writes(Outcome, Vec<Write>),
@@ -77,7 +66,7 @@ enum LoginChange {
 /// What the store knows about a name without an account.
 pub(super) struct FreeName {
     /// Why the import must not create the account.
-    pub refusal: Option<&'static str>,
+    pub refusal: Option<Refusal>,
     /// See [`Credentials::generation`].
     generation: Option<u64>,
 }
@@ -227,18 +216,22 @@ impl Import<'_> {
         let is_external = is_mirrored || self.has_sources(address.domain().as_str());
 
         Ok(match (&current, login) {
-            _ if account.credentials.is_none() && !is_external => LoginChange::Refused(NO_PASSWORD),
-            _ if has_too_many_iterations(account) => LoginChange::Refused(TOO_MANY_ITERATIONS),
+            _ if account.credentials.is_none() && !is_external => {
+                LoginChange::Refused(Refusal::NoPassword)
+            }
+            _ if has_too_many_iterations(account) => {
+                LoginChange::Refused(Refusal::TooManyIterations)
+            }
             (None, _) => self.create(address, account).await?,
             (Some(current), Some(login)) => {
                 self.update(address, account, (current, before), login)
                     .await?
             }
             (Some(current), None) if self.is_replacement(address, current).await? => {
-                LoginChange::Refused(REMOVED_HERE)
+                LoginChange::Refused(Refusal::RemovedHere)
             }
             (Some(_), None) if is_mirrored && account.credentials.is_none() => self.adopt(address),
-            (Some(_), None) => LoginChange::Refused(EXISTS_HERE),
+            (Some(_), None) => LoginChange::Refused(Refusal::ExistsHere),
         })
     }
 
@@ -251,7 +244,7 @@ impl Import<'_> {
     /// Whether the source has a usable record of this account.
     pub(super) fn is_in_source(&self, address: &BareJid) -> bool {
         self.owner(address)
-            .is_some_and(|owner| owner.refusal != Some(NO_PASSWORD))
+            .is_some_and(|owner| owner.refusal != Some(Refusal::NoPassword))
     }
 
     /// Finds out who has a local name. All accounts of the source must be known.
@@ -261,7 +254,7 @@ impl Import<'_> {
         if refusal == Some(None) {
             return Ok(Successor::Same);
         }
-        if refusal == Some(Some(ELSEWHERE)) {
+        if refusal == Some(Some(Refusal::Elsewhere)) {
             return Ok(Successor::Other);
         }
         let is_refused = self.is_in_source(user);
@@ -306,9 +299,9 @@ impl Import<'_> {
 
         let refusal =
             if listing.is_some_and(|listing| is_being_removed || generation >= Some(listing.at)) {
-                Some(REMOVED_HERE)
+                Some(Refusal::RemovedHere)
             } else {
-                is_being_removed.then_some(BEING_REMOVED)
+                is_being_removed.then_some(Refusal::BeingRemoved)
             };
         Ok(FreeName {
             refusal,

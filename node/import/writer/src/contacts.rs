@@ -13,12 +13,11 @@ use muster_proto::store::Write;
 use muster_proto::xml::{Build, el};
 use muster_proto::{Stanza, ns};
 
-use super::accounts::{REMOVED_HERE, Successor};
+use super::accounts::Successor;
 use super::ledger::{self, Units};
 use super::report::Kind;
 use super::spool::Profile;
-use super::store::ELSEWHERE;
-use super::{CONCURRENT_MAX, Import, Result, convert};
+use super::{CONCURRENT_MAX, Import, Refusal, Result, convert};
 
 /// The bytes of spooled contacts after which the writes go to the store.
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -181,11 +180,11 @@ impl Import<'_> {
         }
         // The removal clears the rosters. The same entry can belong to a new user of the name by
         // now. An account that has moved to another site keeps its entries.
-        if let Some(reason @ (REMOVED_HERE | ELSEWHERE)) =
+        if let Some(reason @ (Refusal::RemovedHere | Refusal::Elsewhere)) =
             self.owner(&peer).and_then(|owner| owner.refusal)
         {
             units.keep(kind, &peer);
-            return leave_out(reason);
+            return leave_out(reason.text());
         }
         match self.successor(&peer).await? {
             Successor::Same => Ok(Some((peer, true))),

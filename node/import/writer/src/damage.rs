@@ -1,7 +1,7 @@
 //! Tells which data a reader may have missed. Missing data counts as deleted on the old server only
 //! if nothing of it is damaged.
 
-use muster_import::{Address, Skipped};
+use muster_import::{Address, SkipCause, Skipped};
 
 /// Records that no run removes, and notes about data that is left out on purpose.
 const HARMLESS: [&str; 9] = [
@@ -39,14 +39,11 @@ pub(super) enum Damage {
 impl Damage {
     pub fn of(
         Skipped {
-            what,
-            place,
-            reason,
+            what, place, cause, ..
         }: &Skipped,
     ) -> Self {
         let subject = format!("{what} ");
-        if HARMLESS.iter().any(|words| subject.contains(words))
-            || reason.contains("does not import")
+        if HARMLESS.iter().any(|words| subject.contains(words)) || *cause == SkipCause::Unsupported
         {
             return Self::None;
         }
@@ -59,7 +56,7 @@ impl Damage {
             Some(owner) => Self::Of(Address::of(owner).to_string()),
             None if what.ends_with(&format!(" for {last}")) => Self::Of(last.to_owned()),
             None if UNREADABLE.iter().any(|start| what.starts_with(start))
-                || reason.contains("os error") =>
+                || *cause == SkipCause::System =>
             {
                 Self::Unknown
             }
@@ -86,6 +83,7 @@ mod tests {
                 what: what.into(),
                 place: place.into(),
                 reason: String::new(),
+                cause: SkipCause::Other,
             })
         };
         assert_eq!(

@@ -13,9 +13,8 @@ use muster_proto::archive::DAY;
 use muster_proto::options::HostKind;
 use muster_proto::upload::{FileLocation, IMPORTED_DAY};
 
-use super::accounts::{EXISTS_HERE, REMOVED_HERE};
 use super::report::{Kind, Outcome};
-use super::{Import, ImportError, Result, store};
+use super::{Import, ImportError, Refusal, Result, store};
 
 /// The number of ids for the entries of imported files. They lie after
 /// [`IMPORTED_DAY`], and below 2^53.
@@ -91,8 +90,8 @@ impl Import<'_> {
     /// Whether Muster has removed an uploader that this run does not import.
     async fn was_removed(&self, account: &BareJid) -> Result<bool> {
         match self.owner(account).and_then(|owner| owner.refusal) {
-            Some(REMOVED_HERE) => Ok(true),
-            Some(EXISTS_HERE) => Ok(false),
+            Some(Refusal::RemovedHere) => Ok(true),
+            Some(Refusal::ExistsHere) => Ok(false),
             _ => {
                 Ok(
                     !store::patiently(async || mirror::is_unused(&self.target.host, account).await)

@@ -10,11 +10,11 @@ use muster_proto::imported::IMPORTED;
 use muster_proto::store::Codec;
 use serde::{Deserialize, Serialize};
 
-use super::accounts::{REMOVED_HERE, Successor};
+use super::accounts::Successor;
 use super::ledger::{self, CHANGED_ON_BOTH};
 use super::report::{Kind, Outcome};
 use super::store::patiently;
-use super::{Import, ImportError, Result};
+use super::{Import, ImportError, Refusal, Result};
 
 /// The beginning of the field of a group in the ledger of its domain.
 const PREFIX: &str = "group ";
@@ -84,7 +84,7 @@ impl Import<'_> {
                     settings: Some(_), ..
                 }),
                 None,
-            ) => return leave_out(REMOVED_HERE),
+            ) => return leave_out(Refusal::RemovedHere.text()),
             (old, _) => old.unwrap_or_default(),
         };
         let mut new = Imported {

@@ -23,6 +23,7 @@ mod messages;
 mod nodes;
 pub mod parts;
 mod quota;
+mod refusal;
 mod removals;
 pub mod report;
 mod rooms;
@@ -32,6 +33,7 @@ mod store;
 pub use cancellation::{Cancelled, cancel};
 pub use ledger::{IMPORTS, Listing};
 pub use quota::check_quotas;
+pub use refusal::Refusal;
 pub use store::{Target, patiently};
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -133,7 +135,7 @@ pub trait Installation {
 #[derive(Clone, Debug, Default)]
 struct Owner {
     /// Why its data is left out.
-    refusal: Option<&'static str>,
+    refusal: Option<Refusal>,
     /// This run has created it, so the store has nothing else of it.
     is_new: bool,
     /// The sections of its ledger that must be merged even if no record for them follows.
@@ -315,6 +317,7 @@ impl Import<'_> {
                 what,
                 place,
                 reason,
+                ..
             }) => Err(ImportError::Damaged(format!(
                 "{what}: {place}: {}.",
                 reason.trim_end_matches('.')
@@ -336,7 +339,7 @@ impl Import<'_> {
         self.target.begin_maintenance(addresses).await?;
         if let Some(reason) = self.target.site_refusal(address).await? {
             self.update_owner(address, |owner| owner.refusal = Some(reason));
-            self.report.detail("changes", address, reason);
+            self.report.detail("changes", address, reason.text());
             return Ok(false);
         }
 
@@ -357,11 +360,9 @@ impl Import<'_> {
 
         if !is_same {
             self.target.end_maintenance(addresses).await?;
-            self.update_owner(address, |owner| {
-                owner.refusal = Some(accounts::REMOVED_HERE)
-            });
+            self.update_owner(address, |owner| owner.refusal = Some(Refusal::RemovedHere));
             self.report
-                .detail("changes", address, accounts::REMOVED_HERE);
+                .detail("changes", address, Refusal::RemovedHere.text());
         }
         Ok(is_same)
     }
@@ -473,9 +474,9 @@ impl Import<'_> {
     }
 
     /// Leaves an account, a room or a node out, together with the data that follows.
-    fn refuse(&self, kind: Kind, address: &BareJid, reason: &'static str) {
+    fn refuse(&self, kind: Kind, address: &BareJid, reason: Refusal) {
         self.update_owner(address, |owner| owner.refusal = Some(reason));
-        self.report.left_out(kind, 1, address, reason);
+        self.report.left_out(kind, 1, address, reason.text());
     }
 
     /// The prepared address, if a host of this kind has it. Otherwise the reason, with the fix.

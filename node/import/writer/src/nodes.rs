@@ -12,12 +12,12 @@ use muster_proto::options::HostKind;
 use muster_proto::pubsub::import::{Affiliation, ImportedItem, ImportedNode, is_name};
 use muster_proto::pubsub::{Config, PubsubNode};
 
-use super::accounts::{REMOVED_HERE, Successor};
+use super::accounts::Successor;
 use super::ledger::{self, Units};
 use super::parts::FullNode;
 use super::report::Kind;
 use super::spool::Profile;
-use super::{Import, Owner, Result, convert};
+use super::{Import, Owner, Refusal, Result, convert};
 
 const INVALID_NAME: &str = "Its name is empty, too long, or has control characters.";
 
@@ -117,7 +117,7 @@ impl Import<'_> {
         };
         self.update_owner(&entity, |_| {});
         if let Some(reason) = self.target.site_refusal(&entity).await? {
-            return leave_out(reason);
+            return leave_out(reason.text());
         }
         let section = self.section(&entity, ledger::NODES, false).await?;
         let mut exists = self.has_states(&entity).await?;
@@ -134,7 +134,7 @@ impl Import<'_> {
             (true, true) => {
                 return leave_out("Muster has a node of this name that no import created.");
             }
-            (false, false) => return leave_out(REMOVED_HERE),
+            (false, false) => return leave_out(Refusal::RemovedHere.text()),
             _ => {}
         }
         let mut node = self

@@ -140,6 +140,7 @@ impl Chunk {
                 what,
                 place: owner.to_string(),
                 reason: reason.to_owned(),
+                cause: muster_import::SkipCause::Other,
             });
         };
         let too_much = "The owner has more than 48 MiB of this kind of data.";

@@ -120,7 +120,7 @@ impl Import<'_> {
             is_used = self.is_used(address, &places, is_room).await?;
         }
         if let Some(reason) = self.target.site_refusal(address).await? {
-            self.report.detail("removal", address, reason);
+            self.report.detail("removal", address, reason.text());
             return Ok(());
         }
 

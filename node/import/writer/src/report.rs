@@ -130,6 +130,7 @@ impl Report {
             what,
             place,
             reason,
+            ..
         }: &Skipped,
     ) {
         self.detail(what, place, reason);

@@ -12,11 +12,10 @@ use muster_proto::room::affiliations::{Affiliation, Entry};
 use muster_proto::room::import::ImportedRoom;
 use muster_proto::store::Write;
 
-use super::accounts::REMOVED_HERE;
 use super::ledger::{self, Units};
 use super::mechanisms::keep_spelling;
 use super::report::Kind;
-use super::{Import, Result, convert};
+use super::{Import, Refusal, Result, convert};
 
 /// The field of the ledger with the secret of the room. It tells the imported room from a later
 /// one with its address.
@@ -97,11 +96,7 @@ impl Import<'_> {
     }
 
     /// Why a room is left out. `is_new`: no earlier run has imported it.
-    async fn room_refusal(
-        &self,
-        room: &ImportedRoom,
-        is_new: bool,
-    ) -> Result<Option<&'static str>> {
+    async fn room_refusal(&self, room: &ImportedRoom, is_new: bool) -> Result<Option<Refusal>> {
         if let Some(reason) = self.target.site_refusal(&room.room().address).await? {
             return Ok(Some(reason));
         }
@@ -112,12 +107,10 @@ impl Import<'_> {
                 .read(ROOM.raw().get(&room.room().address))
                 .await?
             {
-                _ if !room.room().is_persistent() => {
-                    Some("It is temporary, so it ends when its occupants leave.")
-                }
-                None => (!is_new).then_some(REMOVED_HERE),
+                _ if !room.room().is_persistent() => Some(Refusal::TemporaryRoom),
+                None => (!is_new).then_some(Refusal::RemovedHere),
                 Some(_) if self.is_stored(room.key_write()).await? => None,
-                Some(_) => Some("Muster has a room of this name that no import created."),
+                Some(_) => Some(Refusal::RoomExistsHere),
             },
         )
     }

@@ -161,6 +161,7 @@ impl From<UserError> for ApiError {
                 StatusCode::CONFLICT
             }
             UserError::Source(..)
+            | UserError::NotInSource(_)
             | UserError::Elsewhere(..)
             | UserError::Held(_)
             | UserError::Quota(..)

@@ -9,7 +9,7 @@ use muster_actors::diagnostics::{LoginAttempt, LoginResult, RATE_LIMITED};
 use muster_actors::{ShareKey, System, now};
 use muster_proto::audit;
 use muster_proto::authorization::Target;
-use muster_proto::sasl::{Credentials, Failure, NO_ACCOUNT, Refusal};
+use muster_proto::sasl::{Credentials, Failure, Refusal};
 use muster_proto::site::SiteId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -317,7 +317,7 @@ pub(crate) async fn authenticate(
     });
     audit!(system.options(), site, "password", who = %account, %peer, right = result.is_ok(), "login to the {}", attempt.transport);
     let credentials = result.map_err(|refusal| {
-        record(&refusal.reason, refusal.reason != NO_ACCOUNT);
+        record(&refusal.reason, !refusal.is_unknown_account);
         counted.is_failure &= refusal.explanation.is_none();
         let text = refusal
             .explanation

@@ -253,7 +253,7 @@ async fn finalize(order: &mut Order, names: &BTreeSet<String>) -> Result<(String
 }
 
 /// Whether a problem names this identifier. Authorities use subproblems only if several
-/// identifiers are rejected.
+/// identifiers are rejected. Otherwise only the text of the problem has the name.
 fn concerns(problem: &Problem, name: &str) -> bool {
     let identifier = Some(Identifier::Dns(name.to_owned()));
     problem

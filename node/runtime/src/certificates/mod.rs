@@ -204,13 +204,14 @@ impl Certificates {
             let problems = self.problems();
             for Problem {
                 is_error,
+                is_first_order,
                 what,
                 fix,
             } in problems.iter().filter(|new| !logged.contains(*new))
             {
                 match is_error {
                     // An order that fails is another problem.
-                    _ if fix == problems::FIRST_ORDER => tracing::info!("{what} {fix}"),
+                    _ if *is_first_order => tracing::info!("{what} {fix}"),
                     true => tracing::error!("{what} {fix}"),
                     false => tracing::warn!("{what} {fix}"),
                 }

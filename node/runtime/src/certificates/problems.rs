@@ -13,13 +13,15 @@ const WARN_SECONDS: u64 = 14 * DAY;
 const STORED_DOMAINS_MAX: usize = 10;
 
 /// The fix of the problem that each first start with ACME has.
-pub(super) const FIRST_ORDER: &str = "The first certificate normally arrives within a minute. It needs DNS records and an open port 80.";
+const FIRST_ORDER: &str = "The first certificate normally arrives within a minute. It needs DNS records and an open port 80.";
 
 /// Something that an operator should repair.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     /// Whether clients fail now.
     pub is_error: bool,
+    /// Whether a domain only waits for its first certificate, as each new domain with ACME does.
+    pub is_first_order: bool,
     /// The description of the problem.
     pub what: String,
     /// The advice for the operator.
@@ -54,6 +56,7 @@ impl Certificates {
             );
             problems.push(Problem {
                 is_error: false,
+                is_first_order: false,
                 what,
                 fix: "`muster certificate list` shows all.".into(),
             });
@@ -89,6 +92,7 @@ impl Certificates {
             None if domain.is_acme => {}
             None => problems.push(Problem {
                 is_error: true,
+                is_first_order: false,
                 what: format!(
                     "No certificate names {}, so clients refuse the connection.",
                     domain.name
@@ -126,6 +130,7 @@ impl Certificates {
                 };
                 problems.push(Problem {
                     is_error: *name == domain.name,
+                    is_first_order: false,
                     what: format!("The certificate in {} does not name {name}.", certificate.origin()),
                     fix: "Clients and servers that connect to this name refuse it. Create one with that subjectAltName."
                         .to_owned(),
@@ -140,13 +145,6 @@ impl Certificates {
         let name = &domain.name;
         let retry = "The node tries again by itself; `muster certificate renew` tries now.";
         let mut problems = Vec::new();
-        let mut add = |is_error, what, fix| {
-            problems.push(Problem {
-                is_error,
-                what,
-                fix,
-            })
-        };
         if self
             .select(Some(name))
             .is_some_and(|certificate| certificate.source == Source::Temporary)
@@ -154,8 +152,22 @@ impl Certificates {
             let what = format!(
                 "{name} has no certificate yet. Clients refuse the temporary, self-signed one."
             );
-            add(true, what, FIRST_ORDER.to_owned());
+            problems.push(Problem {
+                is_error: true,
+                is_first_order: true,
+                what,
+                fix: FIRST_ORDER.to_owned(),
+            });
         }
+
+        let mut add = |is_error, what, fix| {
+            problems.push(Problem {
+                is_error,
+                is_first_order: false,
+                what,
+                fix,
+            })
+        };
         if let Some(error) = &status.error {
             let what = format!("The order of a certificate for {name} has failed: {error}.");
             let fix = format!(
@@ -229,6 +241,7 @@ fn validity(certificate: &Certificate) -> Option<Problem> {
         return None;
     };
     Some(Problem {
+        is_first_order: false,
         is_error,
         what: format!("{subject} {what}."),
         fix: fix.to_owned(),

@@ -1,6 +1,6 @@
 //! The steps of a login with SCRAM (RFC 5802).
 
-use super::{Exchange, NO_ACCOUNT, State, Step};
+use super::{Exchange, State, Step};
 use crate::sasl::scram::{AwaitingProof, Binding, ClientFirst};
 use crate::sasl::{Credentials, Failure, Hash, Keys, Refusal};
 
@@ -65,17 +65,12 @@ impl Exchange {
         outage: Option<Refusal>,
     ) -> Step {
         let found = found.unwrap_or_default();
-        let why = if self.exists {
-            "the account has no keys for this mechanism"
+        let refusal = if self.exists {
+            Failure::NotAuthorized.because("the account has no keys for this mechanism")
         } else {
-            NO_ACCOUNT
+            Refusal::unknown_account()
         };
-        let no_keys = outage.or_else(|| {
-            found
-                .keys(hash)
-                .is_none()
-                .then(|| Failure::NotAuthorized.because(why))
-        });
+        let no_keys = outage.or_else(|| found.keys(hash).is_none().then_some(refusal));
         let keys = found
             .challenge_keys(hash)
             .cloned()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_testbed::client::{ClientId, Clients, Load};
+use muster_testbed::client::{ClientId, Clients, Load, Loss};
 use muster_testbed::measure::Latency;
 
 use super::ramp_up::RampUp;
@@ -200,8 +200,8 @@ impl Load for Archive {
         }
     }
 
-    fn lost(&mut self, _: ClientId, why: &str, _: &mut Clients) {
-        self.ramp_up.lost(why);
+    fn lost(&mut self, _: ClientId, why: &Loss, _: &mut Clients) {
+        self.ramp_up.lost(&why.text);
     }
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {

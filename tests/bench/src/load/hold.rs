@@ -6,7 +6,7 @@ use std::collections::{BinaryHeap, VecDeque};
 use std::time::Duration;
 
 use muster_testbed::body::{MessageTemplate, RunId, StampReader};
-use muster_testbed::client::{ClientId, Clients, Load};
+use muster_testbed::client::{ClientId, Clients, Load, Loss};
 use muster_testbed::measure::{Latency, SequenceChecker, SequenceErrors};
 use serde::{Deserialize, Serialize};
 
@@ -297,10 +297,10 @@ impl Load for HeldSessions {
         }
     }
 
-    fn lost(&mut self, id: ClientId, why: &str, clients: &mut Clients) {
+    fn lost(&mut self, id: ClientId, why: &Loss, clients: &mut Clients) {
         let now = clients.now();
         let member = &mut self.members[id];
-        self.status.why.get_or_insert_with(|| why.to_owned());
+        self.status.why.get_or_insert_with(|| why.text.clone());
         if std::mem::take(&mut member.opening) {
             self.opening -= 1;
             self.status.refused += 1;

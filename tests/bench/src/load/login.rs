@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use muster_testbed::client::{ClientId, Clients, Load};
+use muster_testbed::client::{ClientId, Clients, Load, Loss};
 use muster_testbed::measure::Latency;
 
 use super::window::Window;
@@ -78,9 +78,9 @@ impl Load for LoginStorm {
 
     fn stanza(&mut self, _: ClientId, _: &[u8], _: &mut Clients) {}
 
-    fn lost(&mut self, id: ClientId, why: &str, _: &mut Clients) {
+    fn lost(&mut self, id: ClientId, why: &Loss, _: &mut Clients) {
         self.failed += 1;
-        self.why.get_or_insert_with(|| why.to_owned());
+        self.why.get_or_insert_with(|| why.text.clone());
         self.in_flight = self.in_flight.saturating_sub(1);
         self.waiting.push_back(id);
     }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use muster_testbed::body::{MessageTemplate, RunId, StampReader};
-use muster_testbed::client::{ClientId, Clients, Load};
+use muster_testbed::client::{ClientId, Clients, Load, Loss};
 use muster_testbed::measure::{Latency, SequenceChecker, SequenceErrors};
 
 use super::ramp_up::RampUp;
@@ -237,8 +237,8 @@ impl Load for Offline {
         }
     }
 
-    fn lost(&mut self, _: ClientId, why: &str, _: &mut Clients) {
-        self.ramp_up.lost(why);
+    fn lost(&mut self, _: ClientId, why: &Loss, _: &mut Clients) {
+        self.ramp_up.lost(&why.text);
     }
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {

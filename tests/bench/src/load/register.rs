@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_testbed::client::{ClientId, Clients, Load};
+use muster_testbed::client::{ClientId, Clients, Load, Loss};
 
 use super::ramp_up::RampUp;
 use super::{LoadParameters, Report};
@@ -45,8 +45,8 @@ impl Load for Register {
 
     fn stanza(&mut self, _: ClientId, _: &[u8], _: &mut Clients) {}
 
-    fn lost(&mut self, _: ClientId, why: &str, _: &mut Clients) {
-        self.ramp_up.lost(why);
+    fn lost(&mut self, _: ClientId, why: &Loss, _: &mut Clients) {
+        self.ramp_up.lost(&why.text);
     }
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use memchr::memmem::find;
 use muster_testbed::body::{MessageTemplate, RunId, StampReader};
-use muster_testbed::client::{ClientId, Clients, Load};
+use muster_testbed::client::{ClientId, Clients, Load, Loss};
 use muster_testbed::measure::{Latency, SequenceChecker, SequenceErrors};
 
 use super::ramp_up::RampUp;
@@ -202,8 +202,8 @@ impl Load for Rooms {
         }
     }
 
-    fn lost(&mut self, _: ClientId, why: &str, _: &mut Clients) {
-        self.ramp_up.lost(why);
+    fn lost(&mut self, _: ClientId, why: &Loss, _: &mut Clients) {
+        self.ramp_up.lost(&why.text);
     }
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {

@@ -15,8 +15,8 @@ use super::sasl::SaltedPasswords;
 use super::tls_resumption::ResumptionConfig;
 use super::transport::{self, ReadResult, Transport};
 use super::{
-    Account, ClientId, ClientSettings, Frame, Framer, LoginResult, Purpose, ResumeState, Security,
-    Targets,
+    Account, ClientId, ClientSettings, Frame, Framer, LoginResult, Loss, Purpose, ResumeState,
+    Security, Targets,
 };
 use crate::interrupt;
 
@@ -36,7 +36,7 @@ pub trait Load {
     /// The socket of a client has input. This includes the steps of TLS and of a login.
     fn heard(&mut self, _: ClientId) {}
     /// A client is no longer connected.
-    fn lost(&mut self, id: ClientId, why: &str, clients: &mut Clients);
+    fn lost(&mut self, id: ClientId, why: &Loss, clients: &mut Clients);
     /// Called between two polls. Returns how long the next poll may wait, or `None` to end.
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration>;
 }
@@ -54,7 +54,7 @@ pub struct Clients {
     handshakes: (u64, u64),
     salted: SaltedPasswords,
     start: Instant,
-    failed: Vec<(ClientId, String)>,
+    failed: Vec<(ClientId, Loss)>,
 }
 
 /// Runs loads.
@@ -154,8 +154,10 @@ impl Engine {
             let length = match clients.connections[id].transport.read(buffer) {
                 Ok(ReadResult::Bytes(length)) => length,
                 Ok(ReadResult::WouldBlock) => return,
-                Ok(ReadResult::End) => return clients.fail(id, "the connection was closed"),
-                Err(error) => return clients.fail(id, &error.to_string()),
+                Ok(ReadResult::End) => {
+                    return clients.fail(id, Loss::other("the connection was closed"));
+                }
+                Err(error) => return clients.fail(id, Loss::of_io(&error)),
             };
             let mut framer = std::mem::take(&mut clients.connections[id].framer);
             framer.feed(&buffer[..length], |frame| {
@@ -285,7 +287,7 @@ impl Clients {
                 connection.login = Some(Box::new(Login::new(account, secure, ticket)));
                 self.connections[id] = connection;
             }
-            Err(error) => self.fail(id, &error.to_string()),
+            Err(error) => self.fail(id, Loss::of_io(&error)),
         }
     }
 
@@ -324,7 +326,7 @@ impl Clients {
         for id in dirty.drain(..) {
             self.connections[id].dirty = false;
             if let Err(error) = self.connections[id].flush(frees_buffer) {
-                self.fail(id, &error.to_string());
+                self.fail(id, Loss::of_io(&error));
             }
         }
         // The buffer is used again.
@@ -333,9 +335,9 @@ impl Clients {
         }
     }
 
-    fn fail(&mut self, id: ClientId, why: &str) {
+    fn fail(&mut self, id: ClientId, why: Loss) {
         if !std::mem::replace(&mut self.connections[id].failed, true) {
-            self.failed.push((id, why.to_owned()));
+            self.failed.push((id, why));
         }
     }
 
@@ -348,7 +350,7 @@ impl Clients {
             match socket.take_error() {
                 Ok(None) if socket.peer_addr().is_ok() => {}
                 Ok(None) => return,
-                Ok(Some(error)) | Err(error) => return self.fail(id, &error.to_string()),
+                Ok(Some(error)) | Err(error) => return self.fail(id, Loss::of_io(&error)),
             }
             connection.state = ConnectionState::LoggingIn;
             match (self.settings.purpose, self.settings.security) {
@@ -376,7 +378,7 @@ impl Clients {
             return;
         };
         if let Err(error) = login.open(&self.settings, &mut connection.out) {
-            self.fail(id, &error.to_string());
+            self.fail(id, Loss::of_login(error));
         }
         self.mark_dirty(id);
     }
@@ -404,7 +406,7 @@ impl Clients {
                 true
             }
             Err(error) => {
-                self.fail(id, &error.to_string());
+                self.fail(id, Loss::of_io(&error));
                 false
             }
         }
@@ -424,7 +426,7 @@ impl Clients {
                     load.ready(id, self);
                 }
                 Ok(next) => connection.next = next,
-                Err(error) => self.fail(id, &error.to_string()),
+                Err(error) => self.fail(id, Loss::of_login(error)),
             }
             return self.mark_dirty(id);
         }
@@ -432,7 +434,7 @@ impl Clients {
             Frame::Header(_) if self.settings.purpose == Purpose::Bare => load.ready(id, self),
             Frame::Header(_) => {}
             Frame::Stanza(stanza) if stanza.starts_with(b"<stream:error") => {
-                self.fail(id, &String::from_utf8_lossy(stanza));
+                self.fail(id, Loss::of_element(stanza));
             }
             Frame::Stanza(stanza) => {
                 if connection.count_stanza(stanza) {
@@ -446,7 +448,7 @@ impl Clients {
                 }
                 load.handle_sm_element(id, stanza, self);
             }
-            Frame::End => self.fail(id, "the stream was closed"),
+            Frame::End => self.fail(id, Loss::other("the stream was closed")),
         }
     }
 

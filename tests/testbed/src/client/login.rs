@@ -5,7 +5,7 @@ use anyhow::{Context, bail};
 use memchr::memmem::find;
 
 use super::sasl::{SaltedPasswords, Scram, plain};
-use super::{Account, Accounts, Frame, Security};
+use super::{Account, Accounts, Frame, Loss, Security};
 
 /// The SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -170,11 +170,9 @@ impl Login {
             Frame::Stanza(stanza) => stanza,
             Frame::End => bail!("the stream was closed"),
         };
-        anyhow::ensure!(
-            !starts(stanza, "<stream:error"),
-            "{}",
-            String::from_utf8_lossy(stanza)
-        );
+        if starts(stanza, "<stream:error") {
+            return Err(Loss::of_element(stanza).into());
+        }
         match std::mem::replace(&mut self.step, Step::Features) {
             Step::Features if starts(stanza, "<stream:features") => {
                 return self.features(stanza, settings, out);
@@ -232,7 +230,11 @@ impl Login {
                     .extend(starts(stanza, "<message").then(|| stanza.to_vec()));
                 self.step = step;
             }
-            _ => bail!("unexpected: {}", String::from_utf8_lossy(stanza)),
+            _ => {
+                let mut loss = Loss::of_element(stanza);
+                loss.text.insert_str(0, "unexpected: ");
+                return Err(loss.into());
+            }
         }
         Ok(NextStep::Wait)
     }

@@ -75,7 +75,7 @@ impl Restore<'_> {
         kind: HostKind,
     ) -> Result<Holder, BackupError> {
         if let Some(reason) = self.target.site_refusal(address).await? {
-            return Ok(Holder::Refused(reason));
+            return Ok(Holder::Refused(reason.text()));
         }
         let (Some(saved), false) = (
             self.saved_states(address)?,

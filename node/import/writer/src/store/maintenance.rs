@@ -20,10 +20,9 @@ use muster_proto::store::{CLUSTER, Codec, FieldRange, StoreError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::sites::{ELSEWHERE, NOT_PURGED};
 use super::{INTERVAL, Target, patiently};
 use crate::jobs::{JOBS, Job, JobKind, MAINTAINED};
-use crate::{CONCURRENT_MAX, ImportError, Result};
+use crate::{CONCURRENT_MAX, ImportError, Refusal, Result};
 
 /// The interval at which the command looks for confirmations.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -507,8 +506,8 @@ impl Target<'_> {
                 continue;
             };
             let refusal = match state {
-                RequestState::Elsewhere => Some(ELSEWHERE),
-                RequestState::NotPurged => Some(NOT_PURGED),
+                RequestState::Elsewhere => Some(Refusal::Elsewhere),
+                RequestState::NotPurged => Some(Refusal::NotPurged),
                 RequestState::Failed(reason) => {
                     writes.push(MAINTENANCE_REQUESTS.set(CLUSTER, &field, question));
                     failure = Some(format!(

@@ -41,8 +41,7 @@ use tokio::time::{Instant, sleep};
 
 use self::lock::CommandLock;
 use self::pace::Pace;
-pub(crate) use self::sites::ELSEWHERE;
-use super::{ImportError, Installation, Result};
+use super::{ImportError, Installation, Refusal, Result};
 use crate::jobs::{Job, JobKind};
 
 /// The owner of records that belong to no address. No address has a space.
@@ -87,7 +86,7 @@ pub struct Target<'a> {
     /// The table of sites, if the store belongs to a site.
     sites: Option<SiteTable>,
     /// The addresses that this site must not change, with the reasons.
-    refusals: RefCell<HashMap<BareJid, &'static str>>,
+    refusals: RefCell<HashMap<BareJid, Refusal>>,
 }
 
 /// Repeats a request while the store is unavailable.

@@ -14,15 +14,7 @@ use muster_proto::store::Write;
 
 use super::{Target, patiently};
 use crate::jobs::JobKind;
-use crate::{ImportError, Result};
-
-pub(crate) const ELSEWHERE: &str =
-    "The name has its home at another site. Only a command at that site can change its data.";
-pub(super) const NOT_PURGED: &str =
-    "An earlier account of this name is being removed. Run the command again in a minute.";
-const MOVING: &str = "It is moving between sites. Run the command again when the move has ended.";
-const SERVICE_AT_PRIMARY: &str =
-    "The publish-subscribe service runs at the primary site. Run the command there too.";
+use crate::{ImportError, Refusal, Result};
 
 impl Target<'_> {
     /// Whether the store belongs to a site.
@@ -46,7 +38,7 @@ impl Target<'_> {
     ///
     /// # Errors
     /// The store has failed.
-    pub async fn site_refusal(&self, address: &BareJid) -> Result<Option<&'static str>> {
+    pub async fn site_refusal(&self, address: &BareJid) -> Result<Option<Refusal>> {
         let Some(table) = &self.sites else {
             return Ok(None);
         };
@@ -58,7 +50,7 @@ impl Target<'_> {
         let refusal = if self.installation.options().host(address.domain().as_str())
             == Some(HostKind::PubSub)
         {
-            self.is_branch().then_some(SERVICE_AT_PRIMARY)
+            self.is_branch().then_some(Refusal::ServiceAtPrimary)
         } else {
             match self
                 .home(address)
@@ -66,8 +58,8 @@ impl Target<'_> {
                 .record()
                 .filter(|record| record.is_in_use(table))
             {
-                Some(record) if record.home != table.me => Some(ELSEWHERE),
-                Some(record) if record.state != HomeState::Active => Some(MOVING),
+                Some(record) if record.home != table.me => Some(Refusal::Elsewhere),
+                Some(record) if record.state != HomeState::Active => Some(Refusal::Moving),
                 _ => None,
             }
         };

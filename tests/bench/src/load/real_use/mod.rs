@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use anyhow::bail;
 use muster_testbed::client::{
-    ClientId, ClientSettings, Clients, Engine, Load, Mechanism, Purpose, Security, SourceAddresses,
-    Targets,
+    ClientId, ClientSettings, Clients, Engine, Load, Loss, Mechanism, Purpose, Security,
+    SourceAddresses, Targets,
 };
 use muster_testbed::measure::{Processes, SequenceErrors, own_cpu};
 pub use muster_testbed::phones::population::Population;
@@ -529,8 +529,8 @@ impl<'a, F: FnMut(&mut Devices<'a>, &mut Clients, Duration) -> Option<Duration>>
         self.devices.receive(id, stanza, clients);
     }
 
-    fn lost(&mut self, id: ClientId, why: &str, clients: &mut Clients) {
-        self.devices.lost(id, why, clients.now());
+    fn lost(&mut self, id: ClientId, why: &Loss, clients: &mut Clients) {
+        self.devices.lost(id, &why.text, clients.now());
     }
 
     fn handle_sm_element(&mut self, id: ClientId, element: &[u8], _: &mut Clients) {
