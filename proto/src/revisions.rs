@@ -117,6 +117,9 @@ impl Revision {
     }
 
     /// The values after this revision. The error names a key that no longer has its old value.
+    ///
+    /// # Errors
+    /// A key has changed since this revision.
     pub fn applied_to(&self, mut values: Snapshot) -> Result<Snapshot, String> {
         for (key, [old, new]) in &self.values {
             if values.remove(key) != *old {
@@ -179,6 +182,9 @@ impl Revision {
 }
 
 /// Takes an unused number above `last`.
+///
+/// # Errors
+/// The store has failed.
 pub async fn next_number(
     store: &(impl Store + ?Sized),
     last: u64,
@@ -197,6 +203,9 @@ pub async fn next_number(
 }
 
 /// Marks the numbers up to `last` as used. A backup can have revisions without the counter.
+///
+/// # Errors
+/// The store has failed.
 pub async fn reserve(store: &(impl Store + ?Sized), last: u64) -> Result<(), StoreError> {
     let raise =
         |old: Option<&(u64, u64)>| Ok((old.map_or(0, |it| it.0) < last).then_some((last, 0)));
@@ -231,6 +240,9 @@ async fn newest(
 }
 
 /// All revisions of a record owner.
+///
+/// # Errors
+/// The store has failed.
 pub async fn of(store: &(impl Store + ?Sized), owner: &str) -> Result<Vec<Revision>, StoreError> {
     Ok(REVISIONS
         .all(owner)
@@ -243,6 +255,9 @@ pub async fn of(store: &(impl Store + ?Sized), owner: &str) -> Result<Vec<Revisi
 
 /// The revisions of the cluster and of the domains that changed last. Those of operators are
 /// complete above the returned number.
+///
+/// # Errors
+/// The store has failed.
 pub async fn overview(store: &(impl Store + ?Sized)) -> Result<(Vec<Revision>, u64), StoreError> {
     let mut all = of(store, CLUSTER).await?;
     let mut last = LAST_REVISIONS.all(CLUSTER).read(store).await?;

@@ -196,6 +196,9 @@ impl Archives {
     ///
     /// `running` are the options of a running node, which has the shared groups. Without them, the
     /// first page reads all groups.
+    ///
+    /// # Errors
+    /// The address is not that of an existing account, `after` is invalid, or the store has failed.
     pub async fn export_page(
         &self,
         address: &str,

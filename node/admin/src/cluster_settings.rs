@@ -137,6 +137,9 @@ pub struct History {
 impl History {
     /// Reads the history of a domain, or else that of the cluster. Another site than the primary
     /// has only its own keys.
+    ///
+    /// # Errors
+    /// The store has failed.
     pub async fn read(editor: &Editor<'_>, domain: Option<&str>) -> Result<Self, SettingsError> {
         let is_primary = muster_sites::read_site_table(editor.storage)
             .await?
@@ -190,6 +193,9 @@ impl History {
 
     /// The revision with this number, or the last one that is not undone. A tenant cannot choose
     /// the latter for the cluster.
+    ///
+    /// # Errors
+    /// The history has no such revision.
     pub fn find(self, number: Option<u64>) -> Result<Revision, SettingsError> {
         let is_own = |it: &Revision| {
             self.horizon
@@ -226,6 +232,10 @@ pub async fn notes(system: &System) -> Vec<String> {
 }
 
 /// Stores a change, and makes all nodes read it.
+///
+/// # Errors
+/// The change is invalid, conflicts with the stored settings or names something unknown, or
+/// the store has failed.
 pub async fn change(
     system: &System,
     config: &Config,

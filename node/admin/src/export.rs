@@ -66,6 +66,9 @@ pub struct Export<'a> {
 
 impl Export<'_> {
     /// Writes one document with all accounts.
+    ///
+    /// # Errors
+    /// The store has failed, or `out` cannot be written.
     pub async fn write_document(&mut self, out: &mut dyn Write) -> Result<(), ArchiveError> {
         out.write_all(DOCUMENT[0])?;
         for domain in self.domains {
@@ -83,6 +86,9 @@ impl Export<'_> {
     }
 
     /// Writes `ADDRESS.xml` for each account, and [`MIGRATOR_FILE`].
+    ///
+    /// # Errors
+    /// The store has failed, or a file exists already or cannot be written.
     pub async fn write_files(&mut self, directory: &Path) -> Result<(), ArchiveError> {
         let create = |name: &str| {
             OpenOptions::new()

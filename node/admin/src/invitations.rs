@@ -123,6 +123,10 @@ pub async fn create(
 }
 
 /// The domain of a new invitation, its owner, and the address that it reserves.
+///
+/// # Errors
+/// An address is malformed or its domain is not served here. Or the request names no domain, and
+/// the server has several.
 pub fn addresses(
     options: &Options,
     request: &NewInvitation,
@@ -144,6 +148,9 @@ pub fn addresses(
 }
 
 /// The valid and the used invitations of an account or a domain, without those that have expired.
+///
+/// # Errors
+/// The store has failed.
 pub async fn list(
     storage: &dyn Storage,
     owner: &BareJid,
@@ -157,6 +164,9 @@ pub async fn list(
 }
 
 /// Finds the invitation of a token, or of its digest, in one of these domains.
+///
+/// # Errors
+/// The store has failed.
 pub async fn find(
     storage: &dyn Storage,
     domains: &[String],

@@ -130,6 +130,10 @@ fn has_binding(old: &Credentials, new: &Credentials) -> bool {
 
 impl Linker<'_> {
     /// Creates the account of a source's user before the first login.
+    ///
+    /// # Errors
+    /// The address is invalid, or the account cannot be created. Or the source does not answer, has
+    /// no enabled user of this name, or may not have this account.
     pub async fn create(&self, entry: &LinkEntry) -> Result<BareJid, UserError> {
         let jid = self.users.account(&entry.jid)?;
         let new = self
@@ -144,6 +148,10 @@ impl Linker<'_> {
 
     /// Changes the source of an account. `audit` gets the old and the new credentials, and whether
     /// the change is confirmed.
+    ///
+    /// # Errors
+    /// The account does not exist, the caller may not make this change, or the source or the
+    /// store does not answer.
     pub async fn link(
         &self,
         entry: &LinkEntry,

@@ -111,6 +111,9 @@ pub fn save(system: &System, config: &Config) {
 }
 
 /// Erases an account from the history of a stopped node.
+///
+/// # Errors
+/// The file of the history cannot be read or written.
 pub fn erase_saved(config: &Config, account: &BareJid) -> io::Result<()> {
     let Some(file) = file(config) else {
         return Ok(());

@@ -183,6 +183,9 @@ pub async fn create_for(
 }
 
 /// Whether the link of this token can be used at this time.
+///
+/// # Errors
+/// The store has failed.
 pub async fn is_valid(
     host: &AccountService,
     token: &SessionToken,

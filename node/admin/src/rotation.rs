@@ -73,6 +73,10 @@ pub struct RotationResult {
 
 /// Replaces the cluster key on all nodes. After an error the cluster keeps working, and a new
 /// rotation completes the change.
+///
+/// # Errors
+/// A node is down and the rotation is not forced, a node has started meanwhile, or a node or the
+/// store has failed a step.
 pub async fn rotate(system: &System, options: &RotationOptions) -> Result<RotationResult, String> {
     let authority = options
         .certificates
@@ -134,6 +138,9 @@ pub(super) fn stopped(error: String) -> String {
 
 /// Changes the server secret at all sites. Each step begins at the primary site, whose
 /// domains the others copy.
+///
+/// # Errors
+/// This is not the primary site, the secret cannot be read, or a node or a site has failed a step.
 pub async fn rotate_secret(
     system: &System,
     state: &AdminState,
@@ -202,6 +209,9 @@ pub async fn rotate_secret(
 }
 
 /// Executes the step that the primary site has sent.
+///
+/// # Errors
+/// The step does not belong to a rotation of the server secret, or it has failed.
 pub async fn answer_site(
     system: &System,
     domains: &StoredDomains,

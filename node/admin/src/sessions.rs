@@ -189,6 +189,10 @@ impl SessionStore {
 
     /// Begins a session. The password was checked against `credentials`.
     /// While the store is unavailable, the session exists only in the cache.
+    ///
+    /// # Errors
+    /// The store has refused to read the sessions of the account, or has failed to
+    /// write the new one.
     pub async fn begin(
         &self,
         storage: &dyn Storage,
@@ -227,6 +231,10 @@ impl SessionStore {
     }
 
     /// Checks the session of a request.
+    ///
+    /// # Errors
+    /// The credentials of the account cannot be read, or the store has failed for another
+    /// reason than an outage.
     pub async fn check(
         &self,
         providers: &AccountProviders,
@@ -270,6 +278,9 @@ impl SessionStore {
     }
 
     /// Ends a session. Afterwards all nodes must clear their caches.
+    ///
+    /// # Errors
+    /// The store has failed.
     pub async fn end(&self, storage: &dyn Storage, token: &SessionToken) -> Result<(), StoreError> {
         self.cache.lock().remove(&token.id());
         let removal = DASHBOARD_SESSIONS.remove(&token.account, &token.id());

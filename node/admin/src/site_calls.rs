@@ -100,6 +100,9 @@ impl Call {
     }
 
     /// Sends the call. The error is a text for users, which names a site that cannot be reached.
+    ///
+    /// # Errors
+    /// The site cannot be reached, the call has failed there, or its answer is invalid.
     pub async fn send<T: DeserializeOwned>(
         &self,
         host: &AccountService,

@@ -63,6 +63,10 @@ pub fn sealing_key(options: &Options) -> SealingKey {
 }
 
 /// Checks the code of a user who has given the right password.
+///
+/// # Errors
+/// The store has failed, or the secret of the account cannot be decrypted or encrypted. A wrong
+/// code is an [`Outcome`], not an error.
 pub async fn check(
     storage: &dyn Storage,
     sealing: &SealingKey,
@@ -124,6 +128,9 @@ pub async fn check(
 
 /// Removes the secret of an account, and ends its sessions of the dashboard. Its next login
 /// begins an enrolment.
+///
+/// # Errors
+/// The address is not that of an existing account, or the store has failed.
 pub async fn reset(users: &Users, jid: &str) -> Result<(), UserError> {
     let account = users.existing(jid).await?;
     let removals = vec![TOTP.clear(&account), DASHBOARD_SESSIONS.clear(&account)];

@@ -46,6 +46,9 @@ impl Config {
 
     /// The settings of the cluster that the file and the environment contain, with the
     /// content of their secrets.
+    ///
+    /// # Errors
+    /// The file of a secret cannot be read.
     pub fn cluster_values(&self) -> Result<Values, String> {
         if let Some(accepted) = &self.file_values {
             return Ok(accepted.0.clone());

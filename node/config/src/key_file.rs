@@ -33,12 +33,18 @@ pub struct KeyFile {
 
 impl KeyFile {
     /// Reads a file. The error names the file and the problem.
+    ///
+    /// # Errors
+    /// The file cannot be read, all users can read it, or [`Self::parse`] refuses its content.
     pub fn read(path: &Path) -> Result<Self, String> {
         let bytes = read_secret(path).map_err(|error| error.to_string())?;
         Self::parse(bytes).map_err(|problem| format!("{} {problem}", path.display()))
     }
 
     /// Parses the content of the file.
+    ///
+    /// # Errors
+    /// An entry is malformed or repeated, or a key is too short.
     pub fn parse(bytes: Vec<u8>) -> Result<Self, String> {
         let mut auth = Vec::new();
         let mut accepted = match entries(&bytes, &["use ", "accept ", "auth "]) {

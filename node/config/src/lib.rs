@@ -155,6 +155,9 @@ impl Config {
 
     /// Like [`Self::load`], but returns the errors in certificates and their keys instead of
     /// failing. A running node keeps its old certificates, so `muster doctor` can still ask it.
+    ///
+    /// # Errors
+    /// The file cannot be read, or has an error that concerns no certificate.
     pub fn load_despite_certificates(file: &Path) -> Result<(Self, Vec<ConfigIssue>), ConfigError> {
         let environment = std::env::vars().collect::<Vec<_>>();
         Self::parse_tolerating(

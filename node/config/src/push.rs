@@ -266,6 +266,9 @@ fn p256_key(pem: &[u8]) -> Result<(Vec<u8>, Vec<u8>), Mistake> {
 }
 
 /// The public key as an uncompressed point.
+///
+/// # Errors
+/// OpenSSL has failed.
 pub fn public_point(key: &EcKey<Private>) -> Result<Vec<u8>, ErrorStack> {
     let mut context = BigNumContext::new()?;
     key.public_key()

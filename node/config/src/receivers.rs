@@ -51,6 +51,9 @@ impl Webhook {
 }
 
 /// See [`Webhook::key`].
+///
+/// # Errors
+/// The secret is missing, cannot be read, or does not hold enough bytes in base64.
 pub fn signing_key(file: Option<&SecretSource>) -> Result<Vec<u8>, String> {
     let file = file.ok_or("is missing")?;
     let text = file.read().map_err(|error| error.to_string())?;

@@ -55,6 +55,9 @@ impl Config {
 
     /// Checks that the settings have the filter and the lists of a rule. The error is
     /// for administrators.
+    ///
+    /// # Errors
+    /// The rule names a filter or a block list that the settings do not have.
     pub fn check_rule(&self, rule: &Rule, owner: &str) -> Result<(), String> {
         if let Some(name) = rule
             .filter

@@ -27,6 +27,9 @@ impl ServerSecret {
     }
 
     /// Parses the content of the file.
+    ///
+    /// # Errors
+    /// An entry is malformed or repeated, or a key is too short.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         let mut login_key = None;
         let login = |word: &str, key: Secret| {

@@ -49,6 +49,9 @@ pub fn digests(file: &Path) -> Vec<String> {
 }
 
 /// Parses `all`, or names with commas between them.
+///
+/// # Errors
+/// A name is not that of a scope.
 pub fn scopes(names: &str) -> Result<Vec<Scope>, String> {
     let scope = |name: &str| {
         let known = Scope::ALL.into_iter().find(|scope| scope.name() == name);

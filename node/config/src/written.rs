@@ -106,6 +106,9 @@ impl WrittenSettings {
     }
 
     /// The text of a configuration file.
+    ///
+    /// # Errors
+    /// TOML cannot represent one of the values.
     pub fn to_toml(&self) -> Result<String, toml::ser::Error> {
         toml::to_string(&toml::Table::try_from(&self.0)?)
     }

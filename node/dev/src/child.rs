@@ -14,6 +14,9 @@ pub struct Process(Child);
 
 impl Process {
     /// Starts a program, its output added to `log`.
+    ///
+    /// # Errors
+    /// The log cannot be opened, or the program cannot be started.
     pub fn start(mut command: Command, log: &Path) -> anyhow::Result<Self> {
         let file = File::options().create(true).append(true).open(log);
         let file = file.with_context(|| format!("{} cannot be written", log.display()))?;
@@ -40,6 +43,9 @@ impl Process {
 
     /// Sends a signal. Nobody has waited for the child, so its pid cannot belong
     /// to another process.
+    ///
+    /// # Errors
+    /// The system has refused the signal.
     pub fn signal(&mut self, signal: Signal) -> anyhow::Result<()> {
         if self.ended().is_some() {
             return Ok(());
@@ -48,6 +54,9 @@ impl Process {
     }
 
     /// Bounds the size of every file that it writes.
+    ///
+    /// # Errors
+    /// The system has refused the limit.
     pub fn limit_files(&self, bytes_max: Option<u64>) -> anyhow::Result<()> {
         let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw);
         prlimit(
@@ -62,6 +71,9 @@ impl Process {
     }
 
     /// Bounds the number of its file descriptors. `None`: the hard limit, which it has inherited.
+    ///
+    /// # Errors
+    /// The system has refused the limit.
     pub fn limit_descriptors(&self, count_max: Option<u64>) -> anyhow::Result<()> {
         let maximum = getrlimit(Resource::Nofile).maximum;
         prlimit(
@@ -76,6 +88,9 @@ impl Process {
     }
 
     /// Kills it and waits for its end.
+    ///
+    /// # Errors
+    /// The system cannot kill the process or wait for it.
     pub fn kill(&mut self) -> anyhow::Result<()> {
         self.0.kill()?;
         self.0.wait()?;
@@ -83,6 +98,9 @@ impl Process {
     }
 
     /// Sends a signal, and waits for the end. After `time_max` it kills the process and fails.
+    ///
+    /// # Errors
+    /// The system has refused the signal, or the process has not ended in time.
     pub fn stop(&mut self, signal: Signal, time_max: Duration) -> anyhow::Result<()> {
         self.signal(signal)?;
         if crate::retry(time_max, || self.ended().ok_or(())).is_err() {
@@ -96,6 +114,9 @@ impl Process {
     }
 
     /// Blocks until the process accepts connections. The error has its log.
+    ///
+    /// # Errors
+    /// The process has ended, or has not begun to listen in time.
     pub fn wait_until_listening(&mut self, address: SocketAddr, log: &Path) -> anyhow::Result<()> {
         let check = || {
             TcpStream::connect(address)

@@ -34,6 +34,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Repeats an attempt until it succeeds, and blocks meanwhile. After `time_max` it
 /// returns the last error.
+///
+/// # Errors
+/// No attempt has succeeded within `time_max`.
 pub fn retry<T, E>(time_max: Duration, mut attempt: impl FnMut() -> Result<T, E>) -> Result<T, E> {
     let start = Instant::now();
     loop {

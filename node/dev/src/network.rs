@@ -73,6 +73,9 @@ impl Network {
     }
 
     /// Writes the layout. No link is cut afterwards.
+    ///
+    /// # Errors
+    /// The directory or one of its files cannot be written.
     pub fn create(&self, layout: &Layout) -> io::Result<()> {
         std::fs::create_dir_all(&self.0)?;
         self.cuts()
@@ -82,6 +85,9 @@ impl Network {
     }
 
     /// Reads the layout.
+    ///
+    /// # Errors
+    /// The file of the layout is missing, unreadable or malformed.
     pub fn layout(&self) -> io::Result<Layout> {
         Ok(serde_json::from_slice(&std::fs::read(
             self.0.join(LAYOUT_FILE),
@@ -103,6 +109,9 @@ impl Network {
     }
 
     /// Cuts or heals both directions between two sites of the layout.
+    ///
+    /// # Errors
+    /// The file that marks the cut cannot be created or removed.
     pub fn set_cut(&self, one: &str, other: &str, is_cut: bool) -> io::Result<()> {
         let file = self
             .0

@@ -33,6 +33,9 @@ pub struct Postgres {
 
 impl Postgres {
     /// A stopped server with its files in this directory. Ctrl-C does not reach its process.
+    ///
+    /// # Errors
+    /// The directory cannot be created, or no port is free.
     pub fn at(directory: &Path) -> Result<Self> {
         fs::create_dir_all(directory)
             .with_context(|| format!("{} cannot be created", directory.display()))?;
@@ -48,6 +51,9 @@ impl Postgres {
     }
 
     /// A stopped server for a test. Ctrl-C ends it, and dropping it deletes its files.
+    ///
+    /// # Errors
+    /// The directory cannot be created, or no port is free.
     pub fn temporary() -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let mut server = Self::at(directory.path())?;
@@ -71,6 +77,9 @@ impl Postgres {
     }
 
     /// Creates the data directory with these options of `initdb`.
+    ///
+    /// # Errors
+    /// PostgreSQL is not installed, the directory cannot be prepared, or `initdb` has failed.
     pub fn create(&self, options: &[&str]) -> Result<()> {
         self.own_directory()?;
         self.execute(
@@ -86,6 +95,9 @@ impl Postgres {
 
     /// Creates an empty server without a password and with these lines of
     /// `postgresql.conf`, and starts it.
+    ///
+    /// # Errors
+    /// The server cannot be created or configured, or does not accept queries in time.
     pub fn start_empty(&mut self, settings: &str) -> Result<()> {
         self.create(&["-A", "trust", "--no-sync"])?;
         self.configure(settings)?;
@@ -94,6 +106,10 @@ impl Postgres {
 
     /// Starts this server as a new standby, which has each write before the
     /// primary acknowledges it.
+    ///
+    /// # Errors
+    /// The data of the primary cannot be copied, the standby does not start, or the primary
+    /// cannot be configured.
     pub fn start_as_standby(&mut self, primary: &mut Self) -> Result<()> {
         if self.data().exists() {
             fs::remove_dir_all(self.data())?;
@@ -115,6 +131,9 @@ impl Postgres {
     }
 
     /// Adds lines to `postgresql.conf`. A running server reloads the file.
+    ///
+    /// # Errors
+    /// The file cannot be written, or the running server cannot be signalled.
     pub fn configure(&mut self, settings: &str) -> Result<()> {
         writeln!(
             File::options()
@@ -128,6 +147,9 @@ impl Postgres {
     }
 
     /// The command that runs the server in the foreground.
+    ///
+    /// # Errors
+    /// PostgreSQL is not installed, or the user that must run it is unknown.
     pub fn command(&self) -> Result<Command> {
         let mut command = program("postgres")?;
         command.arg("-D").arg(self.data()).current_dir(self.data());
@@ -146,6 +168,9 @@ impl Postgres {
     }
 
     /// Starts the server unless it runs, and waits until it listens. It may still replay its log.
+    ///
+    /// # Errors
+    /// The server does not listen in time. The error has its log.
     pub fn run(&mut self) -> Result<()> {
         let connected = retry(START_TIME_MAX, || {
             // Until the connections of a killed server have ended, a new one does not start.
@@ -164,6 +189,9 @@ impl Postgres {
     }
 
     /// Starts the server unless it runs, and waits until it accepts queries.
+    ///
+    /// # Errors
+    /// The server does not accept queries in time. The error has its log.
     pub fn start(&mut self) -> Result<()> {
         self.run()?;
         let ready = retry(START_TIME_MAX, || {
@@ -180,6 +208,9 @@ impl Postgres {
     }
 
     /// Makes a standby the primary, which waits for no standby of its own.
+    ///
+    /// # Errors
+    /// The server cannot be configured, or `pg_ctl promote` has failed.
     pub fn promote(&mut self) -> Result<()> {
         self.configure("synchronous_standby_names = ''")?;
         self.execute("pg_ctl", &["promote", "-w", "-D", "data"])
@@ -187,12 +218,18 @@ impl Postgres {
     }
 
     /// Executes statements. Returns a line for each row, with `|` between its columns.
+    ///
+    /// # Errors
+    /// `psql` cannot be run or cannot connect, or a statement has failed.
     pub fn query(&self, sql: &str) -> Result<String> {
         self.execute("psql", &["-XAtq", "-c", sql, &self.url()])
     }
 
     /// Ends the server. `KILL` leaves its connections running for a moment; `QUIT` ends them first,
     /// without a checkpoint.
+    ///
+    /// # Errors
+    /// The system has refused the signal, or the server has not ended in time.
     pub fn stop(&mut self, signal: Signal) -> Result<()> {
         self.process
             .take()
@@ -200,6 +237,9 @@ impl Postgres {
     }
 
     /// Signals the server and the processes of its connections.
+    ///
+    /// # Errors
+    /// The children of the server cannot be listed, or the server cannot be signalled.
     pub fn signal_all(&mut self, signal: Signal) -> Result<()> {
         let Some(process) = &mut self.process else {
             return Ok(());
@@ -217,6 +257,9 @@ impl Postgres {
     }
 
     /// Runs a program of PostgreSQL in the directory of the server, and returns its output.
+    ///
+    /// # Errors
+    /// The program cannot be run, or has reported a failure.
     pub fn execute(&self, name: &str, arguments: &[&str]) -> Result<String> {
         let output = program(name)?
             .args(arguments)

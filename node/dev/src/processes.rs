@@ -28,6 +28,9 @@ const STOP_TIME_MAX: Duration = Duration::from_secs(90);
 const STORES: [&str; 4] = ["redis", "postgres", "ldap", network::DIRECTORY];
 
 /// Starts a process with its log and its pid file in this directory.
+///
+/// # Errors
+/// The process cannot be started, or its log or its pid file cannot be written.
 pub fn spawn(directory: &Path, mut command: Command) -> io::Result<Child> {
     let out = OpenOptions::new()
         .create(true)
@@ -47,6 +50,9 @@ pub fn spawn(directory: &Path, mut command: Command) -> io::Result<Child> {
 }
 
 /// Starts the node whose configuration is in this directory.
+///
+/// # Errors
+/// The process cannot be started, or its log or its pid file cannot be written.
 pub fn launch(directory: &Path) -> io::Result<Child> {
     let mut command = Command::new(program());
     command

@@ -51,6 +51,10 @@ pub struct Proxy {
 }
 
 /// Carries the links of the network in the working directory, until the process is stopped.
+///
+/// # Errors
+/// The runtime cannot be started, the layout cannot be read, or the address of a
+/// link cannot be bound.
 pub fn run() -> Result<()> {
     let network = Network(".".into());
     tokio::runtime::Builder::new_current_thread()

@@ -32,6 +32,9 @@ pub struct Redis {
 impl Redis {
     /// A stopped server with these lines of `redis.conf`. `sentinel monitor` makes it a sentinel.
     /// Ctrl-C does not reach its process.
+    ///
+    /// # Errors
+    /// The directory or `redis.conf` cannot be written, or no port is free.
     pub fn at(directory: &Path, settings: &str) -> Result<Self> {
         std::fs::create_dir_all(directory)
             .with_context(|| format!("{} cannot be created", directory.display()))?;
@@ -53,6 +56,9 @@ impl Redis {
     }
 
     /// A stopped server for a test. Ctrl-C ends it, and dropping it deletes its files.
+    ///
+    /// # Errors
+    /// The directory or `redis.conf` cannot be written, or no port is free.
     pub fn temporary(settings: &str) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let server = Self::at(directory.path(), settings)?;
@@ -77,6 +83,9 @@ impl Redis {
 
     /// Continues or starts the server, and blocks until it listens. It may still load its data. The
     /// error has its log.
+    ///
+    /// # Errors
+    /// The server cannot be started or continued, or does not listen in time.
     pub fn start(&mut self) -> Result<()> {
         if self.process.is_some() {
             return self.signal(Signal::CONT);
@@ -89,6 +98,9 @@ impl Redis {
     }
 
     /// Signals the process, if the server runs.
+    ///
+    /// # Errors
+    /// The system has refused the signal.
     pub fn signal(&mut self, signal: Signal) -> Result<()> {
         self.process
             .as_mut()

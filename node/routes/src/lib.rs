@@ -52,6 +52,9 @@ use state::Shared;
 const UNIX_HEAD_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Starts a server for each TCP listener, and the admin API on the Unix socket.
+///
+/// # Errors
+/// A server cannot be started on its socket.
 pub fn serve(
     listeners: Vec<(Arc<HttpListener>, TcpListener)>,
     socket: Option<UnixListener>,

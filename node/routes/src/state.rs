@@ -109,6 +109,10 @@ impl Shared {
     }
 
     /// Whether the node accepts clients, or the reason why it does not.
+    ///
+    /// # Errors
+    /// The node is starting, is draining, or cannot serve clients for another reason.
+    /// The error says which.
     pub fn is_ready(&self) -> Result<(), &'static str> {
         match self.system.get() {
             Some(system) => system.is_ready(),

@@ -227,6 +227,9 @@ pub(super) fn record(node: &str, line: &str) {
 }
 
 /// Stores the entry of a command that reads content directly from the store.
+///
+/// # Errors
+/// The store has failed.
 pub async fn record_command(
     config: &muster_config::Config,
     store: &(impl Store + ?Sized),
@@ -369,6 +372,9 @@ async fn remove(store: &impl Store, partition: &str, ids: &[String]) -> Result<(
 }
 
 /// At most `limit` entries after an id that contain a text, in any case.
+///
+/// # Errors
+/// The store has failed.
 pub async fn read(
     store: &impl Store,
     search: &str,

@@ -24,6 +24,9 @@ pub struct DataDir {
 impl DataDir {
     /// Creates and locks the directory, and writes a new admin token. Generates the node's
     /// secret if none exists.
+    ///
+    /// # Errors
+    /// The directory or one of its files cannot be created.
     pub fn open(config: &Config) -> Result<Self, StartError> {
         Self::prepare(config).map_err(|error| StartError::Data {
             directory: config.node.data.clone(),
@@ -114,6 +117,9 @@ fn write_random(path: &Path) -> io::Result<()> {
 }
 
 /// Creates or replaces a file that only this user can read.
+///
+/// # Errors
+/// The file cannot be written or put in place.
 pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     // The file is written under another name and renamed, so that neither a reader nor a
     // restart finds half of it.

@@ -112,6 +112,9 @@ pub fn configured(system: &System, domains: &StoredDomains) -> BTreeMap<String, 
 
 impl Directories {
     /// Runs the passes until the result is dropped.
+    ///
+    /// # Errors
+    /// The thread of the passes cannot be started.
     pub fn start(
         self: Arc<Self>,
         system: System,

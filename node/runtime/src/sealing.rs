@@ -39,6 +39,9 @@ impl SealingKey {
 
     /// AES-256-GCM: the nonce, the tag, and the ciphertext. Only the same `label`
     /// decrypts the result.
+    ///
+    /// # Errors
+    /// The server secret is not loaded, or OpenSSL has failed.
     pub fn encrypt(&self, label: &str, clear: &[u8]) -> Result<Vec<u8>, StoreError> {
         let secret = self.secret.current();
         if secret.is_empty() {
@@ -133,6 +136,9 @@ impl SealingKey {
     }
 
     /// Reseals one document of each account. The label of a document is the address of its account.
+    ///
+    /// # Errors
+    /// The store has failed, or a record cannot be sealed again.
     pub async fn reseal_accounts(
         &self,
         system: &System,

@@ -58,16 +58,25 @@ fn invalid(config: &Config, problem: &str) -> SetupError {
 }
 
 /// The server secret as its file has it now.
+///
+/// # Errors
+/// The file cannot be read, all users can read it, or its content is invalid.
 pub fn server_secret(config: &Config) -> Result<ServerSecret, SetupError> {
     ServerSecret::parse(&auth_secret(config)?).map_err(|problem| invalid(config, &problem))
 }
 
 /// Gives the server secret to `config.options` and all its clones.
+///
+/// # Errors
+/// The file cannot be read, all users can read it, or its content is invalid.
 pub fn load_server_secret(config: &Config) -> Result<(), SetupError> {
     server_secret(config).map(|secret| apply(&config.options, &secret))
 }
 
 /// The same for a running node, which must keep the secret that has sealed its records.
+///
+/// # Errors
+/// The file is unusable, or lacks the secret that the node uses now.
 pub fn reload_server_secret(config: &Config) -> Result<ServerSecret, SetupError> {
     let secret = server_secret(config)?;
     let options = &config.options;
@@ -111,6 +120,9 @@ fn apply(options: &Options, secret: &ServerSecret) {
 
 /// The content that the file of the server secret needs for this result of [`auth_secret`]. Cluster
 /// keys in that file stay.
+///
+/// # Errors
+/// The secret is invalid, or the key file that holds it cannot be read.
 pub fn file_content(config: &Config, secret: &[u8]) -> Result<Vec<u8>, CredentialError> {
     let path = config.secret_file();
     ServerSecret::parse(secret).map_err(|problem| invalid(config, &problem))?;
@@ -127,6 +139,9 @@ pub fn file_content(config: &Config, secret: &[u8]) -> Result<Vec<u8>, Credentia
 }
 
 /// Writes the server secret to its file.
+///
+/// # Errors
+/// [`file_content`] fails, or the file cannot be written.
 pub fn write_server_secret(config: &Config, secret: &[u8]) -> Result<(), CredentialError> {
     files::overwrite(&config.secret_file(), file_content(config, secret)?)
 }

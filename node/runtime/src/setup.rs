@@ -108,6 +108,9 @@ pub(crate) fn options(config: &Config) -> Result<Options, SetupError> {
 }
 
 /// The node's settings for its cluster.
+///
+/// # Errors
+/// The id of the node is invalid, or the key file or the certificates for links are unusable.
 pub fn cluster(config: &Config) -> Result<muster_cluster::Config, SetupError> {
     let node = &config.node;
     let roles = node.roles.iter().fold(Roles::empty(), |roles, role| {
@@ -201,12 +204,18 @@ fn component(component: &muster_config::Component) -> Result<Component, SetupErr
 
 /// The options of uploads with their secrets: the key that signs slots, and the secret
 /// key of the bucket.
+///
+/// # Errors
+/// A secret cannot be read, or is invalid.
 pub fn upload(config: &Config) -> Result<Option<Arc<Upload>>, SetupError> {
     secrets::load(config)?;
     Ok(config.options.upload.clone())
 }
 
 /// The bucket for uploads with its secret key, if one is configured.
+///
+/// # Errors
+/// The secret key of the bucket cannot be read.
 pub fn bucket(config: &Config) -> Result<Option<Bucket>, SetupError> {
     let bucket = config
         .options
@@ -221,6 +230,10 @@ pub fn bucket(config: &Config) -> Result<Option<Bucket>, SetupError> {
 
 /// The server secret as `auth.secret_file` would have it. A rotation of the cluster key
 /// does not change it.
+///
+/// # Errors
+/// The file cannot be read, or all users can read it. Or it is the key file of the cluster, and is
+/// invalid or lacks the line `auth`.
 pub fn auth_secret(config: &Config) -> Result<Vec<u8>, SetupError> {
     let file = config.secret_file();
     if config.cluster.key_file.as_ref() != Some(&file) {

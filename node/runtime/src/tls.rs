@@ -177,6 +177,9 @@ fn trust_servers(builder: &mut SslAcceptorBuilder, ca: Option<&Path>) -> Result<
 }
 
 /// The certificates in a file that the check of the configuration has read already.
+///
+/// # Errors
+/// A certificate in the file is malformed. A file that cannot be read counts as empty.
 pub fn chain_of(path: &Path) -> Result<Vec<X509>, ErrorStack> {
     X509::stack_from_pem(&std::fs::read(path).unwrap_or_default())
 }

@@ -20,6 +20,9 @@ pub enum SecretSource {
 
 impl SecretSource {
     /// The content of a secret: see [`read_secret`].
+    ///
+    /// # Errors
+    /// The file cannot be read, or all users can read it.
     pub fn read(&self) -> Result<Vec<u8>, SecretError> {
         match self {
             Self::File(path) => read_secret(path),
@@ -28,6 +31,9 @@ impl SecretSource {
     }
 
     /// The content of a certificate or a public key, whose file all users may read.
+    ///
+    /// # Errors
+    /// The file cannot be read.
     pub fn read_public(&self) -> std::io::Result<Vec<u8>> {
         match self {
             Self::File(path) => std::fs::read(path),

@@ -297,6 +297,9 @@ impl States {
 
     /// Reads the fields of [`FEATURES`]. After an error, the states that are not damaged
     /// are still present.
+    ///
+    /// # Errors
+    /// A field is damaged, and its kind of state is unknown or does not permit skipping it.
     pub fn restore(
         &mut self,
         owner: &str,

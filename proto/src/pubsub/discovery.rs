@@ -50,6 +50,9 @@ fn find<'a, C: NodeContainer>(
 }
 
 /// disco#info of one node, with its metadata.
+///
+/// # Errors
+/// The node does not exist, or the sender may not read it.
 pub fn info<C: NodeContainer>(
     cx: &Cx<'_, '_, C>,
     iq: &Stanza,
@@ -72,6 +75,9 @@ pub fn info<C: NodeContainer>(
 }
 
 /// disco#items of one node: the names of its items.
+///
+/// # Errors
+/// The node does not exist, or the sender may not read it.
 pub fn items_of<C: NodeContainer>(
     cx: &Cx<'_, '_, C>,
     iq: &Stanza,

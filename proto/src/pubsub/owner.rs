@@ -51,6 +51,10 @@ fn owned<'a, C: NodeContainer>(
 }
 
 /// Answers a request of type `get`.
+///
+/// # Errors
+/// The request is malformed or not supported, the node does not exist, or the sender is not
+/// one of its owners.
 pub fn read<C: NodeContainer>(
     cx: &mut Cx<'_, '_, C>,
     iq: &Stanza,
@@ -184,6 +188,10 @@ fn affiliations<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node) -> Vec<Elemen
 }
 
 /// Answers a request of type `set`.
+///
+/// # Errors
+/// The request is malformed or not supported, the node does not exist, the sender is not one of its
+/// owners, or the change exceeds a limit.
 pub fn write<C: NodeContainer>(
     cx: &mut Cx<'_, '_, C>,
     iq: &Stanza,

@@ -54,6 +54,10 @@ pub(super) fn sender(iq: &Stanza) -> Result<&Jid, StanzaError> {
 }
 
 /// Answers a request of type `get`.
+///
+/// # Errors
+/// The request is malformed or not supported, the node does not exist, or the
+/// sender lacks the right.
 pub fn read<C: NodeContainer>(
     cx: &mut Cx<'_, '_, C>,
     iq: &Stanza,
@@ -73,6 +77,10 @@ pub fn read<C: NodeContainer>(
 }
 
 /// Answers a request of type `set`.
+///
+/// # Errors
+/// The request is malformed or not supported, the sender lacks the right, or the state or a limit
+/// of the node does not permit it.
 pub fn write<C: NodeContainer>(
     cx: &mut Cx<'_, '_, C>,
     iq: &Stanza,

@@ -75,6 +75,9 @@ fn snapshot(rules: &[Rule]) -> Snapshot {
 }
 
 /// The list after the draft of an undo. The error is for administrators.
+///
+/// # Errors
+/// A rule has changed since that revision, or the earlier rules are malformed.
 pub fn reverted(rules: &[Rule], draft: &Revision) -> Result<Vec<Rule>, String> {
     let values = draft.applied_to(snapshot(rules))?;
     let value = |key: &str| values.get(key).map(Stored::shown).unwrap_or_default();

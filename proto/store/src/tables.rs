@@ -55,6 +55,9 @@ impl<T: 'static, Q> Select<T, Q> {
 
 impl<T> Select<T> {
     /// Runs the query.
+    ///
+    /// # Errors
+    /// The store has failed, or the reply cannot be decoded.
     pub async fn read(self, store: &(impl Store + ?Sized)) -> Result<T> {
         (self.decode)(match self.query {
             Query::Fields(_, names) if names.is_empty() => Reply::Map(vec![]),
@@ -66,7 +69,10 @@ impl<T> Select<T> {
 macro_rules! shapes {
     ($($name:ident: $variant:ident($content:ty)),+) => {
         impl Reply {$(
-            #[doc = concat!("The content of [`Reply::", stringify!($variant), "`]. Another reply is an error.")]
+            #[doc = concat!("The content of [`Reply::", stringify!($variant), "`].")]
+            ///
+            /// # Errors
+            /// The reply is of another kind.
             pub fn $name(self) -> Result<$content> {
                 match self {
                     Self::$variant(content) => Ok(content),
@@ -260,6 +266,9 @@ impl<S: 'static, V: 'static> Typed<S, V> {
     }
 
     /// Decodes one value. `None`: it is damaged, and the table skips such values.
+    ///
+    /// # Errors
+    /// The value is damaged, and the table does not skip such values.
     pub fn decode_value(
         self,
         owner: &str,
@@ -301,6 +310,10 @@ impl<V: 'static> Document<V> {
     }
 
     /// Decodes the reply to [`Query::Document`].
+    ///
+    /// # Errors
+    /// The reply does not fit the query. Or a record is damaged, and the table does not
+    /// skip such records.
     pub fn decode(self, owner: &str, reply: Reply) -> Result<Option<V>> {
         self.decode_one(owner, "", reply)
     }
@@ -412,6 +425,10 @@ impl<K: Field + ?Sized, V: 'static> Map<K, V> {
     }
 
     /// Decodes the reply to [`Query::Map`] or [`Query::Fields`].
+    ///
+    /// # Errors
+    /// The reply does not fit the query. Or a record is damaged, and the table does not
+    /// skip such records.
     pub fn decode(self, owner: &str, reply: Reply) -> Result<Vec<(K::Owned, V)>> {
         let stored = reply.into_map()?;
         let mut fields = Vec::with_capacity(stored.len());
@@ -430,6 +447,10 @@ impl<K: Field + ?Sized, V: 'static> Map<K, V> {
     }
 
     /// Decodes the reply to [`Query::Names`] or [`Query::NamesBackwards`].
+    ///
+    /// # Errors
+    /// The reply does not fit the query. Or a name is damaged, and the table does not
+    /// skip such records.
     pub fn decode_names(self, owner: &str, reply: Reply) -> Result<Vec<K::Owned>> {
         Ok(self
             .with(Codec::EMPTY)
@@ -480,6 +501,9 @@ impl<K: Field + ?Sized, V: 'static> Pages<K, V> {
     }
 
     /// The fields of the next page.
+    ///
+    /// # Errors
+    /// The store has failed. Or a record is damaged, and the table does not skip such records.
     pub async fn next(
         &mut self,
         store: &(impl Store + ?Sized),
@@ -494,6 +518,9 @@ impl<K: Field + ?Sized, V: 'static> Pages<K, V> {
     }
 
     /// The names of the next page.
+    ///
+    /// # Errors
+    /// The store has failed. Or a record is damaged, and the table does not skip such records.
     pub async fn next_names(
         &mut self,
         store: &(impl Store + ?Sized),
@@ -553,6 +580,10 @@ impl<V: 'static> Log<V> {
     }
 
     /// Decodes the reply to [`Query::Page`], [`Query::Tagged`] or [`Query::Search`].
+    ///
+    /// # Errors
+    /// The reply does not fit the query. Or a record is damaged, and the table does not
+    /// skip such records.
     pub fn decode(self, owner: &str, reply: Reply) -> Result<Vec<(u64, V)>> {
         let decode = |(id, bytes)| {
             Ok(self

@@ -42,6 +42,9 @@ pub(super) enum Download {
 
 impl FileStore {
     /// `None`: uploads are off.
+    ///
+    /// # Errors
+    /// The secret key of the bucket cannot be read.
     pub fn of(config: &Config) -> Result<Option<Self>, BackupError> {
         let Some(upload) = &config.options.upload else {
             return Ok(None);
@@ -85,6 +88,10 @@ impl FileStore {
     }
 
     /// Stores a file of this length. A directory keeps a file that it has already.
+    ///
+    /// # Errors
+    /// `content` fails or has another length, or the directory or the bucket does
+    /// not accept the file.
     pub fn upload(
         &self,
         location: &FileLocation,

@@ -55,6 +55,9 @@ impl From<StoreError> for DomainError {
 }
 
 /// The normal form of a domain's name (RFC 7622 §3.2).
+///
+/// # Errors
+/// The text is not the name of a domain.
 pub fn normal_name(text: &str) -> Result<String, DomainError> {
     let name = jid::BareJid::new(text)
         .ok()
@@ -95,6 +98,10 @@ pub struct DomainAdmin<'a> {
 
 impl DomainAdmin<'_> {
     /// Adds a domain with these settings.
+    ///
+    /// # Errors
+    /// The domain exists or is being removed, the cluster has too many domains, a setting is
+    /// invalid, or the change cannot be stored now.
     pub async fn add(
         &self,
         name: &str,
@@ -122,6 +129,9 @@ impl DomainAdmin<'_> {
     }
 
     /// Changes settings by a JSON merge patch (RFC 7396).
+    ///
+    /// # Errors
+    /// A setting is invalid, or [`Self::edit`] fails.
     pub async fn set(
         &self,
         name: &str,
@@ -135,6 +145,10 @@ impl DomainAdmin<'_> {
     }
 
     /// Applies and completes the draft of an undo. The earlier values pass the checks of new ones.
+    ///
+    /// # Errors
+    /// A value has changed since that revision, an earlier value is no longer valid, or
+    /// [`Self::edit`] fails.
     pub async fn revert(&self, name: &str, draft: &mut Revision) -> Result<(), DomainError> {
         let undo = draft.clone();
         self.edit(name, Some(draft), |old| {
@@ -161,6 +175,9 @@ impl DomainAdmin<'_> {
 
     /// Suspends or resumes a domain, or begins its removal. A removal can be repeated, and cannot
     /// be undone. Only a suspension has a `reason`, which replaces an earlier one.
+    ///
+    /// # Errors
+    /// A legal hold forbids the removal, or [`Self::edit`] fails.
     pub async fn set_state(
         &self,
         name: &str,
@@ -201,6 +218,10 @@ impl DomainAdmin<'_> {
     }
 
     /// Changes the record of a stored domain that is not being removed.
+    ///
+    /// # Errors
+    /// The domain is unknown, is being removed, or belongs to the configuration file. Or `edit` has
+    /// failed, or the change cannot be stored now.
     pub async fn edit(
         &self,
         name: &str,

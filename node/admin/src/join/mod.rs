@@ -84,6 +84,9 @@ pub struct Grant {
 }
 
 /// Sends a message, preceded by its length.
+///
+/// # Errors
+/// The message cannot be encoded, or the connection has failed.
 pub async fn send(stream: &mut SslStream<TcpStream>, message: &impl Serialize) -> io::Result<()> {
     let json = serde_json::to_vec(message)?;
     let length = u32::try_from(json.len()).map_err(io::Error::other)?;
@@ -94,6 +97,9 @@ pub async fn send(stream: &mut SslStream<TcpStream>, message: &impl Serialize) -
 }
 
 /// Receives a message of at most `bytes_max` bytes.
+///
+/// # Errors
+/// The connection has failed, or the message is too long or malformed.
 pub async fn receive<T: DeserializeOwned>(
     stream: &mut SslStream<TcpStream>,
     bytes_max: usize,

@@ -64,6 +64,10 @@ type Fallible<T> = Result<T, Box<dyn Error>>;
 type Requests = mpsc::Receiver<std::net::TcpStream>;
 
 /// Creates a token for a node that is valid for so many minutes.
+///
+/// # Errors
+/// `minutes` is out of range, this node cannot read the certificate authority, no node is up, or
+/// the token cannot be stored.
 pub async fn create_token(
     system: &System,
     credentials: &Credentials,

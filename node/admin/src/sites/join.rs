@@ -169,6 +169,10 @@ async fn check_application(
 
 /// Makes this cluster a site, or renews the certificate of this site. Returns the local accounts
 /// that it has removed.
+///
+/// # Errors
+/// The token is invalid, this cluster is not ready to join, the primary site cannot be reached or
+/// refuses, or the store has failed.
 pub async fn join(
     system: &System,
     config: &muster_config::Sites,

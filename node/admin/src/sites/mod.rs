@@ -148,6 +148,10 @@ fn next_serial(site: &Site) -> u64 {
 
 /// Makes this cluster the primary site, or changes the addresses or the certificate authority
 /// of the primary site.
+///
+/// # Errors
+/// The description is invalid, this cluster is another site already, its nodes are not ready for
+/// sites, or the store has failed.
 pub async fn init(system: &System, description: &SiteDescription) -> Result<(), String> {
     check_nodes(system)?;
     let before = stored_table(system)
@@ -196,6 +200,10 @@ pub async fn init(system: &System, description: &SiteDescription) -> Result<(), 
 
 /// Creates the token for a site, and returns it with its expiry. An existing site gets its new
 /// addresses at once.
+///
+/// # Errors
+/// This is not the primary site, the description is invalid or names the primary site, the site
+/// cannot be added, or the store has failed.
 pub async fn add(
     system: &System,
     state: &AdminState,
@@ -348,6 +356,11 @@ pub struct RemovedSite {
 }
 
 /// Removes a site permanently, and revokes its token.
+///
+/// # Errors
+/// This is not the primary site, `name` is unknown or names the primary site, or the store has
+/// failed. Without `is_forced`, the call also fails if the site still has accounts, rooms or files,
+/// or if its link is down.
 pub async fn remove(
     system: &System,
     domains: &StoredDomains,
@@ -416,6 +429,10 @@ pub async fn remove(
 /// Makes a copy of a site's store the current one: raises the generation, and removes the old
 /// members from the view. Returns the new entry and these members. No node may serve from this
 /// store. A store that another site has refused as outdated needs `is_forced`.
+///
+/// # Errors
+/// The store belongs to no site or to a removed one, is outdated, is still in use, or has failed.
+/// Or an address is invalid.
 pub async fn recover(
     cluster: &muster_cluster::Config,
     storage: &dyn Storage,

@@ -34,6 +34,9 @@ pub struct SiteRotation {
 }
 
 /// Runs all steps at all sites. After an error the links keep working.
+///
+/// # Errors
+/// This is not the primary site, or a site or the store has failed a step.
 pub async fn rotate(system: &System) -> Result<(), String> {
     let table = of_primary(stored_table(system).await?)?;
     let serial = table
@@ -105,6 +108,10 @@ pub async fn rotate(system: &System) -> Result<(), String> {
 
 /// Executes a step at this site, and gives its nodes the result. [`Step::Install`] returns
 /// the new public key.
+///
+/// # Errors
+/// Another rotation has superseded this one, too many rotations were interrupted, the certificate
+/// is unusable, or a node or the store has failed.
 pub async fn execute(
     system: &System,
     request: SiteRotation,

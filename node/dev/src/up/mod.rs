@@ -106,6 +106,10 @@ enum Directory {
 }
 
 /// Starts, reports, and waits for Ctrl-C.
+///
+/// # Errors
+/// The options are invalid, a cluster runs in the directory already, or a port is in use. Or the
+/// start has failed or was interrupted, or the running cluster has failed.
 pub fn up(server: &dyn Server, up: &Up) -> Result<()> {
     let plans = Plan::all(up)?;
     let plan = &plans[0];
@@ -254,6 +258,9 @@ async fn start_nodes(
 }
 
 /// Stops the processes that belong to the directory.
+///
+/// # Errors
+/// The directory does not exist, or the runtime cannot be started.
 pub fn down(down: &Down) -> Result<()> {
     let dir = std::path::absolute(&down.dir)?;
     if !dir.is_dir() {

@@ -31,6 +31,9 @@ pub struct SourceError {
 
 /// Checks that the sources of all domains in a configuration can be prepared. It
 /// connects to none of them.
+///
+/// # Errors
+/// A setting of a source is invalid, or one of its files is unusable.
 pub fn check(config: &Config) -> Result<(), SourceError> {
     for (domain, settings) in &config.account_sources {
         if let Some(Err(error)) = settings

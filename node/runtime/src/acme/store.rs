@@ -86,6 +86,9 @@ fn from_json<T: DeserializeOwned>(owner: &str, field: &str, bytes: &[u8]) -> Opt
 
 /// The answer to the challenge with this token (RFC 8555 §8.3), if the challenge
 /// is open at any site.
+///
+/// # Errors
+/// The store has failed, or the other sites could not be asked.
 pub async fn key_authorization(
     system: &System,
     token: &str,
@@ -108,6 +111,9 @@ pub async fn key_authorization(
 }
 
 /// Asks the node that renews to try now.
+///
+/// # Errors
+/// The store has failed.
 pub async fn request_renewal(
     storage: &dyn Storage,
     domain: &str,
@@ -124,6 +130,9 @@ pub async fn request_renewal(
 
 /// Reseals the accounts, and the certificates of the configured domains. Returns the number
 /// of outdated records.
+///
+/// # Errors
+/// The store has failed, or a record cannot be sealed again.
 pub async fn reseal(system: &System) -> Result<usize, StoreError> {
     let Store {
         storage,

@@ -95,6 +95,10 @@ impl Certificate {
     }
 
     /// Reads the files of the operator.
+    ///
+    /// # Errors
+    /// A file cannot be read, all users can read the key, or the certificate and the key are
+    /// malformed or do not belong together.
     pub fn read(files: &CertificateFiles) -> Result<Self, TlsError> {
         let path = &files.certificate;
         let chain = std::fs::read(path).map_err(|error| TlsError::Unreadable {

@@ -57,6 +57,9 @@ pub fn text(pem: Vec<u8>) -> String {
 }
 
 /// A new P-256 key.
+///
+/// # Errors
+/// OpenSSL has failed.
 pub fn new_key() -> Result<PKey<Private>, ErrorStack> {
     PKey::from_ec_key(EcKey::generate(&*EcGroup::from_curve_name(
         Nid::X9_62_PRIME256V1,
@@ -66,6 +69,9 @@ pub fn new_key() -> Result<PKey<Private>, ErrorStack> {
 impl Authority {
     /// A new certificate authority. Its name is unique, because a node trusts two of them
     /// during a rotation.
+    ///
+    /// # Errors
+    /// OpenSSL has failed.
     pub fn generate() -> Result<Self, ErrorStack> {
         let key = new_key()?;
         let subject = name(&format!(
@@ -88,6 +94,9 @@ impl Authority {
 
     /// The certificate authority among `certificates` to which the key belongs. Both
     /// arguments are PEM.
+    ///
+    /// # Errors
+    /// An argument is malformed, or the key belongs to none of the certificates.
     pub fn parse(certificates: &[u8], key: &[u8]) -> Result<Self, CredentialError> {
         let key = PKey::private_key_from_pem(key)?;
         let has_key = |certificate: &X509| {
@@ -105,17 +114,26 @@ impl Authority {
     }
 
     /// Its certificate and its key.
+    ///
+    /// # Errors
+    /// OpenSSL has failed.
     pub fn to_pem(&self) -> Result<PemPair, ErrorStack> {
         PemPair::new(&self.certificate, &self.key)
     }
 
     /// The certificate of a node for its public key. It serves both sides of a link.
+    ///
+    /// # Errors
+    /// OpenSSL has failed.
     pub fn sign(&self, node: &str, key: &PKeyRef<impl HasPublic>) -> Result<X509, ErrorStack> {
         self.complete(builder(&name(node)?, key, NODE_DAYS)?, node)
     }
 
     /// The certificate of a site. It is valid as long as this certificate authority, so that it
     /// outlasts every cut.
+    ///
+    /// # Errors
+    /// OpenSSL has failed.
     pub fn sign_site(
         &self,
         site: &str,
@@ -153,6 +171,9 @@ impl Authority {
     }
 
     /// A new private key for a node, and its certificate.
+    ///
+    /// # Errors
+    /// OpenSSL has failed.
     pub fn issue(&self, node: &str) -> Result<PemPair, ErrorStack> {
         let key = new_key()?;
         PemPair::new(&self.sign(node, &key)?, &key)

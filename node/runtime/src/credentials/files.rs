@@ -63,6 +63,10 @@ fn unwritable(path: &Path) -> impl Fn(io::Error) -> CredentialError {
 
 /// Replaces files, each given by its path, content and mode. No file is replaced
 /// before all are written.
+///
+/// # Errors
+/// A file cannot be written or put in place. In the second case, the earlier files
+/// are replaced already.
 pub fn replace(files: &[(&Path, &[u8], u32)]) -> Result<(), CredentialError> {
     let written = files
         .iter()
@@ -100,6 +104,9 @@ fn open_in_place(path: &Path) -> Result<File, CredentialError> {
 }
 
 /// Replaces the certificate and the private key of a node. Both may be in one file.
+///
+/// # Errors
+/// `[cluster]` lacks one of the two paths, or a file cannot be replaced.
 pub fn replace_certificate(cluster: &Cluster, new: &PemPair) -> Result<(), CredentialError> {
     let certificate = required(&cluster.certificate)?;
     let key = required(&cluster.key)?;
@@ -117,6 +124,9 @@ pub fn replace_certificate(cluster: &Cluster, new: &PemPair) -> Result<(), Crede
 }
 
 /// Checks that [`replace`] can write a file.
+///
+/// # Errors
+/// The replacement of the file cannot be written.
 pub fn check_writable(path: &Path) -> Result<(), CredentialError> {
     Replacement::write(path, b"", SECRET)
         .map(drop)
@@ -124,12 +134,18 @@ pub fn check_writable(path: &Path) -> Result<(), CredentialError> {
 }
 
 /// Reads a file. The error names it.
+///
+/// # Errors
+/// The file cannot be read.
 pub fn read(path: &Path) -> Result<Vec<u8>, CredentialError> {
     fs::read(path).map_err(|error| CredentialError::Unreadable(path.to_path_buf(), error))
 }
 
 /// The path of a key of `[cluster]`. A node with a link listener has all of them,
 /// except perhaps `ca_key`.
+///
+/// # Errors
+/// The path is not set.
 pub fn required(path: &Option<PathBuf>) -> Result<&Path, CredentialError> {
     path.as_deref().ok_or(CredentialError::NoAuthority)
 }

@@ -96,11 +96,17 @@ impl Credentials {
     }
 
     /// Reads the certificate authority of the cluster.
+    ///
+    /// # Errors
+    /// `cluster.ca` or `cluster.ca_key` is not set, cannot be read, or does not fit the other.
     pub fn authority(&self) -> Result<Authority, CredentialError> {
         authority(&self.config)
     }
 
     /// The key file. It has the secret of `[auth]` only if the node takes that secret from there.
+    ///
+    /// # Errors
+    /// `cluster.key_file` is not set, or the file is unreadable or invalid.
     pub fn key_file(&self) -> Result<KeyFile, CredentialError> {
         let path = files::required(&self.config.cluster.key_file)?;
         let file = KeyFile::read(path).map_err(CredentialError::KeyFile)?;

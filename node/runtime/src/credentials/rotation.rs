@@ -83,6 +83,10 @@ impl Rotation {
     }
 
     /// Executes a step for the server secret: writes its file, and uses the keys.
+    ///
+    /// # Errors
+    /// The file cannot be read or written, another rotation has superseded this one, or this node
+    /// uses another secret.
     pub fn rotate_server_secret(
         &self,
         config: &Config,
@@ -109,6 +113,9 @@ impl Rotation {
 impl Credentials {
     /// Executes a step for the cluster key: writes the files, and uses the keys. The caller
     /// reloads the certificates.
+    ///
+    /// # Errors
+    /// A file cannot be read, used or written, or another rotation has superseded this one.
     pub fn rotate(&self, rotation: &Rotation) -> Result<(), CredentialError> {
         let mut file = self.key_file()?;
         if rotation.step == Step::Check {

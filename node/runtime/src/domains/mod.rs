@@ -591,6 +591,9 @@ impl StoredDomains {
     }
 
     /// The certificate of a record.
+    ///
+    /// # Errors
+    /// The certificate cannot be unsealed, or an uploaded one is unusable.
     pub fn certificate(
         &self,
         name: &str,

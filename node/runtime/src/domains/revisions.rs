@@ -65,6 +65,10 @@ impl DomainRecord {
     }
 
     /// The record after the draft of an undo. The error is for administrators.
+    ///
+    /// # Errors
+    /// A value has changed since that revision, an earlier value is malformed, or the undo would
+    /// remove the domain.
     pub fn reverted(self, draft: &Revision) -> Result<Self, String> {
         let mut values = draft.applied_to(self.snapshot())?;
         let state = values

@@ -67,6 +67,9 @@ impl StoredDomains {
 
     /// Reseals all domains, and returns the number of outdated ones. Other sites copy the records
     /// of the primary site.
+    ///
+    /// # Errors
+    /// The store has failed, or a record cannot be sealed again.
     pub async fn reseal(&self, system: &System) -> Result<usize, AccountError> {
         let is_primary = system.options().sites.is_primary();
         let mut outdated = 0;
@@ -113,6 +116,9 @@ impl StoredDomains {
     }
 
     /// Encrypts a secret for one domain and one purpose.
+    ///
+    /// # Errors
+    /// The server secret is not loaded, or OpenSSL has failed.
     pub fn seal(&self, domain: &str, purpose: &str, clear: &[u8]) -> Result<String, StoreError> {
         Ok(STANDARD.encode(self.key.encrypt(&format!("{domain} {purpose}"), clear)?))
     }
@@ -166,6 +172,9 @@ impl StoredDomains {
     }
 
     /// The checked push services of a record.
+    ///
+    /// # Errors
+    /// A secret cannot be unsealed, or a setting is invalid.
     pub fn push_providers(
         &self,
         name: &str,

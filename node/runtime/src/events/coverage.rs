@@ -160,6 +160,9 @@ fn add_present_keys(options: &Options, keys: &mut Vec<SigningKey>) {
 }
 
 /// The coverage of a journal, and all keys that can have signed its records.
+///
+/// # Errors
+/// The store has failed.
 pub async fn read(
     storage: &dyn Storage,
     options: &Options,
@@ -181,6 +184,9 @@ pub async fn read(
 
 /// Keeps the keys through a rotation of the server secret. Returns the number of records
 /// that had an old seal.
+///
+/// # Errors
+/// The store has failed, or a record cannot be sealed again.
 pub async fn reseal(storage: &dyn Storage, options: &Options) -> Result<usize, StoreError> {
     // The key in use comes first, so each rotation changes the list and seals it again.
     update(storage, options, KEYS, |keys| {

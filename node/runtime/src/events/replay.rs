@@ -90,6 +90,9 @@ pub(super) fn start(system: System) {
 
 /// Queues the kept events of a period again, and returns their number. `None`: they exceed
 /// [`REPLAY_MAX`], and none is queued.
+///
+/// # Errors
+/// The store has failed.
 pub async fn replay(
     store: &impl Store,
     receiver: &str,

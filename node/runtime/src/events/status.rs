@@ -87,6 +87,9 @@ impl DeliveryStatus {
     }
 
     /// Reads the state of a receiver.
+    ///
+    /// # Errors
+    /// The store has failed.
     pub async fn read(store: &(impl Store + ?Sized), receiver: &str) -> Result<Self, StoreError> {
         let mut status = Self {
             state: "ok",

@@ -61,6 +61,9 @@ pub(super) fn client(
 }
 
 /// Sends the event `test` from this node, without the queue.
+///
+/// # Errors
+/// The secret of the webhook is unusable, or the receiver has not accepted the event.
 pub async fn test(config: &Config, webhook: &config::Webhook) -> Result<(), String> {
     let webhook = Webhook::new(webhook, client(config, webhook, &http_client))
         .ok_or("its secret is unusable")?;

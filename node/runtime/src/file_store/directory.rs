@@ -97,6 +97,9 @@ impl FileDirectory {
     }
 
     /// Ends the revocation of a slot, because its file returns from a backup.
+    ///
+    /// # Errors
+    /// The mark of the revocation cannot be removed.
     pub fn reinstate(&self, location: &FileLocation) -> io::Result<()> {
         match fs::remove_dir(self.revocation_of(location)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -112,6 +115,9 @@ impl FileDirectory {
     }
 
     /// Begins an upload.
+    ///
+    /// # Errors
+    /// The file for the partial upload cannot be created.
     pub fn begin(&self, location: &FileLocation) -> io::Result<(PartialUpload, File)> {
         let name = format!("{}-{:016x}", location.day(), rand::random::<u64>());
         let incoming = PartialUpload {
@@ -129,6 +135,9 @@ impl FileDirectory {
 
     /// Visits each complete upload, and returns the number of other entries. Symbolic links to
     /// files are such entries. `failed` converts the error of a directory that cannot be read.
+    ///
+    /// # Errors
+    /// A directory cannot be read, or `visit` has failed.
     pub fn for_each<E>(
         &self,
         mut visit: impl FnMut(&FileLocation) -> Result<(), E>,

@@ -110,6 +110,9 @@ impl JournalFiles {
     }
 
     /// Visits the name and the content of each file.
+    ///
+    /// # Errors
+    /// The directory or the bucket cannot be read, or `visit` has failed.
     pub fn for_each(&self, mut visit: impl FnMut(&str, &[u8]) -> io::Result<()>) -> io::Result<()> {
         let Some(bucket) = &self.bucket else {
             let directory = FileDirectory::at(&self.directory, 0);

@@ -208,6 +208,9 @@ impl HttpClient {
     }
 
     /// Sends a request, and blocks until the whole response is read and checked.
+    ///
+    /// # Errors
+    /// [`Self::open`] fails, the body cannot be read, or the body exceeds the limits.
     pub fn fetch(&self, request: Builder, body: &[u8]) -> io::Result<Response<Vec<u8>>> {
         let (head, reader) = self.open(request, body)?.into_parts();
         let mut body = Vec::new();
@@ -224,6 +227,10 @@ impl HttpClient {
     }
 
     /// Sends a request, and blocks until the head of the response is read.
+    ///
+    /// # Errors
+    /// The request is invalid or names a host that this client may not reach, or the
+    /// connection has failed.
     pub fn open(&self, request: Builder, body: &[u8]) -> io::Result<Streamed> {
         match request.method_ref() {
             Some(&Method::GET | &Method::HEAD | &Method::DELETE) => self.send(request, ()),
@@ -232,6 +239,10 @@ impl HttpClient {
     }
 
     /// Like [`Self::open`], with a body that is not in memory.
+    ///
+    /// # Errors
+    /// The request is invalid or names a host that this client may not reach, or the
+    /// connection has failed.
     pub fn upload(&self, request: Builder, body: &mut dyn Read) -> io::Result<Streamed> {
         self.send(request, SendBody::from_reader(body))
     }

@@ -103,6 +103,9 @@ impl<'a> Editor<'a> {
     }
 
     /// Reads the stored document.
+    ///
+    /// # Errors
+    /// The store has failed.
     pub async fn read(&self) -> Result<SettingsDocument, StoreError> {
         Ok(CLUSTER_SETTINGS
             .get(CLUSTER)
@@ -112,6 +115,9 @@ impl<'a> Editor<'a> {
     }
 
     /// The name of an API token that is limited to this domain, if there is one.
+    ///
+    /// # Errors
+    /// The store has failed.
     pub async fn token_of_domain(&self, domain: &str) -> Result<Option<String>, StoreError> {
         let values = self.effective(&self.read().await?);
         let mut tokens = values
@@ -124,6 +130,9 @@ impl<'a> Editor<'a> {
     }
 
     /// Seals the settings with the secret in use. Returns the number of outdated records.
+    ///
+    /// # Errors
+    /// The store has failed, or a record cannot be sealed again.
     pub async fn reseal(&self) -> Result<usize, StoreError> {
         let mut outdated = 0;
         let reseal = |old: Option<&SettingsDocument>| {
@@ -139,6 +148,10 @@ impl<'a> Editor<'a> {
     }
 
     /// Checks a change together with all other settings, and stores it as one revision.
+    ///
+    /// # Errors
+    /// The change is invalid, conflicts with the stored settings or names something unknown, or
+    /// the store has failed.
     pub async fn change(
         &self,
         author: &str,
@@ -513,6 +526,9 @@ fn unset(prefix: &str, values: &Values) -> Values {
 
 /// Refuses to send a secret among the `kept` keys to a server that a `changed` key chooses. The
 /// caller could read it there.
+///
+/// # Errors
+/// A changed key would send a kept secret to another server.
 pub fn check_destinations<'a>(
     changed: impl Iterator<Item = &'a String>,
     kept: &(impl Iterator<Item = &'a String> + Clone),

@@ -119,6 +119,9 @@ impl StoredSettings {
 
     /// The TLS settings of connections to other servers. The certificate authorities are loaded
     /// when federation begins.
+    ///
+    /// # Errors
+    /// The TLS context cannot be built from the certificates and the certificate authorities.
     pub fn federation(&self, config: &Config) -> Result<Federation, TlsError> {
         let [starttls, direct] = self.outgoing.clone();
         if config.federates() && direct.context().is_none() {

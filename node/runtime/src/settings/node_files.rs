@@ -70,6 +70,9 @@ impl Editor<'_> {
     }
 
     /// The settings that this node would use after a start, and the note on its file.
+    ///
+    /// # Errors
+    /// The store has failed, or the stored settings give no usable configuration.
     pub async fn predict(&self) -> Result<(Usable, Option<String>), SettingsError> {
         let document = self.read().await?;
         let usable =

@@ -41,6 +41,9 @@ fn sealing_key(system: &System) -> SealingKey {
 
 impl SiteCredentials {
     /// A new certificate authority, and the certificate of the primary site.
+    ///
+    /// # Errors
+    /// OpenSSL has failed.
     pub fn generate(name: &str, serial: u64) -> Result<Self, ErrorStack> {
         let authority = Authority::generate()?;
         let key = new_key()?;
@@ -56,6 +59,9 @@ impl SiteCredentials {
     }
 
     /// The certificate authority with its key.
+    ///
+    /// # Errors
+    /// This is not the primary site, or the certificate authority and its key are unusable.
     pub fn signer(&self) -> Result<Authority, String> {
         let key = self
             .authority_key
@@ -66,12 +72,19 @@ impl SiteCredentials {
     }
 
     /// The TLS contexts for links to other sites.
+    ///
+    /// # Errors
+    /// The certificate, its key or the certificate authority is unusable.
     pub fn tls(&self) -> Result<SiteTls, String> {
         SiteTls::new(&self.authority, &self.own.certificate, &self.own.key)
             .map_err(|error| format!("the certificate of this site cannot be used: {error}"))
     }
 
     /// Reads the credentials from the store.
+    ///
+    /// # Errors
+    /// The store has failed or has no credentials, or they are malformed or were sealed
+    /// with another secret.
     pub async fn load(system: &System) -> Result<Self, String> {
         let stored = SITES.raw().get(OWNER).read(&*system.storage()).await;
         let Some(sealed) = stored.map_err(|error| error.to_string())? else {
@@ -88,6 +101,9 @@ impl SiteCredentials {
     }
 
     /// See `SealingKey::reseal_stored`.
+    ///
+    /// # Errors
+    /// The store has failed, or a record cannot be sealed again.
     pub async fn reseal(system: &System) -> Result<usize, StoreError> {
         sealing_key(system)
             .reseal_stored(&*system.storage(), SITES.table, OWNER, None, OWNER)
@@ -95,6 +111,9 @@ impl SiteCredentials {
     }
 
     /// Writes the credentials to the store.
+    ///
+    /// # Errors
+    /// The credentials cannot be sealed, or the store has failed.
     pub async fn store(&self, system: &System) -> Result<(), String> {
         let clear = serde_json::to_vec(self).map_err(|error| error.to_string())?;
         let sealed = sealing_key(system)
