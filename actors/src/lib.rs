@@ -1,4 +1,15 @@
-//! Connections, sessions and rooms as supervised actors. Decisions are made in `proto`.
+//! Runs the state machines of `muster_proto` on a node. This crate connects them to sockets
+//! and to the store, and replicates their state to a backup node. The decisions about XMPP are
+//! in `muster_proto`.
+//!
+//! The crate builds on `muster_cluster`, which says which node owns an address, and on
+//! `muster_storage`. The crates in `node/` use it through `System`. Each module is a layer, and
+//! imports only the layers below it.
+//!
+//! Begin with `system`, which starts the actors of a node. Then follow one message: `connection`
+//! reads it from a socket, and `router` finds the owner of its address. There `entity` runs the
+//! state machine, and `replication` sends the changes to the backup node. `handover` moves entities
+//! when a node joins or drains.
 
 mod account_providers;
 mod connection;

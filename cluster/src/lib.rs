@@ -1,5 +1,14 @@
-//! Membership, ownership of slots, and links between nodes. Generic over the message
-//! type; keys are bytes.
+//! Makes several processes one cluster. This crate decides which nodes are members, which node owns
+//! each slot (a group of keys), and carries messages between nodes.
+//!
+//! The crate knows nothing about XMPP: it is generic over the message type, and keys are bytes.
+//! `muster_actors` builds on it. The *view*, which is the list of members, changes only by
+//! compare-and-set in a `ViewRegister`. `muster_storage` implements that register in the store.
+//!
+//! Begin with `Cluster`, the handle that the rest of the program uses. Then read `view`, and
+//! `ring`, which computes the owners from a view. `membership` decides when the view changes, and
+//! `lease` stops an owner before its successor begins. `link` has the connections, and `slot` has
+//! the state machines of replicas and handovers.
 
 pub mod admission;
 #[doc(hidden)]

@@ -1,4 +1,8 @@
-//! The muster binary: `muster_cli` has its commands.
+//! The program `muster`, which is both the server and its command line.
+//!
+//! This crate only chooses the allocator, embeds the web pages and the manual (`embedded`),
+//! and calls `muster_cli`. Read on there: its module `commands` lists the subcommands, and
+//! `serve` starts a node.
 
 mod embedded;
 

@@ -1,6 +1,12 @@
 //! The XMPP protocol as pure functions: stanzas go in; changes and effects come out.
 //!
 //! This crate contains no socket, clock, task or actor. Time, random numbers and ids are arguments.
+//! So the owner of an address, its replica and the tests all run the same code. `muster_actors`
+//! does the I/O, and `muster_features` adds the extensions of XMPP through `hooks`.
+//!
+//! Begin with `machine`, which defines a state machine and its steps. Then read `stream` for one
+//! connection, `session` for the sessions of one account, and `room` for a group chat. Stanzas come
+//! from `muster_xml`, and the interface of the store from `muster_store`.
 
 pub mod accounts;
 pub mod archive;

@@ -1,5 +1,10 @@
 //! Fuzzes a reader with mutated samples, under an allocation limit. A program that uses this crate
 //! gets a counting allocator.
+//!
+//! Only tests use this crate. With it, the crates of the server test their
+//! parsers of foreign input.
+//!
+//! Begin with `fuzz`. `within` runs any work under the limit.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};

@@ -1,8 +1,11 @@
 //! Safe wrappers for the session tickets of OpenSSL 3, which the crate `openssl` lacks, and
 //! for fatal signals.
 //!
-//! This is the only unsafe code of the project. It decides nothing, and parses no input
-//! in an unsafe block.
+//! This is the only unsafe code of the project. It decides nothing, and parses no input in an
+//! unsafe block. Its callers in `muster_actors` and `muster_runtime` make the decisions.
+//!
+//! Begin with the trait `Tickets` and with `set_tickets`, which installs it. `record_fatal_signals`
+//! is independent of them.
 
 mod signals;
 

@@ -1,8 +1,14 @@
-//! The traffic between sites. [`muster_proto::site`] has the decisions.
+//! The traffic between sites. A site is one of several clusters that serve the same domains, and
+//! each account and room has its home at one of them.
 //!
-//! Each part holds only earlier ones: [`Links`], [`Logs`], the repairs, [`PrimaryCopy`] and
-//! [`Homes`]. [`LocalSite`] owns them, handles the events of the links, and implements
+//! [`muster_proto::site`] has the decisions, and this crate does their I/O. It builds on
+//! `muster_actors`, which reaches it only through the trait
 //! [`muster_actors::other_sites::OtherSites`].
+//!
+//! Begin with [`LocalSite`], which implements that trait, owns the parts of this crate, and
+//! handles the events of the links. Each part holds only earlier ones: [`Links`], [`Logs`],
+//! the repairs, [`PrimaryCopy`] and [`Homes`]. The module `handlers` lists the requests and
+//! notices between sites.
 
 mod administration;
 mod copy;

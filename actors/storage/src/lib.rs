@@ -1,4 +1,13 @@
-//! The storage of accounts, rosters, messages and rooms: one trait, and its backends.
+//! The storage of accounts, rosters, messages and rooms: one trait, and its back ends for SQLite,
+//! PostgreSQL, Redis and memory.
+//!
+//! `muster_store` defines queries and writes as data, and this crate executes them. It sees only
+//! names and bytes, and knows nothing about XMPP sessions. `muster_actors` and the commands of
+//! `muster` are its callers.
+//!
+//! Begin with [`Storage`], and then read `memory`, the simplest back end. `contract` has the tests
+//! that each back end must pass. `remote` has the parts that PostgreSQL and Redis share, and
+//! `retrying` repeats writes during an outage.
 //!
 //! Requests take effect in the order in which [`Storage::query`] and [`Storage::write`]
 //! are *called*. When their answers are awaited does not matter.

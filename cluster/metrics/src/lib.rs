@@ -1,5 +1,10 @@
-//! Each metric has one declaration: see [`declare!`]. `/metrics` and `docs/metrics.md`
-//! follow the declarations.
+//! Declares the metrics of the server. Each metric has one declaration beside the code that uses
+//! it. `/metrics` and `docs/metrics.md` follow these declarations.
+//!
+//! This crate imports no other crate of the project, so the cluster, the store and the
+//! actors can all use it.
+//!
+//! Begin with [`declare!`]. `Outage` logs a repeated failure only at its beginning and its end.
 
 mod outage;
 

@@ -1,5 +1,11 @@
-//! Administrative operations and the state of the dashboard. The HTTP API and the command
-//! line both call them.
+//! Administrative operations and the state of the dashboard: for example users, domains, backups,
+//! key rotations and health checks.
+//!
+//! The HTTP API (`muster_routes`) and the command line (`muster_cli`) both call these operations,
+//! so each has one implementation. The crate builds on `muster_runtime` and `muster_actors`.
+//!
+//! Each module has one subject. Begin with `users`, which is a typical one. `rpc` has the
+//! administrative requests between nodes, and `site_calls` has those between sites.
 
 pub mod account_rates;
 pub mod archives;

@@ -1,4 +1,11 @@
-//! The command line: its commands, help texts and exit codes.
+//! The command line of `muster`: its commands, help texts and exit codes.
+//!
+//! This is the topmost library of the server. The program in `node/src/main.rs` only calls `parser`
+//! and `run`. A command calls the API of a running node, or works on the files and the store
+//! through `muster_admin`.
+//!
+//! Begin with `commands`, which lists the subcommands. `serve` assembles and starts a node, so it
+//! shows how the other crates fit together.
 
 /// Prints a line and ignores errors. A closed pipe or terminal must not interrupt the
 /// command. Control characters are escaped, because the line can contain text of users and

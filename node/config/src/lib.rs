@@ -1,9 +1,12 @@
-//! The configuration: a TOML file, overridden by environment variables. All errors are
-//! reported together.
+//! The configuration: a TOML file, overridden by environment variables. All errors are reported
+//! together, and each names the file, the line and the fix.
 //!
-//! [`Config::load`] turns both into validated values. An error names the file, the line and the
-//! fix. `muster.toml` at the root documents every key. A running node combines its own keys with
-//! the stored ones of its cluster.
+//! This crate reads and checks settings. `muster_runtime` and the crates above it act on them. A
+//! running node combines its own keys with the stored ones of its cluster, and `cluster_keys` says
+//! which keys belong to the cluster.
+//!
+//! Begin with [`Config::load`], which turns the file and the environment into validated values.
+//! `muster.toml` at the root of the repository documents every key.
 
 pub mod accounts;
 mod acme;

@@ -3,6 +3,9 @@
 //!
 //! The crate does not depend on the server, so the tests of every crate can use it. [`up::Server`]
 //! names what it needs from the server.
+//!
+//! Begin with the module `up`. The launchers are `postgres`, `redis` and `slapd`. `proxy` delays
+//! and cuts the connections between sites.
 
 /// Prints a line and ignores errors. A closed pipe or terminal must not interrupt the command.
 macro_rules! say {

@@ -149,7 +149,7 @@ impl Postgres {
     /// The command that runs the server in the foreground.
     ///
     /// # Errors
-    /// PostgreSQL is not installed, or the user that must run it is unknown.
+    /// PostgreSQL is not installed.
     pub fn command(&self) -> Result<Command> {
         let mut command = program("postgres")?;
         command.arg("-D").arg(self.data()).current_dir(self.data());

@@ -1,7 +1,10 @@
 //! HTTP listeners: connections and their limits, WebSocket, BOSH and uploaded files.
 //!
-//! Stanzas pass this crate. The API and the pages are in `muster_routes`, which
-//! implements [`Backend`].
+//! Stanzas over HTTP pass through this crate on their way to `muster_actors`. The API and the pages
+//! are in `muster_routes`, which builds on this crate and implements [`Backend`].
+//!
+//! Begin with `serve` in the module `server`, which runs one listener. `listener` says which
+//! services a listener has. The two transports of XMPP are `websocket` and `bosh`.
 
 pub mod bosh;
 mod budget;

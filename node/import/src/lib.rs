@@ -1,9 +1,13 @@
-//! Readers for the data of other XMPP servers.
+//! Readers for the data of other XMPP servers: Prosody, ejabberd, and exports in the
+//! format of XEP-0227.
 //!
-//! [`Source::open`] recognises the format. [`Source::read`] reads the whole source once and
-//! sorts it in compressed temporary files. [`Records`] then yields the [`Record`]s in a fixed
-//! order, in bounded memory. All calls block, so asynchronous code needs a thread for them. The
-//! source is never changed.
+//! This crate turns all formats into the same records, and never changes the source. It does not
+//! know the store of Muster: `muster_import_writer` stores the records.
+//!
+//! Begin with [`Source::open`], which recognises the format. [`Source::read`] reads the whole
+//! source once and sorts it in compressed temporary files. [`Records`] then yields the
+//! [`Record`]s in a fixed order, in bounded memory. All calls block, so asynchronous code needs
+//! a thread for them.
 
 mod account;
 mod collector;

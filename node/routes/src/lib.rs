@@ -1,4 +1,11 @@
 //! The API and the pages: the services of each HTTP listener, their access rules and their paths.
+//!
+//! `muster_http` accepts the connections, and `muster_admin` has the operations that the API shares
+//! with the command line. This crate connects the two: it checks the caller's rights, calls the
+//! operation, and writes the response.
+//!
+//! Begin with `serve`, which starts the listeners. In the module `api`, each route is a handler and
+//! a row of `OPERATIONS`. The scripts and styles of the pages are in `node/web/`.
 
 mod account;
 mod acme;

@@ -1,5 +1,13 @@
 //! The runtime provides what the actors of a node need: sockets, certificates, files, logs, metrics
 //! and the delivery of events.
+//!
+//! This crate lies between `muster_config`, whose settings it acts on, and `muster_actors`, which
+//! it supplies. `muster_admin` and the HTTP crates build on it, and the module `serve` of
+//! `muster_cli` starts its parts.
+//!
+//! Begin with `setup`, which turns the configuration into the settings of the cluster, and with
+//! `listen`, which opens the sockets. Most other modules have one subject each, such as `acme`,
+//! `push` or `events`.
 
 pub mod accounts;
 pub mod acme;

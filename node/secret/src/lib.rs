@@ -1,5 +1,10 @@
-//! Reads secrets. A file that other users can read is refused, and a secret from the
+//! Reads secrets. A file that all users of the machine can read is refused, and a secret from the
 //! store stays in memory.
+//!
+//! This is a crate of its own because both `muster_config` and `muster_ldap` need it.
+//!
+//! Begin with `SecretSource`, which is either a file or a value. `read_secret` checks the
+//! permissions of a file.
 
 use std::fmt;
 use std::os::unix::fs::PermissionsExt;

@@ -1,8 +1,12 @@
-//! Exponential backoff with jitter, for all retries of the server. `docs/queues.md` lists them.
+//! Exponential backoff with jitter, for all retries of the server. `docs/queues.md` lists
+//! them. This crate imports no other crate of the project, so the state machines and the
+//! cluster can both use it.
 //!
-//! A pause lies between half of its limit and the limit, so requesters that have failed together do
-//! not return together. The caller supplies the random bits, from its step or from
-//! `muster_cluster::simulation::random`. So a simulation replays each pause.
+//! Begin with `Backoff::pause`. A pause lies between half of its limit and the limit, so requesters
+//! that have failed together do not return together.
+//!
+//! The caller supplies the random bits, from its step or from `muster_cluster::simulation::random`.
+//! So a simulation replays each pause.
 
 use std::time::Duration;
 

@@ -1,7 +1,12 @@
 //! The features of the server: one file for each specification, built on [`muster_proto::hooks`].
 //!
-//! To add a feature, write its file and add one line to the list below. A specification that the
-//! state machines implement is one line in `core_specs.rs`.
+//! Like `muster_proto`, this crate does no I/O. The state machines call the hooks that a
+//! feature registers, and do not import this crate. The crates in `node/` give them the
+//! list of all features.
+//!
+//! Begin with `account/blocking.rs`, which shows the shape of a feature. To add a feature, write
+//! its file and add one line to the list below. A specification that the state machines implement
+//! is one line in `core_specs.rs`.
 
 mod core_specs;
 #[cfg(test)]

@@ -1,9 +1,13 @@
-//! XMPP addresses (RFC 7622). An address is prepared when it is read, so two texts that name the
-//! same entity become equal values. Everything that reads an address uses this crate.
+//! XMPP addresses (RFC 7622). An address is prepared when it is read, so two texts that name
+//! the same entity become equal values. Everything that reads an address uses this crate,
+//! under the name `jid`.
 //!
 //! Other servers and gateways follow older or looser rules, so [`Jid::new`] also accepts their
 //! addresses. An address that this server issues must pass [`Jid::check_strict`]. Both kinds have
 //! the same normal form.
+//!
+//! Begin with the module `address`. The modules `localpart`, `domainpart` and `resourcepart`
+//! prepare the three parts of an address.
 
 mod address;
 mod domainpart;

@@ -1,7 +1,11 @@
 //! The interface of the store, as data: three shapes (document, map, log), queries and writes.
 //!
-//! A feature declares a [`table!`], which builds its queries and writes. Backends see
-//! only names and bytes.
+//! This crate does no I/O, so the state machines of `muster_proto` can use it. The back ends in
+//! `muster_storage` execute the queries and writes, and see only names and bytes.
+//!
+//! Begin with `Query` and `Write`. Then read [`table!`], with which a feature declares a typed
+//! table that builds its queries and writes. `catalogue` lists all tables, for example for
+//! backups and removals.
 
 pub mod catalogue;
 pub mod collection;

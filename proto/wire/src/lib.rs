@@ -3,6 +3,9 @@
 //! During a rolling upgrade a cluster has nodes of two versions. Each node reads and writes its own
 //! [`VERSION`] of the records and the one before. Two nodes use the lower of their versions.
 //!
+//! This crate lies below `muster_proto` and `muster_actors`, whose types carry its marks. Read the
+//! rules on this page first, and then `Since` and `VariantSince`.
+//!
 //! These rules apply from the first release on. Until then a record may change in place, together
 //! with its golden file.
 //!

@@ -1,5 +1,12 @@
 //! The XML of XMPP: a strict streaming reader (RFC 6120 §11), a writer, stanzas, errors,
 //! namespaces and data forms.
+//!
+//! This crate does no I/O, and decides nothing about the delivery of a stanza.
+//! `muster_proto` builds on it.
+//!
+//! Begin with the module `stanza`. A `Stanza` keeps its children as shared bytes, so the server can
+//! route it without building a tree. `reader` parses the bytes of a stream. `el` and `Build`
+//! construct elements, and `ns` has the namespaces.
 
 mod chars;
 mod element_parser;

@@ -3,6 +3,8 @@
 //!
 //! [`muster_dev`] has the launchers of databases and the proxy that delays and cuts, because
 //! `muster up` needs them too.
+//!
+//! Begin with the module `client`, and with `eventually`, which repeats a check until it passes.
 
 pub mod client;
 pub mod duplicates;

@@ -2,6 +2,9 @@
 //! [`ReplicaSet`](muster_cluster::ReplicaSet). Begin reading at [`Scenario`]. [`Duplicates`] and
 //! [`views`] are separate models.
 //!
+//! The model checker tries every order of events, whereas `tests/simulation` runs random
+//! histories of whole nodes.
+//!
 //! The state machines are those of the server. The model supplies their surroundings: views, links,
 //! one entity and one sender. It has no clock. Each event can take any time, and a view can remove
 //! any node at any moment, as a timeout can.

@@ -1,6 +1,12 @@
 //! Runs a whole cluster on one thread: real nodes with a simulated network, simulated clocks
 //! and a simulated store. A seed determines everything, so the same seed gives the same history
 //! to the millisecond.
+//!
+//! The tests of this crate search for histories that violate an invariant, and the scenes in
+//! `tests/` run on its nodes. `chaos` injects faults into real processes instead.
+//!
+//! Begin with `play` in the module `runner`, which runs one history. `fault` lists the faults, and
+//! `invariant` lists what must hold under them.
 
 mod archives;
 mod blocking;

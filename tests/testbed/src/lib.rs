@@ -1,7 +1,10 @@
 //! A cluster of real processes on this machine. The harness controls every connection between them.
 //!
-//! Fault injection and benchmarks share this crate. It also has their load generator, their
-//! measurements and their charts.
+//! Fault injection (`chaos`) and benchmarks (`tests/bench`) share this crate. It also has their
+//! load generator, their measurements and their charts.
+//!
+//! Begin with `Testbed`, which starts the nodes and their store. The module `client` is
+//! the load generator.
 
 mod balancer;
 pub mod body;

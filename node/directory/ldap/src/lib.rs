@@ -1,9 +1,12 @@
 //! A client for LDAP directories (RFC 4511): logins by search and bind, and complete listings
 //! of users and groups.
 //!
-//! A [`Directory`] has several equivalent servers. It pools connections, and continues with the
-//! next server when one is slow or fails. An [`Error`] always means "unknown": it never stands for
-//! a wrong password or an absent user.
+//! `muster_runtime` uses this crate to check passwords, and `muster_sync` uses it to synchronise
+//! accounts. The crate itself changes no account.
+//!
+//! Begin with [`Directory`], which has several equivalent servers. It pools connections, and
+//! continues with the next server when one is slow or fails. An [`Error`] always means "unknown":
+//! it never stands for a wrong password or an absent user.
 
 mod ber;
 mod connection;

@@ -1,11 +1,15 @@
-//! Synchronises the accounts, profiles and groups of a domain with its LDAP directory.
+//! Synchronises the accounts, profiles and groups of a domain with its LDAP directory. This crate
+//! reads the directory through `muster_ldap`, and `muster_runtime` runs it as a background task.
 //!
-//! A pass lists all users without their profiles, and all groups. It compares them with its records
-//! of the previous passes, and writes only differences. Profiles are read only for changed entries.
-//! Every step can be repeated, so another node can continue.
+//! A *pass* lists all users without their profiles, and all groups. It compares them with
+//! its records of the previous passes, and writes only differences. Profiles are read only
+//! for changed entries.
 //!
-//! A pass changes the account, then its groups, and last its record. A name with a new
-//! id is retired first.
+//! A pass changes the account, then its groups, and last its record. A name with a new id is
+//! retired first. Every step can be repeated, so another node can continue.
+//!
+//! Begin with `Synchroniser` in the module `pass`. `hold` makes a mass removal wait
+//! for an administrator.
 
 mod access;
 mod directory;

@@ -1,9 +1,12 @@
-//! The import of another server's data into the store. Nodes may run meanwhile.
+//! Writes the data of another server into the store. Nodes may run meanwhile. `muster_import` reads
+//! that data, and the restore of single addresses in `muster_admin` uses the same [`Target`].
 //!
-//! One thread reads the source and groups its records ([`parts`]). This thread converts each chunk
-//! to writes, and stores them through the [`Target`]. The store remembers digests of what was
-//! imported (`ledger`). So a run writes only what the source has changed, an interrupted run
-//! continues without a position, and changes that users made here stay.
+//! Begin with the function `run`. One thread reads the source and groups its records ([`parts`]).
+//! The calling thread converts each chunk to writes, and stores them through the [`Target`].
+//!
+//! The store remembers digests of what was imported (`ledger`). So a run writes only what the
+//! source has changed, and changes that users made here stay. For the same reason, an interrupted
+//! run can continue without a saved position.
 //!
 //! An address is out of service from its first change until the end of the run. An address without
 //! changes stays in service.
