@@ -19,7 +19,8 @@ use muster_runtime::accounts::{NO_ID, SUBJECT_BYTES_MAX};
 
 /// The number of accounts in one request.
 pub const ACCOUNTS_MAX: usize = 100;
-const NO_USER: &str = "that source has no user of this name, or several";
+/// The text of [`UserError::NotInSource`].
+pub(crate) const NO_USER: &str = "that source has no user of this name, or several";
 
 /// The system that checks the logins of an account.
 #[derive(
@@ -129,6 +130,10 @@ fn has_binding(old: &Credentials, new: &Credentials) -> bool {
 
 impl Linker<'_> {
     /// Creates the account of a source's user before the first login.
+    ///
+    /// # Errors
+    /// The address is invalid, or the account cannot be created. Or the source does not answer, has
+    /// no enabled user of this name, or may not have this account.
     pub async fn create(&self, entry: &LinkEntry) -> Result<BareJid, UserError> {
         let jid = self.users.account(&entry.jid)?;
         let new = self
@@ -143,6 +148,10 @@ impl Linker<'_> {
 
     /// Changes the source of an account. `audit` gets the old and the new credentials, and whether
     /// the change is confirmed.
+    ///
+    /// # Errors
+    /// The account does not exist, the caller may not make this change, or the source or the
+    /// store does not answer.
     pub async fn link(
         &self,
         entry: &LinkEntry,
@@ -160,7 +169,7 @@ impl Linker<'_> {
             ));
         }
         let new = match self.credentials(&jid, entry, &old).await {
-            Err(UserError::Source(_, NO_USER)) => return Ok((LinkResult::Skipped, Some(NO_USER))),
+            Err(UserError::NotInSource(_)) => return Ok((LinkResult::Skipped, Some(NO_USER))),
             new => new?,
         };
         if has_binding(&old, &new) {
@@ -274,7 +283,7 @@ impl Linker<'_> {
                     .await;
                 let found =
                     found.map_err(|outage| UserError::SourceUnavailable(outage.reason.into()))?;
-                found.ok_or_else(|| refusal(jid, NO_USER))?.0
+                found.ok_or_else(|| UserError::NotInSource(jid.clone()))?.0
             }
             _ if find(Source::Ldap).or(find(Source::Http)).is_some() => {
                 return Err(refusal(

@@ -46,6 +46,9 @@ impl Config {
 
     /// The settings of the cluster that the file and the environment contain, with the
     /// content of their secrets.
+    ///
+    /// # Errors
+    /// The file of a secret cannot be read.
     pub fn cluster_values(&self) -> Result<Values, String> {
         if let Some(accepted) = &self.file_values {
             return Ok(accepted.0.clone());
@@ -214,7 +217,11 @@ fn entry<'a>(list: &'a mut Value, name: &str) -> &'a mut Value {
 
 /// An error in terms of flat keys.
 fn describe(issue: &ConfigIssue, tables: &Value) -> String {
-    let (path, message) = issue.message.split_once(": ").unwrap_or_default();
+    let path = issue.key.as_str();
+    let message = issue
+        .message
+        .strip_prefix(&format!("{path}: "))
+        .unwrap_or(&issue.message);
     let mut steps: Vec<_> = path.trim_end_matches(FILE_SUFFIX).split('.').collect();
     if let [list, index, ..] = &mut steps[..]
         && let Some(name) = index

@@ -1,9 +1,12 @@
-//! The configuration: a TOML file, overridden by environment variables. All errors are
-//! reported together.
+//! The configuration: a TOML file, overridden by environment variables. All errors are reported
+//! together, and each names the file, the line and the fix.
 //!
-//! [`Config::load`] turns both into validated values. An error names the file, the line and the
-//! fix. `muster.toml` at the root documents every key. A running node combines its own keys with
-//! the stored ones of its cluster.
+//! This crate reads and checks settings. `muster_runtime` and the crates above it act on them. A
+//! running node combines its own keys with the stored ones of its cluster, and `cluster_keys` says
+//! which keys belong to the cluster.
+//!
+//! Begin with [`Config::load`], which turns the file and the environment into validated values.
+//! `muster.toml` at the root of the repository documents every key.
 
 pub mod accounts;
 mod acme;
@@ -155,6 +158,9 @@ impl Config {
 
     /// Like [`Self::load`], but returns the errors in certificates and their keys instead of
     /// failing. A running node keeps its old certificates, so `muster doctor` can still ask it.
+    ///
+    /// # Errors
+    /// The file cannot be read, or has an error that concerns no certificate.
     pub fn load_despite_certificates(file: &Path) -> Result<(Self, Vec<ConfigIssue>), ConfigError> {
         let environment = std::env::vars().collect::<Vec<_>>();
         Self::parse_tolerating(
@@ -169,6 +175,7 @@ impl Config {
         std::fs::read_to_string(file).map_err(|error| {
             let issue = ConfigIssue {
                 location: file.display().to_string(),
+                key: String::new(),
                 message: format!("cannot be read: {error}"),
                 fix:
                     "create it with `muster init`, or name an existing, readable file with --config"

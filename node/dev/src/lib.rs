@@ -3,6 +3,9 @@
 //!
 //! The crate does not depend on the server, so the tests of every crate can use it. [`up::Server`]
 //! names what it needs from the server.
+//!
+//! Begin with the module `up`. The launchers are `postgres`, `redis` and `slapd`. `proxy` delays
+//! and cuts the connections between sites.
 
 /// Prints a line and ignores errors. A closed pipe or terminal must not interrupt the command.
 macro_rules! say {
@@ -34,6 +37,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Repeats an attempt until it succeeds, and blocks meanwhile. After `time_max` it
 /// returns the last error.
+///
+/// # Errors
+/// No attempt has succeeded within `time_max`.
 pub fn retry<T, E>(time_max: Duration, mut attempt: impl FnMut() -> Result<T, E>) -> Result<T, E> {
     let start = Instant::now();
     loop {

@@ -1,5 +1,10 @@
-//! Reads secrets. A file that other users can read is refused, and a secret from the
+//! Reads secrets. A file that all users of the machine can read is refused, and a secret from the
 //! store stays in memory.
+//!
+//! This is a crate of its own because both `muster_config` and `muster_ldap` need it.
+//!
+//! Begin with `SecretSource`, which is either a file or a value. `read_secret` checks the
+//! permissions of a file.
 
 use std::fmt;
 use std::os::unix::fs::PermissionsExt;
@@ -20,6 +25,9 @@ pub enum SecretSource {
 
 impl SecretSource {
     /// The content of a secret: see [`read_secret`].
+    ///
+    /// # Errors
+    /// The file cannot be read, or all users can read it.
     pub fn read(&self) -> Result<Vec<u8>, SecretError> {
         match self {
             Self::File(path) => read_secret(path),
@@ -28,6 +36,9 @@ impl SecretSource {
     }
 
     /// The content of a certificate or a public key, whose file all users may read.
+    ///
+    /// # Errors
+    /// The file cannot be read.
     pub fn read_public(&self) -> std::io::Result<Vec<u8>> {
         match self {
             Self::File(path) => std::fs::read(path),

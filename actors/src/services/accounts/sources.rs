@@ -2,7 +2,7 @@
 
 use jid::BareJid;
 use muster_proto::accounts::{AccountEnvironment, AccountError, mirror};
-use muster_proto::sasl::{Credentials, External, Failure, NO_ACCOUNT, Refusal, Source};
+use muster_proto::sasl::{Credentials, External, Failure, Refusal, Source};
 
 use super::{AccountService, Process};
 use crate::account_providers::key_derivation::while_active;
@@ -53,7 +53,7 @@ impl AccountService {
             {
                 (Some(found), true) => Ok(found),
                 (Some(_), false) => Err(Failure::NotAuthorized.into()),
-                (None, _) => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
+                (None, _) => Err(Refusal::unknown_account()),
             };
         }
 
@@ -66,7 +66,7 @@ impl AccountService {
             }
         }
 
-        Err(Failure::NotAuthorized.because(NO_ACCOUNT))
+        Err(Refusal::unknown_account())
     }
 
     /// The account with the SCRAM keys that its source holds. The keys are neither

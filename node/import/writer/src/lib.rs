@@ -1,9 +1,12 @@
-//! The import of another server's data into the store. Nodes may run meanwhile.
+//! Writes the data of another server into the store. Nodes may run meanwhile. `muster_import` reads
+//! that data, and the restore of single addresses in `muster_admin` uses the same [`Target`].
 //!
-//! One thread reads the source and groups its records ([`parts`]). This thread converts each chunk
-//! to writes, and stores them through the [`Target`]. The store remembers digests of what was
-//! imported (`ledger`). So a run writes only what the source has changed, an interrupted run
-//! continues without a position, and changes that users made here stay.
+//! Begin with the function `run`. One thread reads the source and groups its records ([`parts`]).
+//! The calling thread converts each chunk to writes, and stores them through the [`Target`].
+//!
+//! The store remembers digests of what was imported (`ledger`). So a run writes only what the
+//! source has changed, and changes that users made here stay. For the same reason, an interrupted
+//! run can continue without a saved position.
 //!
 //! An address is out of service from its first change until the end of the run. An address without
 //! changes stays in service.
@@ -23,6 +26,7 @@ mod messages;
 mod nodes;
 pub mod parts;
 mod quota;
+mod refusal;
 mod removals;
 pub mod report;
 mod rooms;
@@ -32,6 +36,7 @@ mod store;
 pub use cancellation::{Cancelled, cancel};
 pub use ledger::{IMPORTS, Listing};
 pub use quota::check_quotas;
+pub use refusal::Refusal;
 pub use store::{Target, patiently};
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -133,7 +138,7 @@ pub trait Installation {
 #[derive(Clone, Debug, Default)]
 struct Owner {
     /// Why its data is left out.
-    refusal: Option<&'static str>,
+    refusal: Option<Refusal>,
     /// This run has created it, so the store has nothing else of it.
     is_new: bool,
     /// The sections of its ledger that must be merged even if no record for them follows.
@@ -315,6 +320,7 @@ impl Import<'_> {
                 what,
                 place,
                 reason,
+                ..
             }) => Err(ImportError::Damaged(format!(
                 "{what}: {place}: {}.",
                 reason.trim_end_matches('.')
@@ -336,7 +342,7 @@ impl Import<'_> {
         self.target.begin_maintenance(addresses).await?;
         if let Some(reason) = self.target.site_refusal(address).await? {
             self.update_owner(address, |owner| owner.refusal = Some(reason));
-            self.report.detail("changes", address, reason);
+            self.report.detail("changes", address, reason.text());
             return Ok(false);
         }
 
@@ -357,11 +363,9 @@ impl Import<'_> {
 
         if !is_same {
             self.target.end_maintenance(addresses).await?;
-            self.update_owner(address, |owner| {
-                owner.refusal = Some(accounts::REMOVED_HERE)
-            });
+            self.update_owner(address, |owner| owner.refusal = Some(Refusal::RemovedHere));
             self.report
-                .detail("changes", address, accounts::REMOVED_HERE);
+                .detail("changes", address, Refusal::RemovedHere.text());
         }
         Ok(is_same)
     }
@@ -473,9 +477,9 @@ impl Import<'_> {
     }
 
     /// Leaves an account, a room or a node out, together with the data that follows.
-    fn refuse(&self, kind: Kind, address: &BareJid, reason: &'static str) {
+    fn refuse(&self, kind: Kind, address: &BareJid, reason: Refusal) {
         self.update_owner(address, |owner| owner.refusal = Some(reason));
-        self.report.left_out(kind, 1, address, reason);
+        self.report.left_out(kind, 1, address, reason.text());
     }
 
     /// The prepared address, if a host of this kind has it. Otherwise the reason, with the fix.
