@@ -132,7 +132,8 @@ async fn attempt(
         remote,
         control_stream,
         lane,
-        (welcome.received, welcome.epoch),
+        welcome.received,
+        welcome.epoch,
         turn,
     )
     .await;

@@ -81,6 +81,26 @@ pub(crate) fn check_count(options: &Options) -> Result<(), DomainError> {
     }
 }
 
+/// Checks that no API token of a former domain could reach the next holder of its name.
+///
+/// # Errors
+/// `tokens` is not empty. The text has the commands that remove them.
+pub fn check_no_tokens(name: &str, tokens: &[String]) -> std::result::Result<(), String> {
+    if tokens.is_empty() {
+        return Ok(());
+    }
+
+    let commands = Vec::from_iter(
+        tokens
+            .iter()
+            .map(|token| format!("`muster token remove {token}`")),
+    );
+    Err(format!(
+        "a former domain {name} still has tokens: run {}",
+        commands.join(", ")
+    ))
+}
+
 /// Whether a group can grant this room: its service is hosted here, and is not being removed.
 pub fn is_hosted_room(options: &Options, room: &jid::BareJid) -> bool {
     options

@@ -328,18 +328,20 @@ pub(super) async fn add(
     billing::authorize_addition(&caller, &shared, &name, &settings).await?;
     // A token of a removed domain must not reach the next tenant with that name.
     let tokens = shared.settings.status().tokens.clone();
-    let stale = tokens
+    let stale: Vec<_> = tokens
         .iter()
-        .find(|(_, token)| token.domain.as_ref() == Some(&name));
+        .filter(|(_, token)| token.domain.as_ref() == Some(&name))
+        .map(|(token, _)| token.clone())
+        .collect();
     let is_gone = shared
         .options()
         .domain(&name)
         .is_none_or(|domain| domain.state == DomainState::Removing);
-    if let Some((token, _)) = stale.filter(|_| is_gone) {
-        let why =
-            format!("a former domain {name} still has a token: run `muster token remove {token}`");
-        return Err(ApiError::new(StatusCode::CONFLICT, why));
+    if is_gone {
+        muster_admin::domains::check_no_tokens(&name, &stale)
+            .map_err(|why| ApiError::new(StatusCode::CONFLICT, why))?;
     }
+
     admin(&shared)?.add(&name, settings, caller.draft()).await?;
     Ok(WithStatus(details(&caller, &shared, &name).await?))
 }

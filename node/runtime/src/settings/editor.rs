@@ -114,19 +114,20 @@ impl<'a> Editor<'a> {
             .unwrap_or_default())
     }
 
-    /// The name of an API token that is limited to this domain, if there is one.
+    /// The names of the API tokens that are limited to this domain.
     ///
     /// # Errors
     /// The store has failed.
-    pub async fn token_of_domain(&self, domain: &str) -> Result<Option<String>, StoreError> {
+    pub async fn tokens_of_domain(&self, domain: &str) -> Result<Vec<String>, StoreError> {
         let values = self.effective(&self.read().await?);
-        let mut tokens = values
+        let tokens = values
             .iter()
             .filter_map(|(key, value)| Some((key.strip_prefix(TOKEN)?, value)));
 
         Ok(tokens
-            .find(|(_, token)| token["domain"] == domain)
-            .map(|(name, _)| name.to_owned()))
+            .filter(|(_, token)| token["domain"] == domain)
+            .map(|(name, _)| name.to_owned())
+            .collect())
     }
 
     /// Seals the settings with the secret in use. Returns the number of outdated records.

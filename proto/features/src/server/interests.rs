@@ -102,7 +102,7 @@ pub(crate) fn register(hooks: &mut Hooks) {
     hooks.on(HookPoint::Delivered, to_negative_priorities);
     hooks.on(HookPoint::Available, own_last_items);
     hooks.on(HookPoint::Resumed, |cx, _| {
-        for sid in cx.sid {
+        if let Some(sid) = cx.sid {
             repeat_query(cx, sid, OPEN_MAX);
         }
     });

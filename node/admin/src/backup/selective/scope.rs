@@ -157,11 +157,8 @@ async fn removed_domain(
         }
     };
     // As for `muster domain add`: the token can belong to a tenant who had the name in between.
-    if let Some(token) = Editor::new(config, storage).token_of_domain(name).await? {
-        return Err(refused(format!(
-            "a former domain {name} still has a token: run `muster token remove {token}`"
-        )));
-    }
+    let tokens = Editor::new(config, storage).tokens_of_domain(name).await?;
+    crate::domains::check_no_tokens(name, &tokens).map_err(refused)?;
     crate::domains::check_count(&config.options).map_err(refused)?;
 
     let unusable = |why: String| refused(format!("{name} cannot be added again: {why}"));

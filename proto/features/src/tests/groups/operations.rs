@@ -101,16 +101,17 @@ fn after_an_interruption_at_any_step_rosters_follow_the_store() {
         {
             let host = world.host();
             let mut change = pin!(async {
-                match is_removal {
-                    true => groups::remove(&host, &id("House")).await.is_ok(),
-                    false => groups::change_members(
+                if is_removal {
+                    groups::remove(&host, &id("House")).await.is_ok()
+                } else {
+                    groups::change_members(
                         &host,
                         &id("House"),
                         &[bare("peter").into()],
                         &[bare("nurse")],
                     )
                     .await
-                    .is_ok(),
+                    .is_ok()
                 }
             });
             (0..steps).any(|_| {
