@@ -99,6 +99,7 @@ fn entries(page: &Value, member: &str) -> Vec<String> {
 
 #[test]
 #[ignore = "slow: make test-all"]
+#[allow(clippy::too_many_lines, reason = "the steps share running nodes")]
 fn the_primary_site_administers_all_sites() {
     let sites = Nodes::sites(
         &[1, 1],

@@ -15,7 +15,9 @@ on_every_stage! {
     fn members_become_contacts_and_strangers_again(stage: &mut Stage) {
         let (juliet, nurse) = (stage.enter("juliet@capulet.lit/balcony"), stage.enter("nurse@capulet.lit/kitchen"));
         let pairs = [(&juliet, "nurse"), (&nurse, "juliet")];
-        pairs.iter().for_each(|(player, _)| ask_for_roster(player));
+        for (player, _) in &pairs {
+            ask_for_roster(player);
+        }
         stage.group(&["juliet@capulet.lit", "nurse@capulet.lit"], &[]);
         for (player, other) in pairs {
             player.hears(&push(&format!("<item jid='{other}@capulet.lit' subscription='both'><group>House</group></item>")));

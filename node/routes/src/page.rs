@@ -183,9 +183,10 @@ pub(super) async fn start(
             "Install an app, and log in with your address and your password. Your address looks like {address}.",
             &[("address", &example)]
         ),
-        match domain.registration {
-            true => language.text("No account yet? Create one in the app."),
-            false => language.text("No account yet? Ask your administrator."),
+        if domain.registration {
+            language.text("No account yet? Create one in the app.")
+        } else {
+            language.text("No account yet? Ask your administrator.")
         },
     );
 

@@ -300,10 +300,11 @@ impl Shared {
         self.await_results(sent);
 
         // The timer may be in its long pause, which would delay the retry.
-        if unavailable && !self.has_waiting.swap(true, Ordering::AcqRel) {
-            if let Some(thread) = &*self.timer_thread.lock() {
-                thread.unpark();
-            }
+        if unavailable
+            && !self.has_waiting.swap(true, Ordering::AcqRel)
+            && let Some(thread) = &*self.timer_thread.lock()
+        {
+            thread.unpark();
         }
     }
 

@@ -305,7 +305,7 @@ async fn details(caller: &Caller, shared: &Shared, name: &str) -> Result<DomainD
 
 /// Names a domain and the changed keys in the audit log.
 fn record(caller: &Caller, name: &str, settings: &Map<String, Value>) {
-    for domain in BareJid::new(name) {
+    if let Ok(domain) = BareJid::new(name) {
         caller.record(domain);
     }
     caller.record_change(Vec::from_iter(settings.keys().take(32).map(String::as_str)).join(" "));

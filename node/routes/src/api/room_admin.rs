@@ -324,7 +324,7 @@ pub(super) async fn set_role(
         .find(|occupant| occupant.nick == change.nick);
     let occupant = occupant
         .ok_or_else(|| ApiError::not_found("the room has no occupant with this nickname"))?;
-    for user in BareJid::stored(&occupant.jid) {
+    if let Ok(user) = BareJid::stored(&occupant.jid) {
         caller.record(user);
     }
     caller.record_change(format!("role {role}"));

@@ -299,6 +299,7 @@ fn quotas_hold_for_every_way_of_creation() {
 
 #[test]
 #[ignore = "slow: make test-all"]
+#[allow(clippy::too_many_lines, reason = "the steps share running nodes")]
 fn a_domain_has_its_own_certificate_chat_provider_and_administrators() {
     let (chain, key) = certificate(VERONA);
     let ldap = json!({ "urls": ["ldaps://127.0.0.1:1"], "base": "dc=v", "bind_dn": "cn=m", "password": "mandrake" });

@@ -28,6 +28,7 @@ impl Api {
 
 #[test]
 #[ignore = "needs Redis: make test-all"]
+#[allow(clippy::too_many_lines, reason = "the steps share running nodes")]
 fn withdrawn_access_outlasts_the_store_and_the_nodes_that_have_written_it() {
     // After a kill, the server starts with the data of its last SAVE.
     let mut redis = Redis::temporary("appendonly no").unwrap();

@@ -220,6 +220,7 @@ fn only_account(page: &Value, member: &str) -> Value {
 }
 
 #[test]
+#[allow(clippy::too_many_lines, reason = "the steps share running nodes")]
 fn every_answer_is_as_described() {
     let api = Api::new();
     for path in [

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use muster_actors::storage::Batch;
-use muster_actors::{MAINTENANCE_REQUESTS, MaintenanceRequest, System};
+use muster_actors::{MAINTENANCE_REQUESTS, MaintenanceRequest, RequestState, System};
 use muster_proto::BareJid;
 use muster_proto::accounts::{AccountEnvironment, Operation};
 use muster_proto::archive::HISTORY;
@@ -55,21 +55,21 @@ impl Command {
             .write(&self.address),
         )
         .await;
-        self.ask_nodes().await;
+        self.ask_nodes(RequestState::Begin).await;
     }
 
     async fn end(&self) {
-        self.ask_nodes().await;
+        self.ask_nodes(RequestState::End).await;
         self.write(Mark::removal(&self.address)).await;
     }
 
-    async fn ask_nodes(&self) {
+    async fn ask_nodes(&self, state: RequestState) {
         let field = MaintenanceRequest {
             address: self.address.clone(),
             id: 1,
         }
         .to_string();
-        self.write(MAINTENANCE_REQUESTS.set(CLUSTER, &field, &()))
+        self.write(MAINTENANCE_REQUESTS.set(CLUSTER, &field, &state))
             .await;
 
         let since = Instant::now();
