@@ -1,4 +1,4 @@
-//! Measures the cost of requests to SQLite and Redis, and prints the figures of `docs/storage.md`.
+//! Measures the cost of requests to SQLite and Redis.
 //! `make test-long T=bench-store` runs it.
 
 #![allow(clippy::unwrap_used)] // nobody depends on it
