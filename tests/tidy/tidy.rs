@@ -33,7 +33,7 @@ fn enclosed<'a>(text: &'a str, marks: &'a [char]) -> impl Iterator<Item = &'a st
     text.split(marks).skip(1).step_by(2)
 }
 
-/// Every Rust file of the workspace: its path from the root, and its text.
+/// Every Rust file of the workspace: its path from the root, and its [`unwrapped`] text.
 fn sources() -> Vec<(String, String)> {
     fn walk(folder: &Path, found: &mut Vec<PathBuf>) {
         for entry in std::fs::read_dir(folder).unwrap() {
@@ -64,9 +64,44 @@ fn sources() -> Vec<(String, String)> {
             .unwrap()
             .to_string_lossy()
             .into_owned();
-        (name, std::fs::read_to_string(&path).unwrap())
+        (name, unwrapped(&std::fs::read_to_string(&path).unwrap()))
     };
     found.into_iter().map(named).collect()
+}
+
+/// Joins the lines that rustfmt has broken before a dot or after a parenthesis, so that a check
+/// finds a call in any layout. Empty lines follow each joined line, which keeps the line numbers.
+fn unwrapped(text: &str) -> String {
+    let mut joined = String::new();
+    let mut removed_breaks = 0;
+    let mut previous = "";
+
+    for (number, line) in text.lines().enumerate() {
+        let code = line.trim_start();
+        let has_comment = previous.contains("//") || code.starts_with("//");
+        let is_method = code.starts_with('.') && !code.starts_with("..");
+
+        if !has_comment && (is_method || previous.ends_with('(')) {
+            joined.push_str(code);
+            removed_breaks += 1;
+        } else {
+            joined.push_str(&"\n".repeat(usize::from(number > 0) + removed_breaks));
+            joined.push_str(line);
+            removed_breaks = 0;
+        }
+        previous = code;
+    }
+
+    joined + "\n"
+}
+
+#[test]
+fn a_check_sees_a_broken_call_in_one_line() {
+    let broken = "store\n    .write(\n        Batch::new(),\n    );\nnext();\n";
+    assert_eq!(
+        unwrapped(broken),
+        "store.write(Batch::new(),\n\n\n    );\nnext();\n"
+    );
 }
 
 fn assert_none(faults: Vec<String>) {
