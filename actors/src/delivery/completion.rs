@@ -243,8 +243,13 @@ impl DeliveryContext {
     }
 
     /// The context of the only or last effect. It takes over the completion.
+    ///
+    /// The key of the effect derives from the key of the input, so a repeated input
+    /// gives the same key.
     pub fn into_effect(self, source: KeySource) -> Self {
         let (actor, name) = source.numbers();
+        // Each continuation of the input, and each further use of a name, must
+        // get a key of its own.
         let mut name = name.wrapping_add(u64::from(self.replies) << 32);
 
         if let Some(uses) = &self.name_uses {

@@ -1,4 +1,8 @@
 //! How an actor treats each input, for all kinds of entities: its order and its repetition.
+//!
+//! Sockets and nodes repeat unconfirmed inputs after a failover. A *managed stream* uses stream
+//! management (XEP-0198), which numbers its stanzas. A *bundle* is several stanzas for one
+//! entity in one input.
 
 use jid::BareJid;
 use muster_proto::classify::{Content, classify};
@@ -157,6 +161,8 @@ pub fn outlasts_sessions(input: &Input) -> bool {
     stanzas.is_empty() || stanzas.iter().any(has_lasting_effect)
 }
 
+/// Whether a stanza can matter to an account that has no session. An idle entity stays in memory to
+/// recognise repetitions of such stanzas.
 fn has_lasting_effect(stanza: &Stanza) -> bool {
     match stanza.kind {
         Kind::Presence(PresenceType::Available | PresenceType::Probe) => false,
@@ -198,6 +204,7 @@ pub fn must_be_delivered(stanza: &Stanza) -> bool {
 }
 
 /// The fingerprint of an input for the entity at `address`. None: the input is never repeated.
+/// The quarantine (`crate::poison`) uses this hash to recognise an input that has crashed a node.
 pub fn fingerprint(address: &BareJid, input: &Input) -> Option<Fingerprint> {
     Some(match input {
         Input::Stanza(stanza)
@@ -248,6 +255,7 @@ pub fn copy_ack_request(input: &Input) -> Option<Input> {
 }
 
 /// Ends the process if [`sabotage::POISON`] is on and the input is marked for this entity.
+/// Only test builds do this, to show that the quarantine contains an input that crashes nodes.
 pub(crate) fn abort_if_marked(kind: &str, input: &Input) {
     if sabotage::is_on(sabotage::POISON)
         && let Some(stanza) = stanza(input)

@@ -8,6 +8,9 @@
 //! new too, and need no search. The tracker does not record a message that the archive has. So each
 //! further repetition of that message needs a search too. An input that no archive keeps, such as a
 //! chat state, proves nothing. Its source stays *unverified*, although the tracker now has it.
+//!
+//! The *tracker* records the idempotency keys of handled inputs, and a *source* is one sender's
+//! sequence of keys. The input waits in `questions` during the search.
 
 use std::time::Duration;
 

@@ -1,6 +1,9 @@
 //! Backpressure for rooms. One input of a room can cause many messages, and a link holds a limited
 //! number. A room postpones its inputs while its links are loaded or while it waits for the pacer.
 //! Then it serves their senders in turn, so a flood slows down its own senders most.
+//!
+//! A *link* is the connection to another node. The *pacer* gives out credit only as fast as the
+//! nodes complete their work. A *fan-out* is an effect that sends one stanza to many receivers.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -147,6 +150,8 @@ impl NodeContext {
             return false;
         };
 
+        // These bytes are reserved for effects of rooms that wait for their commit, and will
+        // load the links soon.
         let held = self.backpressure.0.load(Ordering::Relaxed);
         !self.membership.is_alone()
             && (cluster.is_congested(held) || self.deliveries.is_any_half_full())
@@ -160,8 +165,8 @@ impl<M: EntityKind> EntityActor<M> {
             unreachable!("only inputs are postponed")
         };
 
-        // The entries of a partition must keep their order, because the room stores only the
-        // id of the last one.
+        // An input from another site is an entry of a *partition*, one ordered log of that site.
+        // These entries must keep their order, because the room stores only the id of the last one.
         let partition = delivery
             .arrival
             .as_ref()
@@ -175,6 +180,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Charges the stanzas of a step to the pacer. Later inputs wait if the pacer has no credit.
+    /// Called after each step of an entity that fans out.
     pub(super) fn charge_pacer(&mut self, effects: &[Effect<M>], ctx: &mut Context<Self>) {
         let postponed = self.inbox.for_capacity.get_or_insert_default();
         if !self.context.membership.is_alone() {
@@ -200,6 +206,8 @@ impl<M: EntityKind> EntityActor<M> {
         let admitted = if membership.is_alone() {
             pacer.pace(cost).map(Either::Left)
         } else {
+            // The room takes credit only from the nodes that it uses, so that other slow
+            // nodes do not delay it.
             let mut nodes = postponed.links.nodes.clone();
             nodes.extend(
                 membership

@@ -1,4 +1,11 @@
 //! Inputs of clients: handled in order, and reported as handled when all of their effects are safe.
+//!
+//! `unacked` has the inputs that are not safe yet. A socket keeps each input until it gets the
+//! report, and repeats it after a failover. Its *window* limits these inputs. The *tracker*
+//! recognises a repetition by its idempotency key.
+//!
+//! An input's *turn* is the moment at which it may run: see `Turn`. A *relocation* is the order
+//! that ends the streams of an account, for example before it moves to another site.
 
 use std::time::Duration;
 
@@ -122,6 +129,8 @@ impl<M: EntityKind> EntityActor<M> {
         };
 
         let time = tracker_time::<M>(&self.context);
+        // An import or a restore can have ended the entity since the first attempt. The repetition
+        // gets the outcome of that attempt.
         if self.was_handled_before_maintenance(&input, key) {
             return self.confirm_duplicate(delivery, ctx);
         }
@@ -129,6 +138,8 @@ impl<M: EntityKind> EntityActor<M> {
             return delivery.completion.settle();
         }
 
+        // The first flag keeps an idle entity in memory. The second call notes whether later
+        // repetitions from this source need a search of the archive.
         self.keys.outlast_sessions = self.keys.outlast_sessions || input::outlasts_sessions(&input);
         self.verify_source(&input, key);
 
@@ -261,6 +272,8 @@ impl<M: EntityKind> EntityActor<M> {
             self.unacked.report_promptly(sid);
         }
         if let Some((number, stanza)) = number.zip(input::stanza(&input)) {
+            // After a resumption, a new stanza can have the number of one that the session has
+            // accepted. The session would ignore it silently, so its sender gets an error.
             self.unacked
                 .set_last_digest(sid, resumptions::digest(stanza));
             self.refuse_unless_repeated(sid, number, stanza, &completion);
@@ -271,6 +284,7 @@ impl<M: EntityKind> EntityActor<M> {
             ..DeliveryContext::new(completion, None)
         };
 
+        // Only a failover repeats the events of a socket, so a single node needs no key.
         let mut treatment = Treatment::Run;
         if !is_alone
             && let Some(oldest) = self.unacked.oldest(sid, number.is_some())
@@ -435,6 +449,8 @@ impl<M: EntityKind> EntityActor<M> {
                 }
                 ClientInput::Resumption => {
                     self.feed(input, delivery, true, ctx);
+                    // The resumption can have omitted stanzas that are not safe yet. The client
+                    // should repeat them.
                     self.expect_repetitions();
                 }
                 ClientInput::Other => self.feed(input, delivery, true, ctx),

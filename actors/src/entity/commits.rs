@@ -14,6 +14,9 @@
 //!
 //! A write that replaces data is followed by its removal from the replica, for which
 //! later effects wait.
+//!
+//! The *lease* is this node's permission to act as an owner. Without it the node is *fenced*. An
+//! `Lsn` is the number of a change in the entity's replication.
 
 use std::collections::VecDeque;
 
@@ -139,6 +142,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Whether the effects can be performed now. They may have to wait for their changes to be
     /// committed, for a lease, or for a full link to a socket.
     fn may_release(&mut self, held: &UncommittedEffects<M>, ctx: &mut Context<Self>) -> bool {
+        // Only a build that tests break on purpose ignores the fence.
         if !self.context.ignores_fence() && !self.replica.is_committed(held.lsn) {
             return false;
         }

@@ -2,6 +2,10 @@
 //!
 //! The entity does not know which work belongs to that attempt. So the repetition waits for all
 //! work that is open when it arrives.
+//!
+//! That work consists of *continuations*, which are steps that wait for an answer, and of *pending
+//! effects*, which their receivers or the store have not confirmed. Settling the completion of an
+//! input confirms it to its sender.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -118,6 +122,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Confirms the repeated inputs of clients whose awaited effects are all safe now.
+    /// Called whenever pending effects have left the tracker.
     pub(super) fn settle_repeated(&mut self) {
         let Some(waiting) = &mut self.duplicates.0 else {
             return;
@@ -139,6 +144,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Confirms a skipped input after all continuations, commits and writes.
     pub(super) fn confirm_duplicate(&mut self, delivery: DeliveryContext, ctx: &mut Context<Self>) {
+        // The first attempt can be among the changes that were not sent to the backup node yet.
         self.flush_changes();
 
         if self.continuations.is_empty() {

@@ -1,4 +1,11 @@
 //! Performs the effects of an entity's machine after its changes are committed.
+//!
+//! The *pending effects* of a replicated step stay in the entity's *tracker* until they are safe.
+//! This file also starts a machine that comes from another owner, and repeats those effects.
+//!
+//! Each effect gets a `DeliveryContext`. Its idempotency key lets the receiver drop a repetition,
+//! and its completion is settled when the effect is safe. A *long fan-out* is a stanza for hundreds
+//! of occupants. The `Bundler` joins stanzas for one entity into one input.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -156,6 +163,8 @@ impl<M: EntityKind> EntityActor<M> {
             tracing::trace!(target: "muster_actors::writes", role = ?M::ROLE, slot, epoch, "committed");
         }
 
+        // Pending effects have a context of their own, whose completion removes them from the
+        // tracker. Other effects use the context of the input.
         let own = pending.map(|step| self.first_pending_delivery(step, &delivery, &effects));
         let pending = pending.map(|step| step.number);
         let mut writes = StepWrites {
@@ -238,6 +247,7 @@ impl<M: EntityKind> EntityActor<M> {
         names: &mut EffectNumbering,
     ) {
         match message {
+            // A step that skips the backup node has its second copy on the node of the socket.
             ToSocket::Unreplicated(output) => self.send_unreplicated(socket, output, delivery),
             ToSocket::KeyedStanza(..) => {
                 self.send_response(socket, message, &pending.unwrap_or(delivery).completion)
@@ -344,6 +354,8 @@ impl<M: EntityKind> EntityActor<M> {
                 );
             }
             Effect::Store(writes, then) => {
+                // With several sites, a room sends changed memberships to the home
+                // sites of the accounts.
                 self.context.sites.share_memberships(
                     &self.address,
                     &writes,
@@ -380,8 +392,10 @@ impl<M: EntityKind> EntityActor<M> {
         effect_delivery.completion.settle();
     }
 
-    /// Starts a machine that comes from another owner. The start waits for a lease, and for the
-    /// copies of its connections.
+    /// Starts a machine that comes from another owner, and tries again until that succeeds. The
+    /// start waits until this node has its lease, without which it is *fenced* and must not
+    /// act. It also waits for the *copies*: changes that the replica lacks, and that the nodes
+    /// of its sockets have.
     pub(super) fn take_over(&mut self, since: Instant, ctx: &mut Context<Self>) {
         self.try_take_over(ctx);
         if !matches!(self.state, State::Inherited(..)) {
@@ -505,8 +519,13 @@ impl<M: EntityKind> EntityActor<M> {
                     _ => &delivery,
                 };
 
+                // The keys equal those of the first attempt, so receivers drop what
+                // they already have.
                 let effect_delivery =
                     parent.for_effect(names.next(self.name_hash, &delivery, item.receiver()));
+                // Repeating an effect can be what has crashed the previous owner. The
+                // quarantine records the work in progress, and contains the fingerprints of
+                // work that has crashed a node.
                 let fingerprint = self.effect_fingerprint(&item, (number, index));
                 let _in_progress = context.quarantine.record(fingerprint);
                 if item.receiver().is_some() && !matches!(item, Item::Route(_)) {
@@ -552,6 +571,8 @@ impl<M: EntityKind> EntityActor<M> {
             }
         }
 
+        // The machine learns how many writes of the former owner are still on
+        // their way to the store.
         let writes = self.replayed_writes();
         if let Some(delivery) = self.takeover_delivery("takeover") {
             self.step(ctx, delivery, |machine, step| {

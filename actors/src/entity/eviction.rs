@@ -1,5 +1,9 @@
 //! Removes an entity whose state is no longer valid: after a move to another site or a loss of
 //! commits, or before a maintenance.
+//!
+//! The entity drops its machine at once, and then *revokes* its replicas: it makes their holders
+//! drop them. Inputs wait meanwhile for its *successor*, a new entity that loads from the store. In
+//! a *maintenance*, an import or a restore writes the records of the address.
 
 use actix::Context;
 use muster_proto::machine::Input;
@@ -22,14 +26,14 @@ pub(super) struct Eviction {
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// See [`Call::Evict`].
+    /// Drops the machine, and ends the entity when its replicas are revoked.
     pub(super) fn evict(&mut self, ctx: &mut Context<Self>) {
         if !matches!(self.state, State::Ready(_)) {
             return;
         }
 
-        // The flush of the slot follows the removal of the replicas, so the next
-        // owner starts after it.
+        // The next owner starts only after all nodes have this node's earlier messages (the flush).
+        // So the replicas are dropped by then.
         if self.exit.is_handover() {
             self.replica.end::<M>(&self.context, &self.address);
             return self.retire_and_forward(ctx);
@@ -39,7 +43,8 @@ impl<M: EntityKind> EntityActor<M> {
         self.revoke_for_eviction(ctx);
     }
 
-    /// See [`Call::EvictForMaintenance`].
+    /// Evicts an entity without sessions, occupants or unfinished work. It first stores its
+    /// idempotency keys, so that its successors recognise repeated inputs.
     pub(super) fn evict_for_maintenance(&mut self, ctx: &mut Context<Self>) {
         let Some(machine) = self
             .at_rest()

@@ -1,5 +1,9 @@
 //! Moves an entity's machine to the new owner of its slot. Older replicas stay until the
 //! new backup has one.
+//!
+//! The *tracker* moves with the machine. It has the handled inputs, and the *pending effects*,
+//! which are not safe yet. The destination `STORE` means that the last nodes of a cluster are
+//! stopping, and store their entities.
 
 use std::time::Duration;
 
@@ -30,7 +34,8 @@ pub(super) struct Departure {
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// See [`Call::Leave`].
+    /// Begins the move when a view has given the slot to `to`. A further call only changes the
+    /// destination. `try_leave` finishes the move.
     pub(super) fn begin_leaving(&mut self, to: Incarnation, ctx: &mut Context<Self>) {
         if matches!(self.state, State::Gone) {
             return self.report_left();
@@ -45,11 +50,13 @@ impl<M: EntityKind> EntityActor<M> {
             to,
             deadline: Instant::now() + wait,
         }));
+        // The entity is woken whenever an input of a client becomes safe.
         self.await_all();
         ctx.run_later(wait, |owner, ctx| owner.after_step(ctx));
     }
 
-    /// Leaves, unless the entity must still wait. All its queries are answered.
+    /// Leaves, unless the entity must still wait. `after_step` calls this when all
+    /// queries are answered.
     pub(super) fn try_leave(&mut self, ctx: &mut Context<Self>) {
         let Exit::Handover(departure) = &self.exit else {
             return;
@@ -81,6 +88,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
 
         self.report_all_safe(ctx);
+        // The deadline does not end these waits: for writes that could land after those of the next
+        // owner, and for an input that cannot be forwarded.
         if self.awaits_writes(to) || self.holds_local_input() {
             self.release_later(ctx);
         } else if skips_commits
@@ -115,8 +124,8 @@ impl<M: EntityKind> EntityActor<M> {
         tracker.copies = None;
         let is_nothing = machine.is_idle() && tracker.is_empty();
 
-        // The flush of the slot follows the removal of the replicas, so the next
-        // owner starts after it.
+        // The next owner starts only after all nodes have this node's earlier messages (the flush).
+        // So the replicas are dropped by then.
         if is_nothing || to == STORE {
             if !is_nothing && M::SURVIVES_STOP {
                 let value = stops::encode(
@@ -157,6 +166,7 @@ impl<M: EntityKind> EntityActor<M> {
             Err(condition) => {
                 let jid = self.context.redacted(&self.address);
                 tracing::error!(%jid, cause = condition.name(), "a session or room cannot be sent to its next owner; its clients must log in or join again");
+                // The next owner will report the loss to the other sessions and rooms.
                 self.context
                     .handovers
                     .with_slot((M::ROLE, self.slot), |moving| {

@@ -1,8 +1,11 @@
 //! Loads an entity. At a site, an account or a room is loaded only if the stored record names
 //! this site as its home.
 //!
-//! A room without a record asks its registrar. Its inputs wait in order meanwhile. So every room in
-//! memory has its name.
+//! A room without a record asks its *registrar*, the site that decides which site gets the name.
+//! Its inputs wait in order meanwhile. So every room in memory has its name.
+//!
+//! A *sleeping* account has devices that stay in rooms without a session. The registry keeps it
+//! as compressed data.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -101,6 +104,9 @@ impl<M: EntityKind> EntityActor<M> {
                         .ok()
                         .zip(states)
                         .and_then(|(replies, at)| replies.get_mut(at));
+                    // An import or a restore marks the records while it writes them, and no machine
+                    // is built then. The keys let this entity recognise the inputs that were
+                    // handled before that maintenance.
                     if let Some(states) = states {
                         let keys = owner.take_stored_keys(states);
                         if let Some(mark) = maintenance::mark_in(states) {
@@ -187,7 +193,8 @@ impl<M: EntityKind> EntityActor<M> {
         (machine.sessions() == 0 && !has_work).then_some(&**machine)
     }
 
-    /// See [`Call::EvictAtRest`].
+    /// Drops the machine and answers, if it has no sessions, occupants or unfinished work. The
+    /// reload after a loss of stored writes uses this.
     pub(super) fn evict_at_rest(&mut self, answer: oneshot::Sender<()>, ctx: &mut Context<Self>) {
         if self
             .at_rest()
@@ -199,7 +206,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// See [`Call::ReportRest`].
+    /// Answers if the entity has no sessions and no unfinished work. The answer is the machine as
+    /// JSON if it has state that must move with it to another site, and otherwise empty.
     pub(super) fn report_rest(&mut self, answer: oneshot::Sender<serde_json::Result<Vec<u8>>>) {
         if let Some(machine) = self.at_rest() {
             let json = if machine.has_state_to_move() {
@@ -294,7 +302,9 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// The effects of a call on an entity that does not exist. `None`: the call can create it.
+    /// The effects of a call on an entity that does not exist. `None`: the call can create it. The
+    /// call runs on an empty machine, which is then dropped. So the site claims a name only for a
+    /// room that will exist.
     fn effects_if_missing(&self, call: &Call) -> Option<Vec<Effect<M>>> {
         let Call::Input(input, delivery) = call else {
             return Some(vec![]);

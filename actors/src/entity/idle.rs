@@ -1,4 +1,11 @@
 //! Removes an idle entity from memory.
+//!
+//! An idle entity stays while a sender can still repeat an input, because only its tracker
+//! recognises the repetition. That time is the *retention*. Before it ends, the entity *revokes*
+//! its replicas: it makes their holders drop them.
+//!
+//! A *sleeping* account has devices that stay in rooms without a session. After its entity ends,
+//! the registry keeps it as compressed data.
 
 use std::any::Any;
 use std::time::Duration;
@@ -103,6 +110,8 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Tries again to end the entity, if it has waited for the revocation of its replicas.
+    /// Called when a holder confirms a revocation. An eviction, which drops an invalid machine,
+    /// waits for that too.
     pub(super) fn continue_ending(&mut self, ctx: &mut Context<Self>) {
         if matches!(self.exit, Exit::Idle) {
             self.exit = Exit::None;

@@ -84,6 +84,8 @@ impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
             // could finish its start.
             _ if matches!(envelope.body, Call::Discard(Some(_))) => {}
             State::Loading(envelopes) => return envelopes.push_back(envelope),
+            // The node of a socket sends changes that the replica lacks. The takeover waits for
+            // these copies, and reads them from this queue.
             State::Inherited(_, envelopes) if matches!(envelope.body, Call::SocketCopy(..)) => {
                 envelopes.push_front(envelope);
                 self.try_take_over(ctx);

@@ -32,6 +32,8 @@ fn busy_partition(domain: &str) {
 
 /// Counts and logs that an account or a peer has exceeded one of its budgets.
 fn over_budget(context: &NodeContext, excess: &BudgetExcess) {
+    // An address without a local part is a peer: another server or a component. Peers have
+    // metrics of their own.
     if excess.account.node().is_none() {
         return crate::federation::peer_metrics::limited(excess);
     }

@@ -1,6 +1,8 @@
-//! An entity whose records have the mark of a [maintenance]. It never gets a machine.
+//! An entity whose records have the mark of a [maintenance]: an import or a restore is writing
+//! them. Such an entity never gets a machine.
 //!
-//! Only such a load confirms a request. It proves that the owner has no machine and no
+//! The writer stores a request, and waits until the owner confirms it by removing it. Only a
+//! load that finds the mark does that. It proves that the owner has no machine and no
 //! replica, and each later load sees the mark too. The [stored keys](super::stored_keys)
 //! decide about repeated inputs.
 
@@ -50,6 +52,7 @@ impl<M: EntityKind> EntityActor<M> {
             return;
         };
 
+        // The order `Relocate` is how the owner is asked to confirm the writer's request.
         let is_asked = envelopes
             .iter()
             .any(|it| matches!(&it.body, Call::Input(input, _) if input::is_relocation(input)));
@@ -71,6 +74,8 @@ impl<M: EntityKind> EntityActor<M> {
             tracker.restore_keys(keys);
         }
 
+        // Each refusal is stored before it is sent. Otherwise a repetition of the input could be
+        // accepted after the maintenance, although its sender has got an error.
         let time = self.context.tracker_time();
         let mut are_handled = Vec::new();
         let mut has_new_refusal = false;

@@ -157,6 +157,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Whether the domain has no memory left for this input.
+    /// A login is refused above the quota, and a stanza only above `STANZA_FACTOR` times the quota.
     pub(super) fn lacks_memory_for(&self, input: &Input) -> bool {
         let Some(share) = &self.memory else {
             return false;

@@ -11,6 +11,11 @@
 //!
 //! Begin with three modules. [`lifecycle`] has the states of an entity. [`inbox`] says why an input
 //! waits, and in which order inputs continue. [`commits`] says the same for effects.
+//!
+//! A *call* is any message to the actor, and an *input* is a call for the machine. The *tracker*
+//! records the idempotency keys of handled inputs, and the effects that a new owner must repeat.
+//! The *quarantine* has the fingerprints of inputs that have crashed a node, and these are refused.
+//! An *awaited* stanza was sent through the API, whose caller waits for the outcome.
 
 mod ack_requests;
 mod archive_lookup;
@@ -357,12 +362,14 @@ impl<M: EntityKind> EntityActor<M> {
                 .is_some_and(|steps| steps >= held_max())
         };
 
+        // Nobody repeats the report of a lost connection or node, so overload does not refuse it.
         let condition = if input::is_loss(&input) {
             return self.check_quarantine(input, delivery);
         } else if self
             .context
             .panic_guard
             .is_over_budget(self.address.as_str())
+        // This address has panicked too often.
         {
             Condition::InternalServerError
         } else if is_backlogged() || self.replica.is_replica_overdue() {
@@ -406,11 +413,13 @@ impl<M: EntityKind> EntityActor<M> {
         let request = input::stanza(&input)
             .filter(|stanza| is_awaited || stanza.is_request())
             .cloned();
+        // The machine refuses stanzas if the queue of writes, or the memory of the domain, is full.
         let queue = self.queue_state(&input, delivery.origin.is_some());
         // The error for a failed step must be reported before the waiting request is confirmed.
         let unconfirmed = is_awaited.then(|| delivery.completion.clone());
         let done = counts_safe.then(|| self.unacked.take_reports());
 
+        // A dead owner can have delivered this input to some clients already. The step skips those.
         let delivered = match &self.state {
             State::Ready(it) => exactly_once::delivered_before(
                 delivery.key,
@@ -472,6 +481,7 @@ impl<M: EntityKind> EntityActor<M> {
         };
 
         let context = self.context.clone();
+        // If the process dies during the step, this record names the input for the quarantine.
         let _in_progress = context.quarantine.record(delivery.fingerprint);
         let out = Out {
             is_unrecorded: self.replica.is_unreplicated(&context),
@@ -520,6 +530,7 @@ impl<M: EntityKind> EntityActor<M> {
             context.diagnostics.push_failures.record(report, date);
         }
 
+        // The input is an entry from another site. Its id is stored together with its message.
         if delivery.arrival.is_some() {
             if out.changed {
                 // Other sites repeat inputs even to a single node.
@@ -534,6 +545,8 @@ impl<M: EntityKind> EntityActor<M> {
             );
         }
 
+        // The caller of the API may send a refused message again, so its key must
+        // not count as handled.
         let is_refusal =
             |it: &Effect<M>| matches!(it, Effect::Route(it) if context.is_awaited_refusal(it));
         if let Some(key) = exactly_once::retry_key(&delivery)
@@ -545,6 +558,8 @@ impl<M: EntityKind> EntityActor<M> {
 
         let (lsn, pending) = self.record_step(&mut out, &delivery, updates, now, random, ctx);
         let commits = out.changed || out.counted;
+        // A room must not send faster than the nodes can deliver. Its later
+        // inputs may have to wait.
         if M::FANS_OUT {
             self.charge_pacer(&out.effects, ctx);
         }
@@ -570,6 +585,7 @@ impl<M: EntityKind> EntityActor<M> {
         self.count_sessions();
         self.measure_later(ctx);
         if let State::Ready(machine) = &mut self.state {
+            // The machine passes its state to the tasks that exchange data with other sites.
             machine.publish(&self.context.sites);
         }
         self.set_timer(ctx);

@@ -3,6 +3,9 @@
 //!
 //! The entity loses nothing, and its replica stays valid. Its next call or timer
 //! starts a new actor.
+//!
+//! The *transient* state of a machine is the part that its snapshot lacks. A *sleeping* account has
+//! devices that stay in rooms without a session. Its *summary* decides which stanzas need an actor.
 
 use std::any::Any;
 use std::time::Duration;

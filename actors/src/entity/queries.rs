@@ -51,6 +51,9 @@ struct PendingQuery<M: EntityKind> {
 
 impl<M: EntityKind> EntityActor<M> {
     /// Runs a step with an answer of the store, after the answers to all earlier requests.
+    ///
+    /// This serves queries and writes. For a write, `done` has its completion and the
+    /// number of its step.
     pub(super) fn continue_in_order<F>(
         &mut self,
         answer: F,
@@ -71,6 +74,8 @@ impl<M: EntityKind> EntityActor<M> {
                 tracing::debug!(slot = owner.slot.0, jid = %owner.context.redacted(&owner.address), "another node owns this slot now");
             }
 
+            // The replica must forget a finished write, or a new owner would repeat it
+            // over later changes.
             owner.finish_write(done.step, ctx);
             let span = if reply.is_err() {
                 owner.span("store")

@@ -4,6 +4,10 @@
 //!
 //! A held input counts as still in the mailbox: nothing is changed, replicated or acknowledged. So
 //! its sender repeats it after a failover, and the next owner asks again with the same id.
+//!
+//! A *filter* is an external service that a rule asks about a message. The archive is asked if the
+//! entity cannot tell whether a repeated message is a duplicate; such a message is *uncertain*.
+//! A *share* is the part of the open questions that one group of senders may use.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -281,6 +285,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Whether a held input cannot be forwarded to another node.
+    /// A handover waits for such an input.
     pub(super) fn holds_local_input(&self) -> bool {
         let queue = self
             .inbox

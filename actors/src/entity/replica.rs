@@ -1,4 +1,9 @@
 //! Keeps the replica of an entity current between its steps.
+//!
+//! The *tracker* is replicated with the machine. It has the keys of handled inputs, and
+//! the *pending effects*, which a new owner would repeat. A *batch* has changes that wait for the
+//! next message to the backup node. A *deferred* change has its second copy on the nodes of
+//! sockets. The replica is *stale* if too much is deferred.
 
 use std::time::Duration;
 
@@ -55,8 +60,12 @@ impl<M: EntityKind> EntityActor<M> {
         delta.pending_earlier = self.record_requests(updates, now);
 
         if !out.changed {
+            // Stanzas of this step must not be overtaken after a failover, so they are remembered
+            // until they are safe.
             self.unreplicated.add(delivery, &out.effects);
         } else if !self.context.membership.is_alone() {
+            // A response for a client without stream management gets a key, so that a new
+            // owner can repeat it.
             let keyed = exactly_once::keyed_responses(
                 self.name_hash,
                 delivery,
@@ -76,6 +85,8 @@ impl<M: EntityKind> EntityActor<M> {
                 self.keys.add();
             }
 
+            // Unsafe stanzas of earlier steps without changes become pending first, which
+            // keeps their order.
             if out
                 .effects
                 .iter()
@@ -95,6 +106,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
 
         if has_requests {
+            // A closed request has left the tracker, and a repeated input can have waited for it.
             self.settle_repeated();
         }
 
@@ -191,7 +203,9 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Sends a snapshot to the slot's backup if the backup has no replica.
+    /// Sends a snapshot to the slot's backup if the backup has no replica. Called after a takeover,
+    /// a new view, or by the periodic repair. A snapshot that no effect waits for is queued if the
+    /// node is sending too many.
     pub(super) fn replicate(&mut self) {
         let State::Ready(machine) = &self.state else {
             return;

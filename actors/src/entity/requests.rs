@@ -1,5 +1,9 @@
 //! Keeps the [open requests](OpenRequest) of a machine in its tracker, and brings responses to
 //! clients without stream management.
+//!
+//! An *open request* is an IQ request that needs further steps before its response. The replica has
+//! a record of it, so a new owner runs it again. The *tracker* holds these records beside the
+//! effects that are not safe yet.
 
 use actix::Context;
 use muster_proto::machine::{
@@ -33,11 +37,13 @@ pub(super) fn finish_step<M: EntityKind>(
     let has_own_changes = step.out.changed;
     // Anybody can write to many addresses that do not exist.
     let exists = || M::HAS_HOME && machine.exists() && !machine.is_unknown_account();
+    // A new owner could accept an entry of another site that this step has ignored.
     let is_ignored =
         || exactly_once::ignores_site_entry(delivery, &step.out.effects) && machine.sessions() > 0;
     if !has_own_changes
         && (exactly_once::must_replicate(delivery, &step.out.effects, exists) || is_ignored())
     {
+        // This commits an empty change, which makes the step go to the backup node.
         machine.record_input(step);
     }
 
@@ -106,6 +112,8 @@ impl<M: EntityKind> EntityActor<M> {
     ) {
         let context = self.context.clone();
         let address = self.address.clone();
+        // The quarantine has the fingerprints (hashes) of inputs that have crashed a node. Such a
+        // request gets an error, and does not run again.
         let quarantine = &context.quarantine;
         let of_stanza =
             |stanza: &Stanza| quarantine.fingerprint(|| Fingerprint::of_stanza(&address, stanza));
@@ -160,6 +168,7 @@ impl<M: EntityKind> EntityActor<M> {
         };
         context.send_to_socket(socket, response);
 
+        // An empty output follows the response on the link, and asks that node for a receipt.
         if let Some(number) = receipt {
             let output = UnreplicatedOutput {
                 receipt: Some((number, false)),

@@ -52,6 +52,7 @@ pub(super) fn digest(stanza: &Stanza) -> u64 {
 
 impl<M: EntityKind> EntityActor<M> {
     /// Records the stanzas that the count of a resumption omits. Forgets those of ended sessions.
+    /// Called after a resumption that had to wait for unsafe inputs.
     pub(super) fn expect_repetitions(&mut self) {
         let State::Ready(machine) = &self.state else {
             return;

@@ -4,7 +4,8 @@ use super::{EntityActor, EntityKind, State};
 use crate::state::registry::SessionCount;
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Reports a changed number of client sessions to the registry.
+    /// Reports a changed number of client sessions to the registry. Called after each step, and
+    /// when the actor ends. A sleeping device stays in rooms without a session.
     pub(super) fn count_sessions(&mut self) {
         let now = if let State::Ready(machine) = &self.state {
             let sleeping_devices = machine.sleeping_devices(&self.context.features) as u32;

@@ -3,6 +3,9 @@
 //!
 //! At a limit the entity postpones its inputs, because pending effects usually end soon. Then it
 //! refuses stanzas that add to it.
+//!
+//! An entity *fans out* if one input can cause many messages, as in a room. Its snapshot includes
+//! the tracker with the *pending effects*, which their receivers have not confirmed.
 
 use std::time::Duration;
 
@@ -64,7 +67,9 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Measures the entity if necessary. Returns whether inputs must wait.
+    /// Measures the entity if necessary. Returns whether inputs must wait. `must_wait` asks this
+    /// before an input. After `WAIT_MAX` the inputs continue, and `is_too_large_for` decides
+    /// which are refused.
     pub(super) fn waits_at_size_limit(&mut self) -> bool {
         let (Some(eighth), State::Ready(machine)) = (self.eighth_bytes(), &self.state) else {
             return false;

@@ -5,6 +5,9 @@
 //! is safe when all have confirmed. The next replicated step carries the net change. After a
 //! failover the new owner reads all copies before any input. A step can have reached only some
 //! sockets. Its input is then repeated, and skips the clients whose keys are known.
+//!
+//! Such a step is *deferred*. A *holder* is a socket whose node keeps a *copy*: its part of the
+//! deferred steps. Only *managed* clients, which use stream management, can be holders.
 
 use actix::Context;
 use muster_backoff::Backoff;
@@ -48,6 +51,7 @@ impl<M: EntityKind> EntityActor<M> {
     ///
     /// Returns `None` if the holders have not changed, and `Some(None)` if the entity
     /// no longer needs any.
+    /// Called for each replicated step, which carries the result to the backup node.
     pub(super) fn update_copy_holders(&mut self) -> Option<Option<Box<CopyHolders>>> {
         let State::Ready(machine) = &self.state else {
             return None;
@@ -88,6 +92,8 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Replicates the deferred changes if a new backup node is safer than one of the holders.
+    /// Called after a new view. The empty change of `record_input` forces a replicated step, which
+    /// also chooses the holders again.
     pub(super) fn check_copy_holders(&mut self, ctx: &mut Context<Self>) {
         if !self
             .tracker
@@ -143,6 +149,7 @@ impl<M: EntityKind> EntityActor<M> {
             self.flush_changes();
         }
 
+        // The output carries the stanzas for its socket, so it replaces their effects.
         for ((_, socket), output) in outputs {
             if !output.stanzas.is_empty() {
                 out.effects.retain(
@@ -228,6 +235,7 @@ impl<M: EntityKind> EntityActor<M> {
             return false;
         };
 
+        // The entity counts as lacking a replica while it waits.
         self.replica
             .mark_missing::<M>(&self.context, self.slot, &self.address);
         self.missing_copies().all(|socket| {
@@ -248,6 +256,7 @@ impl<M: EntityKind> EntityActor<M> {
         let context = &self.context;
         let copy_of = |socket: SocketId| match socket.node == context.membership.me() {
             _ if sabotage::is_on(sabotage::SOCKET_COPIES_EMPTY) => Some(SocketCopy::default()),
+            // Sealing makes the socket drop later outputs of the dead owner.
             true => Some(context.sockets.seal_copy(socket, holders.owner)),
             false => self.received_copy(socket).cloned(),
         };

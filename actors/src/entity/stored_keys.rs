@@ -1,5 +1,6 @@
 //! Keeps the idempotency keys of an entity through a [maintenance], so that a repeated input has
-//! the outcome of its first attempt.
+//! the outcome of its first attempt. In a maintenance, an import or a restore *marks* the records
+//! of an address and writes them. The entity has no machine meanwhile.
 //!
 //! The keys are always in a replica or in the store, so the owner can die at any moment:
 //!
@@ -67,6 +68,7 @@ pub(super) fn refusal_key(input: &Input, key: IdempotencyKey) -> Option<Idempote
 impl<M: EntityKind> EntityActor<M> {
     /// Removes the field with the keys from the stored states, and returns the keys
     /// that have not expired.
+    /// Called for each load. If no key is left, the field is removed from the store too.
     pub(super) fn take_stored_keys(&self, states: &mut Reply) -> Option<StoredKeys> {
         let Reply::Map(fields) = states else {
             return None;

@@ -29,6 +29,7 @@ pub(super) struct Timers {
 
 impl<M: EntityKind> EntityActor<M> {
     /// Sets the timer that the machine requests.
+    /// Called after each step.
     pub(super) fn set_timer(&mut self, ctx: &mut Context<Self>) {
         let State::Ready(machine) = &self.state else {
             return;
@@ -75,7 +76,8 @@ impl<M: EntityKind> EntityActor<M> {
             return;
         };
 
-        // Each successor inherits the timer. A timer in quarantine is postponed.
+        // A timer step that has crashed a node is in quarantine, and does not run now. Otherwise it
+        // would crash each new owner too, because they inherit the timer.
         let fingerprint = self
             .context
             .quarantine
@@ -85,6 +87,7 @@ impl<M: EntityKind> EntityActor<M> {
                 fingerprint,
                 ..DeliveryContext::default()
             };
+            // The step can end sessions, so the machine first counts their safe inputs.
             self.report_all_safe(ctx);
             self.step(ctx, delivery, |machine, step| machine.on_timer(step));
         }

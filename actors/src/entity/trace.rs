@@ -25,6 +25,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Runs a step without an input, for example for a timer or an answer of the store.
+    /// Returns `false` if the step has panicked, or if the entity has no running machine.
     pub(super) fn step(
         &mut self,
         ctx: &mut Context<Self>,

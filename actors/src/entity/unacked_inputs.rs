@@ -1,4 +1,12 @@
 //! Inputs of clients that are not safe yet, in their order.
+//!
+//! The session entity adds each input of a socket here. When the oldest inputs are safe, the
+//! entity *reports* that: the socket drops its copies, and the client can get an acknowledgement.
+//! The *window* of a socket limits the inputs that it has sent without a report.
+//!
+//! An `origin` is a socket and its number for the input. A `number` is that of stream
+//! management (XEP-0198). A request for an acknowledgement *waits* in the queue until the
+//! earlier inputs are safe.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -294,6 +302,7 @@ impl<I> UnackedInputs<I> {
 
     /// The newest input of a session and the bytes since the last call, if its socket waits for a
     /// report of new inputs.
+    /// Called during an outage of the store, to extend the window by these bytes.
     pub fn take_new(&mut self, sid: SessionId) -> Option<((SocketId, u64), usize)> {
         let queue = self.queues.iter_mut().find(|queue| queue.sid == sid)?;
         let is_due = queue.new_bytes > 0 && queue.entries.iter().any(|entry| entry.is_due);

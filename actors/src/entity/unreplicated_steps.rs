@@ -8,6 +8,9 @@
 //! The owner therefore remembers the stanzas of such a step until its input is safe. If a
 //! replicated step sends a stanza meanwhile, they become pending effects before it. They keep the
 //! key of their input, so their receivers drop the sender's repetition.
+//!
+//! *Pending effects* are those that the replica has until they are safe. An input is *open* until
+//! all its effects are safe.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -104,6 +107,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Forgets the oldest steps, as far as their inputs are no longer open.
+    /// Called after each step.
     pub(super) fn remove_finished_steps(&mut self, ctx: &mut Context<Self>) {
         let Some(mut steps) = self.unreplicated.0.take() else {
             return;

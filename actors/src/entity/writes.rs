@@ -7,6 +7,9 @@
 //! A new owner repeats the writes that its replica has. That could undo the later change of another
 //! writer, such as an administrator. So a write that replaces data is confirmed only after the
 //! replica has dropped it.
+//!
+//! Each write has an epoch as its *fencing token*. The store refuses it as `Stale` if a newer owner
+//! has written to the slot. A node without its lease is *fenced*, and must not act as an owner.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -80,8 +83,8 @@ pub(super) enum AfterWrite<M: EntityKind> {
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Writes until the store confirms, and then settles `done`. See
-    /// [`Retry::UntilWritten`] for `held_bytes`.
+    /// Writes until the store confirms, and then settles `done`. `held_bytes` is further memory
+    /// that the entity holds until then: see [`Retry::UntilWritten`].
     pub(super) fn persist(
         &mut self,
         writes: Vec<Write>,
@@ -90,10 +93,12 @@ impl<M: EntityKind> EntityActor<M> {
         next: AfterWrite<M>,
         ctx: &mut Context<Self>,
     ) {
+        // With several sites, a room sends changed memberships to the home sites of the accounts.
         self.context
             .sites
             .share_memberships(&self.address, &writes, &done.effect);
 
+        // An empty write only waits behind the earlier ones, so it does not go to the store.
         let epoch = if writes.is_empty() {
             Epoch::ZERO
         } else {
@@ -176,6 +181,10 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// The worst state of the queues that an input would add to: that of this node, the share of
     /// the domain in it, and that of the receiver's node.
+    ///
+    /// The step gets this state. The machine refuses new messages at `Full`, and nearly all
+    /// that can cause a write at `Overfull`. A lack of memory or an oversized room counts
+    /// as `Overfull` too.
     pub(super) fn queue_state(&self, input: &Input, is_of_client: bool) -> QueueState {
         let (state, cause) = if self.lacks_memory_for(input) {
             (QueueState::Overfull, RefusalCause::Memory)
@@ -220,7 +229,8 @@ impl<M: EntityKind> EntityActor<M> {
             return own;
         };
 
-        // These stanzas can cause orders, or change the members of a room.
+        // Too much work for other sites waits to be retried. These stanzas could add to it, because
+        // they can cause orders or change the members of a room.
         if self.context.sites.are_retries_full()
             && (stanza.kind == Kind::Iq(IqType::Set) || M::FANS_OUT && !input::is_groupchat(input))
         {
@@ -251,6 +261,8 @@ impl<M: EntityKind> EntityActor<M> {
                 self.context.now(),
             );
 
+            // If the store refuses this node's attempt, `detach_writes` uses this key to wait for
+            // that of the next owner.
             let key = IdempotencyKey::single(simulation::random());
             tracker.record(key, self.context.tracker_time().with_fanout(M::FANS_OUT));
             accepted.handover_key = Some(key);

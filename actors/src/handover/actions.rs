@@ -1,5 +1,9 @@
 //! Performs the actions of the state machines of moving slots. Slots that need the same
 //! action share its work.
+//!
+//! A *parked* call waits on this node until its slot has finished moving. A *flush* is a round of
+//! messages which proves that all nodes have this node's earlier messages. Each active member
+//! also *acknowledges* a view when it has applied it.
 
 use std::collections::BTreeMap;
 
@@ -81,6 +85,8 @@ impl HandoverDriver<'_> {
                 self.resume_promoted(&promoted);
             }
             Action::RestoreSnapshots => {
+                // A task of the node restores the entities that an orderly stop has stored. It then
+                // calls `snapshots_restored`.
                 self.context.lifecycle.stops.restore_due.notify_one();
                 return false;
             }
@@ -141,7 +147,8 @@ impl HandoverDriver<'_> {
         }
     }
 
-    /// See [`NodeMessage::SlotsMoved`].
+    /// Tells the new owner that this node has sent all that it has of these slots. With
+    /// `may_lack_state`, some entities may have died with all their replicas.
     pub(super) fn send_slots_moved(
         &self,
         to: Incarnation,
@@ -165,7 +172,8 @@ impl HandoverDriver<'_> {
         }
     }
 
-    /// See [`NodeMessage::SlotsMoved`].
+    /// Handles the report that `from` has sent all that it has of these slots, so they stop waiting
+    /// for it. With `may_lack_state`, some entities may have died with all their replicas.
     pub fn handle_slots_moved(
         &self,
         from: Incarnation,

@@ -1,4 +1,9 @@
-//! The messages of the two [barriers](crate::state::moving_slots::barriers) of a handover.
+//! The messages of the two [barriers](crate::state::moving_slots::barriers) of a handover. A
+//! barrier waits for a message from each active member.
+//!
+//! A *view acknowledgement* tells this node that no message of an older view is on its way here.
+//! A *flush* tells this node that its own messages have arrived, so that those of the next owner
+//! cannot overtake them.
 //!
 //! A barrier does not wait for a member that is still joining. Such a member has no entities
 //! and no connections.
@@ -13,7 +18,7 @@ use crate::runtime::executor::Executor;
 use crate::state::moving_slots::{Moves, SlotKey};
 
 impl HandoverDriver<'_> {
-    /// Reports to all nodes that this node has applied a view, after every arbiter has
+    /// Reports to all nodes that this node has applied a view, after every actor thread has
     /// finished its work under the previous one. The report follows the events that sockets
     /// repeat after a failover.
     pub(super) fn send_view_ack(&self, epoch: Epoch) {
@@ -71,7 +76,8 @@ impl HandoverDriver<'_> {
         self.advance_slots(Vec::new());
     }
 
-    /// Begins or ends a flush, if that is due. Returns the slots of an ended flush.
+    /// Begins or ends a flush, if that is due. Returns the slots of an ended flush. `advance_slots`
+    /// calls this in each round. One flush serves all slots that were queued for it.
     pub(super) fn advance_flush(&self) -> Vec<SlotKey> {
         let (asked, flushed) = self.handovers.with(|moves| {
             // The members are read under the lock, so that the flush does not miss their removal.

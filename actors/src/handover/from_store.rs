@@ -24,11 +24,15 @@ pub(crate) fn has_draining_owner(table: &RoutingTable) -> bool {
 }
 
 /// Returns whether the slots that this table gives to this node must wait for the store.
+///
+/// Called for each new table. If they must wait, this also makes the node look for snapshots until
+/// the store has none.
 pub(super) fn expect(context: &NodeContext, old: &RoutingTable, new: &RoutingTable) -> bool {
     let stops = &context.lifecycle.stops;
     let was_active = old
         .member_of(context.membership.me())
         .is_some_and(Member::is_active);
+    // A node that was still joining has missed the changes to the records about sites.
     if !was_active && context.options.sites.is_enabled() {
         stops.lacks_site_changes.store(true, Ordering::Release);
     }

@@ -69,6 +69,9 @@ impl HandoverDriver<'_> {
 
     /// Records full redundancy when all active members have reported it for the applied view. `own`
     /// is this node's report.
+    ///
+    /// The node's periodic task calls this. A member is *settled* if all its slots have arrived and
+    /// all its entities have replicas.
     pub fn check_redundancy(&self, own: Load) {
         let table = self.membership.table();
         let is_active = table
@@ -170,11 +173,16 @@ impl HandoverDriver<'_> {
     }
 
     /// Tells the entities of this node which sessions and rooms are lost.
+    ///
+    /// Called when a view shows the loss, or when the next owner of the slots reports it.
+    /// `survivors` has the address hashes of the entities in those slots that still exist.
     pub fn handle_lost_state(&self, lost: LostState) {
         self.forward_lost_rooms(&lost);
 
         let slots: HashSet<SlotKey> = lost.slots.into_iter().collect();
 
+        // Accounts without a running entity miss the input below. Their hourly
+        // check runs now instead.
         self.context.kinds.of::<Session>().request_check();
         let survivors: HashSet<u64> = lost.survivors.into_iter().collect();
         let context = self.context.clone();
@@ -189,6 +197,7 @@ impl HandoverDriver<'_> {
             slots.contains(&(role, slot)) && !survivors.contains(&hash_of(address))
         });
 
+        // Entities that are still on their way get the report later, from `repeat_losses`.
         self.handovers.with(|moves| {
             for (_, moving) in moves
                 .slots

@@ -3,6 +3,9 @@
 //!
 //! Each moving slot has a state machine, a [`muster_cluster::handover::Handover`], which makes all
 //! decisions. This module turns views into its events, and [`actions`] performs its actions.
+//!
+//! A slot *arrives* at its new owner and *departs* from its old one. Calls for it are *parked*
+//! meanwhile. If the old owner is dead, its replicas are *promoted*: they become running entities.
 
 mod actions;
 mod barriers;
@@ -58,6 +61,9 @@ impl HandoverDriver<'_> {
     /// Applies a new table. Tables that were missed are applied first, because each handover is
     /// defined by two consecutive tables. If they are no longer known, the node applies no table
     /// until it has left the view.
+    ///
+    /// The node calls this for each routing table that the cluster reports. `handle` gets the
+    /// messages that other nodes have sent under a view which this node had not applied yet.
     pub fn apply_table(&self, new: Arc<RoutingTable>, handle: Handler) {
         let acted = self.membership.epoch();
         // The next owners wait for the end of a node that stores its entities.
@@ -170,6 +176,7 @@ impl HandoverDriver<'_> {
     ) -> HashMap<SlotKey, Incarnation> {
         let me = self.membership.me();
         let others = active_others(new, me);
+        // After an orderly stop, the entities of these slots can be in the store.
         let needs_snapshots = from_store::expect(self.context, old, new);
         let settled = self.settled_nodes(&diff.dead, old.epoch());
         let mut taken = HashMap::default();
@@ -208,7 +215,8 @@ impl HandoverDriver<'_> {
         taken
     }
 
-    /// Tells the unfinished moves which members a view has removed.
+    /// Tells the unfinished moves which members a view has removed. `may_lack_replicas`: a removed
+    /// member can have had the last copy of an entity.
     fn redirect_moves(&self, new: &RoutingTable, diff: &TableDiff, may_lack_replicas: bool) {
         if diff.dead.is_empty() {
             return;
@@ -253,6 +261,8 @@ impl HandoverDriver<'_> {
             .select(|handover| handover.destination().is_some());
 
         for registry in self.context.kinds.iter() {
+            // A sleeping account has devices in rooms but no session. The registry keeps it as
+            // data, and the next owner finds it in the store.
             registry.forget_sleeping_in(|slot| !self.membership.owns(registry.kind.role, slot));
             if leaving.is_empty() || diff.leaving.is_empty() && diff.dead.is_empty() {
                 continue;
@@ -268,13 +278,15 @@ impl HandoverDriver<'_> {
         }
     }
 
-    /// Tells a received entity to leave again if its slot is leaving.
+    /// Tells an entity to leave again if its slot is leaving. Called when the entity has just come
+    /// from another node, a replica or the store.
     pub fn forward_entity(&self, registry: &EntityRegistry, slot: Slot, address: &BareJid) {
         let to = self.handovers.add_leaving(
             (registry.kind.role, slot),
             (registry.kind.id, address.clone()),
         );
 
+        // This node is stopping and stores its entities, so this one goes to the store too.
         if self.context.lifecycle.stops.has_reached(Stage::Frozen) {
             registry.call_if_running(slot, address, Call::Leave(STORE));
         } else if let Some(to) = to {
@@ -314,6 +326,7 @@ impl HandoverDriver<'_> {
                 registry.report_death(*node);
             }
             self.context.requests.report_death(*node);
+            // Entities that have asked the dead node to drop a replica stop waiting for its answer.
             self.context.end_revocations(*node);
         }
 

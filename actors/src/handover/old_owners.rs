@@ -1,6 +1,9 @@
 //! Tracks the unfinished handovers of all nodes. If an old owner dies, its traffic with the
 //! sockets of the moved sessions can be lost. So these sockets fail over, although their slots
 //! keep the new owner.
+//!
+//! An *old owner* is a live node that a view has taken slots from. Every node lists it until it
+//! announces the end of its handover. In a *failover*, a socket repeats its unconfirmed events.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,8 +71,11 @@ impl HandoverDriver<'_> {
         lost.contains(&true).then_some(lost)
     }
 
-    /// Tells all nodes that the slots of this node have left. `None`: some have not left, or
-    /// all nodes know it.
+    /// Returns a future that tells all nodes that the slots of this node have left. `None`: some
+    /// have not left, or all nodes know it already.
+    ///
+    /// The node's periodic task calls this, and so does a node that has drained. A slot counts as
+    /// leaving until the other nodes have confirmed that they have this node's earlier messages.
     pub fn announce_handover_end(&self) -> Option<impl Future<Output = ()> + use<>> {
         let node = self.membership.me();
         let epoch = self.handovers.applied_epoch();
@@ -84,6 +90,8 @@ impl HandoverDriver<'_> {
         let others = self.membership.others();
         Some(async move {
             let end = HandoverEnd { node, epoch };
+            // This node removes its own entry last. While the entry exists, the next
+            // call announces again.
             if requests.unconfirmed(others, &end).await.is_empty() {
                 drop(requests.answer_here(end).await);
             }

@@ -4,6 +4,8 @@
 //! So the new owner asks all members. A member answers when it has sent all that it has, and the
 //! new owner repeats its question until then. A live previous owner gets the same question, because
 //! it may have missed the view that moved the slot.
+//!
+//! An *orphan* is a replica of a dead owner. To *promote* it means to start the entity from it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -100,7 +102,9 @@ impl HandoverDriver<'_> {
         }
     }
 
-    /// See [`NodeMessage::RequestSlots`].
+    /// Answers a new owner that waits for these slots. If their owner is dead, this node first
+    /// sends its replicas of them. The answer omits slots that are still leaving this node, or
+    /// whose replicas did not fit into the link. The new owner asks for those again.
     pub fn handle_slot_request(
         &self,
         new_owner: Incarnation,
@@ -236,6 +240,8 @@ impl HandoverDriver<'_> {
                 continue;
             };
             let slot = slot_of(address);
+            // The entity can have missed reports of lost sessions and rooms, and its slot
+            // can be leaving again.
             self.repeat_losses(registry, slot, address);
             self.forward_entity(registry, slot, address);
             registry.call_if_running(slot, address, Call::Resume);

@@ -1,5 +1,8 @@
 //! Notices handovers that make no progress. No time limit ends a handover: it can only warn, or
 //! remove this node from the view.
+//!
+//! A handover moves slots to another node. It waits for the nodes that it has asked for slots, and
+//! for its *barriers*: rounds of messages that every active member must answer.
 
 use std::time::Duration;
 

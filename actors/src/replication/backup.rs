@@ -1,4 +1,7 @@
 //! The work of a node as a backup: it passes on and drops replicas.
+//!
+//! To *promote* a replica means to start the entity from it after its owner has died. An
+//! owner *revokes* a replica, which drops it, before it commits a change without it.
 
 use jid::BareJid;
 use muster_cluster::map::HashSet;
@@ -13,6 +16,7 @@ use crate::state::replicas::{Replica, slot_of};
 impl NodeContext {
     /// Sends the replicas of a dead owner in these slots to its successor. Returns the slots for
     /// which the link had no room.
+    /// Called when the successor asks for these slots.
     pub fn send_orphans(
         &self,
         dead_owner: Incarnation,
@@ -39,6 +43,7 @@ impl NodeContext {
                         .send_orphan(cluster, new_owner, &address, &snapshot.tracker)
                 };
                 if self.cluster().is_some_and(send) {
+                    // Former backup nodes can still have older replicas of this entity.
                     self.send_drop_replica(snapshot.old_holders, registry.kind.id, &address);
                 } else {
                     // The replica stays here until the new owner asks for its slot again.
@@ -88,7 +93,9 @@ impl NodeContext {
         }
     }
 
-    /// Marks replicas as stale if another node is the backup or the owner now.
+    /// Marks replicas as stale if another node is the backup or the owner now. Called for each
+    /// new view. `drop_unclaimed_replicas` drops them later, when the cluster no longer needs
+    /// them as a second copy.
     pub fn mark_stale_replicas(&self) {
         let table = self.membership.table();
         let me = self.membership.me();

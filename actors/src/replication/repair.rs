@@ -1,5 +1,9 @@
 //! Entities that lost their replica and wait for another. The number of snapshots that are sent at
 //! once is limited, so that other messages are not delayed.
+//!
+//! A *snapshot* is the whole state of an entity, from which the backup node makes a replica. It
+//! is *in flight* until that node confirms it. `Call::Replicate` makes an entity send its snapshot,
+//! or queue itself if too many are in flight.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -112,7 +116,7 @@ impl NodeContext {
     fn send_queued_snapshots(&self, count_max: usize) {
         let room = IN_FLIGHT_MAX.saturating_sub(self.repair.in_flight.load(Ordering::Acquire));
 
-        // A change sends the snapshot without waiting.
+        // An entity that has changed meanwhile has sent its snapshot already, and is skipped.
         let is_missing = |entity: &EntityName| {
             let (kind, address) = entity;
             let slot = self

@@ -1,5 +1,8 @@
 //! The messages with which an owner revokes a replica before it commits without it: see
 //! [`muster_cluster::ReplicaSet`].
+//!
+//! To *revoke* a replica means to make its holder drop it. Otherwise a failover could start the
+//! entity from a copy that lacks committed changes.
 
 use jid::BareJid;
 use muster_cluster::{Incarnation, reached};
@@ -41,7 +44,7 @@ impl NodeContext {
         true
     }
 
-    /// See `NodeMessage::RevokeReplica`.
+    /// Drops a replica at the request of its owner, and confirms that.
     pub fn handle_revocation(&self, owner: Incarnation, kind: KindId, address: &BareJid) {
         // A removed owner must never commit again, because its replicas belong to
         // its successor now.
@@ -55,7 +58,8 @@ impl NodeContext {
         self.send_essential(owner, NodeMessage::ReplicaRevoked);
     }
 
-    /// See `NodeMessage::ReplicaRevoked`.
+    /// Passes the confirmation of `holder` to the entity that waits for it. The confirmation names
+    /// no entity, because it answers the oldest open request.
     pub fn handle_revoked(&self, holder: Incarnation) {
         let mut revocations = self.repair.revocations.lock();
         let entity = revocations

@@ -11,6 +11,15 @@
 //! When the slot gets another backup, the previous one keeps its replica until the new
 //! one is complete. An entity that is moving continues with its present backup, or else
 //! with its next owner.
+//!
+//! The entity's actor calls these methods after its steps, and for the answers of the backup node.
+//! The *holder* is the node that gets the changes, and an `Lsn` is the number of a change.
+//! A *frame* is one message with changes. A *batch* has changes whose effects wait for the next
+//! frame. A *deferred* change has its second copy on the node of a socket, so nothing waits for it.
+//!
+//! The *delta* of a step has its handled input and its *pending effects*, which a new owner
+//! would repeat. To *revoke* a replica means to have it dropped, so that no failover
+//! promotes an outdated copy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -251,7 +260,8 @@ impl<C: Serialize> ReplicaSender<C> {
         );
     }
 
-    /// Reports safe effects. Deferred changes stay, so the backup need not answer.
+    /// Tells the backup node which pending effects are safe. Timers of the entity call this.
+    /// Deferred changes stay here if nothing needs them yet, so the backup need not answer.
     pub fn flush_done<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
@@ -408,6 +418,7 @@ impl<C: Serialize> ReplicaSender<C> {
 
     /// Sends a large snapshot that another thread has encoded, and then the changes that
     /// have waited for it.
+    /// `number` identifies the encoding. The result of one that was replaced meanwhile is ignored.
     pub fn encoded<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,

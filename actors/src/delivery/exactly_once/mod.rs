@@ -5,6 +5,15 @@
 //! The sender of a request repeats it until a step of the request is replicated. From then on the
 //! replica has the response, or it has the [open request](muster_proto::machine::OpenRequest),
 //! which the next owner runs again.
+//!
+//! The *tracker* of an entity records the idempotency keys of handled inputs. It also has
+//! the *pending effects*: those that are not safe yet, and that a new owner repeats. An input
+//! is *routed* if it comes from another entity and not from a socket. A *continuation* is a later
+//! step of the same input, for example after an answer of the store. `delivery.replies` counts
+//! these steps, and `delivery.origin` names the socket that has sent the input.
+//!
+//! A *deferred* step has its second copy on the nodes of its sockets. A *derived* key marks an
+//! effect of an input or a fact about it: see `KeySource`.
 
 use std::collections::BTreeMap;
 
@@ -118,7 +127,9 @@ pub fn treat_event(
     key: IdempotencyKey,
     tracker: &DeliveryTracker,
 ) -> (Treatment, Option<IdempotencyKey>) {
-    // The socket repeats an answered request without its stanza.
+    // A `Settled` record says that the replica has the request or its response, so the request
+    // must not run again. `None` passes too, because the socket repeats an answered request
+    // without its stanza.
     let is_request = input::stanza(input).map(Stanza::is_request);
     if is_request != Some(false) && tracker.contains(key.derive(KeySource::Settled)) {
         return (Treatment::Skip, None);
@@ -283,6 +294,9 @@ pub fn has_continuation<M: Machine>(effect: &Effect<M>) -> bool {
 
 /// The key under which the tracker records a step that has changes and these effects. `is_open`:
 /// the step opens a request.
+///
+/// A request gets the derived key `Settled` if the replica can finish it from now on. Under its
+/// plain key, a repetition from the socket would run it again.
 pub fn step_key<M: Machine>(
     delivery: &DeliveryContext,
     effects: &[Effect<M>],

@@ -1,5 +1,15 @@
 //! The delivery tracker of an entity: inputs that it has handled, and effects that are not safe
 //! yet. The backup holds a copy.
+//!
+//! Each input has an idempotency key: a *source*, such as a client's stream, and a number.
+//! Its *watermark* says that all lower numbers of the source are safe. The tracker remembers a
+//! source until it has been silent for the *retention* time. *Adjacent* sources differ only in
+//! their lowest bits, and can share an entry.
+//!
+//! The *pending effects* of a step stay until their receivers or the store confirm them. A
+//! new owner repeats them. The entity's actor changes the tracker at each step, and sends
+//! a `TrackerDelta` to the backup node. A *long fan-out* is a stanza of a room for
+//! hundreds of receivers.
 
 mod receivers;
 mod stored;
@@ -387,6 +397,9 @@ impl DeliveryTracker {
 
     /// The key of an input, with a watermark that passes no pending effects of its source, up to
     /// the number `last_inherited`.
+    ///
+    /// These effects come from a former owner, and have the key of their input. A higher watermark
+    /// would make their receivers drop them as already handled.
     pub fn limit_watermark(&self, key: IdempotencyKey, last_inherited: u32) -> IdempotencyKey {
         let inherited = self
             .all_pending
@@ -548,6 +561,8 @@ impl DeliveryTracker {
     }
 
     /// The number of steps from which the delta removes only the writes: see [`writes_of`].
+    /// The backup node checks the numbering of a frame with this, because each such removal
+    /// counts as a change.
     pub fn write_removals(&self, delta: &TrackerDelta) -> usize {
         let is_removal = |done: u32| {
             let step = self
@@ -599,6 +614,7 @@ impl DeliveryTracker {
 
     /// Excludes the time in which no node ran from the silence of each source. The restored
     /// entities still repeat their effects.
+    /// Called when an entity is restored from the store after an orderly stop.
     pub fn exclude_downtime(&mut self, downtime: Duration) {
         let seconds = u32::try_from(downtime.as_secs()).unwrap_or(u32::MAX);
         let further = self
@@ -755,8 +771,9 @@ impl DeliveryTracker {
         }
     }
 
-    /// Forgets an input that is the only one of its source, so that its
-    /// repetition is handled again.
+    /// Forgets an input that is the only one of its source, so that its repetition is handled
+    /// again. Called when a message of the API is refused, because its sender may try again
+    /// with the same key.
     pub fn forget(&mut self, key: IdempotencyKey) {
         let stays = |it: &mut Source| {
             if range_of(it.name) == range_of(key.source) && it.numbers.has_only(key.number) {

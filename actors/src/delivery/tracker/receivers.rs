@@ -3,6 +3,9 @@
 //!
 //! So the backup node gets the address of an occupant once, and a pending message has the same size
 //! in a room of any size.
+//!
+//! A *fan-out* sends one stanza to a list of receivers. The tracker keeps it as *pending* until all
+//! have confirmed, so that a new owner can repeat it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,5 +1,9 @@
 //! The handled inputs of a tracker in the store. Only a
 //! [maintenance](muster_proto::maintenance) stores them.
+//!
+//! A maintenance ends an entity while an import or a restore writes its records. The next entity
+//! needs the keys to recognise repeated inputs. A *source* is one sender's sequence of keys, and
+//! the *retention* is the time for which a silent source is remembered.
 
 use muster_cluster::Incarnation;
 use muster_proto::machine::Timestamp;
@@ -25,7 +29,9 @@ impl StoredKeys {
         self.sources.is_empty()
     }
 
-    /// Removes the sources that have been silent for longer than the retention.
+    /// Removes the sources that have been silent for longer than the retention. Called when
+    /// the keys are loaded. All sources go if the record is so old that their numbers can
+    /// have wrapped around.
     pub fn expire(&mut self, time: TrackerTime, date: Timestamp) {
         let age_seconds = date.0.saturating_sub(self.date.0) / 1_000;
         let is_valid =
