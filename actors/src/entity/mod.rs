@@ -369,8 +369,8 @@ impl<M: EntityKind> EntityActor<M> {
             .context
             .panic_guard
             .is_over_budget(self.address.as_str())
-        // This address has panicked too often.
         {
+            // This address has panicked too often.
             Condition::InternalServerError
         } else if is_backlogged() || self.replica.is_replica_overdue() {
             Condition::ResourceConstraint
