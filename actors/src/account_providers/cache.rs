@@ -136,7 +136,8 @@ impl CredentialCache {
     }
 
     /// Records the answer of a provider. `revision` is [`CredentialCache::revision`] from
-    /// before the request.
+    /// before the request. `is_complete` says whether the credentials suffice for a later
+    /// login; others are ignored.
     pub(super) fn record(
         &self,
         account: &str,

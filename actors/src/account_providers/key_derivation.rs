@@ -1,5 +1,8 @@
 //! Derives credentials from passwords on blocking threads. Arbiters stay responsive, and
 //! some cores stay free.
+//!
+//! A derivation needs a permit. A `share` names a client's domain and network, and the shares take
+//! turns for the permits. A simulation runs all nodes on one thread, and needs none.
 
 use std::sync::LazyLock;
 use std::task::Poll;

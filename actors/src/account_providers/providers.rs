@@ -1,5 +1,9 @@
 //! The single entry point for accounts. It selects the provider of the domain, and keeps the
 //! credential cache current.
+//!
+//! A *provider* keeps the accounts of a domain, and is usually the store. A *source* is an external
+//! system, such as an LDAP directory, whose users the store *mirrors* as accounts without keys. A
+//! `share` names a client's domain and network, so that queues can serve them in turn.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -106,8 +110,9 @@ impl AccountProviders {
             .await
     }
 
-    /// The answer to [`AccountQuery::Exists`], followed by the replies to queries of the store
-    /// about the same account. The store gets one request.
+    /// The answer to [`AccountQuery::Exists`], followed by the replies to queries of the
+    /// store about the same account. An entity loads its account with this, so that the store
+    /// gets only one request.
     pub(crate) async fn read_account(
         &self,
         address: &BareJid,
@@ -185,6 +190,9 @@ impl AccountProviders {
         share: ShareKey,
     ) -> Result<(Option<Credentials>, bool), StoreError> {
         let found = self.scram_keys(address).await?;
+        // The provider checks the password if the account has no keys. Otherwise this node
+        // compares it with the keys. An unknown account takes the usual path of its domain, so
+        // timing reveals nothing.
         let is_right = if self
             .capabilities(address.domain().as_str())
             .verifies(found.as_ref())
@@ -299,6 +307,7 @@ impl AccountProviders {
                 )
             }
             AccountQuery::Count(domain, selection) => {
+                // A stored count saves the scan of a long list, but can be outdated.
                 match lists::stored_count(self, &stored::list(selection).key(&domain)).await? {
                     Some(count) => Reply::Count(count),
                     None => Reply::Count(self.count(&domain, selection).await?),
@@ -316,6 +325,8 @@ impl AccountProviders {
         mut related: Vec<Write>,
     ) -> Outcome {
         let provider = self.provider_of(address.domain().as_str());
+        // The mirror of an external user and the permitted logins are kept in the store, so even a
+        // read-only provider allows these changes.
         if provider.is_read_only() && !matches!(change, Change::Mirror(..) | Change::SetLogins(..))
         {
             return Err(AccountError::ReadOnly);
@@ -346,7 +357,8 @@ impl AccountProviders {
         Ok(())
     }
 
-    /// Writes data of an account, unless the store lacks its credentials.
+    /// Writes data of an account, unless the store lacks its credentials. So a late write leaves no
+    /// data of an account that was removed or has moved to another site.
     ///
     /// # Errors
     /// The store failed. [`StoreError::Stale`]: the credentials have changed meanwhile.
@@ -375,7 +387,8 @@ impl Store for AccountProviders {
         self.storage().query(query)
     }
 
-    /// Logins in progress notice a token that this revokes (XEP-0484).
+    /// Writes to the store. The removal of a login token (XEP-0484) counts as a change of
+    /// credentials, so that logins in progress on any node check their token again.
     async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
         let mut invalidations = Vec::new();
         for write in &writes {

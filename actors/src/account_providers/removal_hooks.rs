@@ -1,4 +1,7 @@
 //! The hooks that `node` sets for the removal of accounts.
+//!
+//! A *stored domain* is a domain whose settings are in the store. Those settings can name accounts
+//! as its administrators.
 
 use std::sync::{Arc, OnceLock};
 

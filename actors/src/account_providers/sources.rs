@@ -3,6 +3,10 @@
 //! The store mirrors their users ([`muster_proto::accounts::mirror`]). Only a login with a
 //! password or a bearer token asks a source, so messages, rosters, FAST tokens and local accounts
 //! never wait for one.
+//!
+//! A mirrored account is a stored account without keys, with a marker that names its source.
+//! An *unclaimed* account has no user yet, as after an import. The first user with that name
+//! at a source gets it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -117,8 +121,8 @@ impl AccountProviders {
             .collect()
     }
 
-    /// Whether an account has this name, or a source has a user of this name who
-    /// is not mirrored yet.
+    /// Whether an account has this name, or a source has a user of this name who is not mirrored
+    /// yet. Registration refuses such a name.
     pub(crate) async fn is_taken(&self, address: &BareJid) -> Result<bool, StoreError> {
         if self.exists(address).await?.is_some() {
             return Ok(true);

@@ -120,6 +120,7 @@ impl Socket {
         self.ack_requests.remove(AckRequests::DUE);
         self.ack_requests
             .set(AckRequests::QUIET, self.stream.needs_ack_request());
+        // The stream writes `<r/>` when it gets this input.
         self.feed(Input::Timeout(Timeout::Ack), ctx);
     }
 }

@@ -1,5 +1,9 @@
 //! Takes an accepted connection through the [admission queue](crate::overload::admission). Its
 //! actor starts only afterwards, and reports the progress of the login to its turn.
+//!
+//! The queue limits the processor time of logins. A *turn* permits a TLS handshake within a short
+//! time, and a limited number of bytes. A login that needs more waits for another turn. Until a
+//! connection has a session, a newer one can *evict* it when too many such connections are open.
 
 use std::io::Write;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -29,8 +33,8 @@ pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
     let is_relayed = matches!(connection.transport, AcceptedStream::Relay(..));
     let is_rate_limited = connection.listener.rate_limited && !is_relayed;
 
-    // A connection can bring a turn with it. It keeps that turn only if the rate of its address
-    // allows a login now.
+    // A WebSocket or BOSH stream can bring the turn of its HTTP connection with it. It keeps that
+    // turn only if the rate limit of its address allows a login now.
     connection
         .admission
         .login
@@ -41,6 +45,7 @@ pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
 
     let executor =
         context.executors[simulation::random() as usize % context.executors.len()].clone();
+    // A drain of the node waits while this guard exists. A silent connection must not delay it.
     let mut guard = has_input(&connection.transport).then(|| context.lifecycle.connection_guard());
     let context = context.clone();
     let admitted = async move {
@@ -251,14 +256,16 @@ impl Socket {
         true
     }
 
-    /// Counts the login as one that waits for this server, until [`LoginTurn::end_wait`].
+    /// Counts the login as one that waits for this server, until [`LoginTurn::end_wait`]. If many
+    /// logins wait, the queue admits fewer new connections.
     pub(super) fn begin_wait_for_server(&mut self) {
         if let Some(turn) = &mut self.admission.login {
             turn.begin_wait(self.stream.account());
         }
     }
 
-    /// Requests a session from the owner. A new session of a client first waits for its turn.
+    /// Requests a session from the owner. A new session of a client first waits for the node's rate
+    /// of new sessions, because it causes much further work. A resumption does not wait.
     pub(super) fn request_session_in_turn(
         &mut self,
         request: SessionRequest,

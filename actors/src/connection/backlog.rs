@@ -3,6 +3,10 @@
 //! Waiting stanzas are not serialised, because clients that get the same stanza then share its
 //! memory. They are written after the client has read earlier data. The connection is closed if the
 //! client reads nothing for a while, or if too much data waits.
+//!
+//! A client is *managed* if it uses stream management (XEP-0198). After it has sent stored
+//! messages, the session sends `ReportWritten` to learn when they have been written. That request
+//! waits in order with the stanzas.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -112,8 +116,8 @@ impl Socket {
         self.unsent.len() + self.backlog.as_ref().map_or(0, |backlog| backlog.bytes)
     }
 
-    /// The client has read everything that was written. Writes waiting data, and returns
-    /// whether there was any.
+    /// Moves waiting messages into the write buffer, and returns whether there were any. The I/O
+    /// loop calls this when the connection has accepted all earlier output.
     pub(super) fn write_waiting(&mut self, ctx: &mut Context<Self>) -> bool {
         let had_backlog = self.backlog.is_some();
         while let Some(backlog) = &mut self.backlog {
@@ -145,6 +149,8 @@ impl Socket {
     /// Reports to the session that all earlier data is written. A managed client is asked for an
     /// acknowledgement instead.
     pub(super) fn report_written(&mut self, id: u64, ctx: &mut Context<Self>) {
+        // The socket delays some acknowledgements of the client, but the session
+        // now waits for them.
         self.hasten_acks();
         match self.stream.is_managed() {
             true if self.stream.needs_ack_request() => self.feed(Input::Timeout(Timeout::Ack), ctx),

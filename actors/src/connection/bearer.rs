@@ -1,4 +1,7 @@
 //! Checks the bearer token of a client within the limits for failed logins.
+//!
+//! A bearer token comes from an OAuth or OpenID provider. An *attempt* reserves capacity in those
+//! limits, and uses it up only if the token is invalid.
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use muster_cluster::hash64;
@@ -58,6 +61,8 @@ impl Socket {
         attempt: Option<Attempt>,
         ctx: &mut Context<Self>,
     ) {
+        // If this revision of all credentials rises before the client requests its session, the
+        // account is checked again.
         let revision = self.context.providers.cache.revision();
         let context = self.context.clone();
         let share = self.login_share();

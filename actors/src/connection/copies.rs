@@ -2,6 +2,13 @@
 //! their number and size.
 //!
 //! A copy outlives its socket until the session has replicated the end of the connection.
+//!
+//! A session does not replicate some steps, such as presence, to its backup node. It sends
+//! their *output* to the node of the client's socket, which keeps it until the client acknowledges
+//! it. After a failover, the new owner reads this copy.
+//!
+//! The copy also records the client's acknowledgements (XEP-0198), so the socket can delay them and
+//! send the session only one for many stanzas.
 
 use std::time::Duration;
 
@@ -174,6 +181,7 @@ impl Socket {
             return false;
         };
 
+        // A delayed acknowledgement skips `send_event`, so it is charged to the read rate here.
         self.read_rate.element(clock::now());
         if !is_timer_set {
             later(ctx, ACK_DELAY_MAX, |socket: &mut Self, _| {

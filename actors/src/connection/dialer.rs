@@ -1,5 +1,13 @@
 //! Connections that this node makes to other servers: for the entity of their domain, or to ask
 //! whether a key is valid.
+//!
+//! An *attempt* tries the *targets* of a domain, which are its hosts and ports, one after another.
+//! A remote domain has one or more entities, its *partitions*, and each asks for its own
+//! connection. A *share* is the part of the concurrent attempts that one local sender may use.
+//!
+//! A *claim* is an incoming server's statement that it speaks for a domain. This node checks
+//! it by dialback (XEP-0220), or by the *pins*: the certificates that the domain's TLSA
+//! records name (DANE).
 
 #[cfg(test)]
 mod tests;
@@ -219,6 +227,7 @@ async fn is_pinned(
     certificates: &PeerCertificates,
 ) -> Result<bool, LookupFailed> {
     let rules = context.options.load().federation.rules();
+    // A domain with a configured route is not looked up in DNS, so it has no TLSA records.
     let has_route = rules.peer(domain).is_some_and(|peer| peer.route.is_some());
 
     let Some(dialer) = SocketRegistry::of(context)
@@ -240,6 +249,7 @@ async fn is_pinned(
     found.unwrap_or(Err(LookupFailed))
 }
 
+/// An attempt that has not dialled yet. Its error applies unless a more specific one replaces it.
 fn new_attempt(
     context: &Arc<NodeContext>,
     outgoing: Outgoing,

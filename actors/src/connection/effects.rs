@@ -1,4 +1,13 @@
 //! Performs the effects of a stream.
+//!
+//! The *stream* is the protocol logic of a connection, without I/O. The socket feeds it inputs,
+//! such as bytes or the result of a lookup. The stream answers with *effects*, such as a write
+//! or a password check.
+//!
+//! A *turn* is the permission from the admission queue to run a login. It also measures
+//! the cost and the waits of that login. A *login attempt* reserves capacity in the limits
+//! for failed logins. The field `attempt` is unrelated: it is set for an outgoing
+//! connection to another server.
 
 use std::task::{Poll, Waker};
 
@@ -45,6 +54,7 @@ impl Socket {
             self.perform(effect, ctx);
         }
 
+        // Release the reservation again, unless the server is now checking a password.
         if self.login.is_some() {
             self.suspend_attempt();
         }
@@ -104,6 +114,7 @@ impl Socket {
                 self.trace_received(&mut stanza);
                 self.send_event(SessionEvent::Client(stanza));
             }
+            // An acknowledgement that only frees memory at the session is sent later by a timer.
             Effect::SmEvent(SmEvent::Acked(h)) if self.delay_ack(h, ctx) => {}
             Effect::SmEvent(mut event) => {
                 if let SmEvent::Stanza(_, stanza) = &mut event {
@@ -122,6 +133,8 @@ impl Socket {
                 reason,
             } => self.log_refusal(&stanza, invalid.as_deref(), &reason),
             Effect::Relay(effect) => self.perform_relay(effect, ctx),
+            // The peer has closed its stream. Our closing tag waits until its
+            // last stanzas are safe.
             Effect::AwaitSafe if self.await_safe(ctx) => {}
             Effect::AwaitSafe => self.feed(Input::Safe, ctx),
             Effect::Close(ending) => self.on_stream_closed(&ending, ctx),
@@ -134,6 +147,8 @@ impl Socket {
         let stream = self.stream.id();
         let why = close_reason_text(ending);
 
+        // For an outgoing connection, `failed` informs the operator. `explain` sets the text of the
+        // errors that the senders of waiting stanzas get.
         if let Some(attempt) = &mut self.attempt {
             attempt.failed(&why);
         }
@@ -182,7 +197,8 @@ impl Socket {
         }
     }
 
-    /// Remembers why the stream of another server or a component has ended, unless that is normal.
+    /// Records why the stream of another server or a component has ended, unless that is normal.
+    /// The operator sees these errors in the diagnostics of the node.
     fn record_peer_error(&self, ending: &CloseReason) {
         let why = match (self.listener.profile, ending) {
             _ if self.stream.has_sent_end() => return,
@@ -245,6 +261,8 @@ impl Socket {
         }
 
         self.record_login_failure(account, &method, reason);
+        // Forget the login token (XEP-0484) of this attempt, because the client may
+        // try another method.
         self.note_token(None);
         self.count_failure(account, mechanism, refusal);
     }
@@ -257,6 +275,8 @@ impl Socket {
 
         let options = self.context.options.load_full();
         let domain = self.stream.domain().unwrap_or_default().to_owned();
+        // The share identifies the client's domain and network, which take turns in the queue of
+        // hashes. `while_active` cancels the wait if the domain stops accepting logins.
         let share = self.login_share();
         let derived = async move {
             Ok(while_active(
@@ -284,10 +304,12 @@ impl Socket {
         );
     }
 
-    /// Looks up the keys of the account.
+    /// Looks up the SCRAM keys of the account, and gives them to the stream.
     pub(super) fn fetch_keys(&mut self, account: BareJid, ctx: &mut Context<Self>) {
         self.begin_wait_for_server();
         let providers = self.context.providers.clone();
+        // The revision rises with each change of credentials. If it has risen when the client
+        // requests its session, the keys are checked again.
         let revision = providers.cache.revision();
         let answer = async move { (providers.scram_keys(&account).await, account) };
 
@@ -314,7 +336,8 @@ impl Socket {
         );
     }
 
-    /// Requests a session from the owner.
+    /// Requests a session from the node that owns the account. For a component, the limits for
+    /// failed logins apply here, after it has sent the correct secret.
     fn attach(&mut self, request: SessionRequest, ctx: &mut Context<Self>) {
         if !self.admits_component() {
             // The answer equals the one for a wrong secret, so a guess over the
@@ -381,7 +404,8 @@ impl Socket {
         }));
     }
 
-    /// Gives a received stanza its trace id, logs it, and counts it.
+    /// Gives a received stanza its trace id, which identifies it in the logs of all nodes. Also
+    /// logs the stanza, and counts it for the metrics and for the list of the busiest senders.
     fn trace_received(&self, stanza: &mut Stanza) {
         let source = self.id.node.0.wrapping_add(self.id.number << 32);
         stanza.trace = Trace::of_connection(

@@ -3,6 +3,9 @@
 //! A socket runs on another thread than the change of the routing table, and learns of that change
 //! later. A new event would reach the new owner before those that the dead owner did not confirm.
 //! So the socket only keeps new events until it repeats all.
+//!
+//! The registry counts the failovers of each slot, and each socket counts those that it has
+//! handled. While the two numbers differ, the socket holds its events back.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

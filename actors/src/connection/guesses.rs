@@ -4,6 +4,10 @@
 //! The stream has the keys of an account only while the connection has an [`OpenAttempt`] for it.
 //! That attempt reserves its tokens whenever the stream can test a password, and not while the
 //! server waits for the client. A login with a token waits for no limit.
+//!
+//! Each limit is a token bucket, and a failed attempt takes one token. An attempt that has released
+//! its reserved tokens is *suspended*. A *turn* is the connection's permission from the admission
+//! queue to run its login.
 
 use actix::Context;
 use jid::BareJid;
@@ -27,6 +31,7 @@ pub(super) struct OpenAttempt {
 impl Socket {
     /// Looks up the keys of an account. For a password, the limits must allow an attempt first.
     pub(super) fn look_up(&mut self, account: BareJid, ctx: &mut Context<Self>) {
+        // Forget which limit refused an earlier lookup, so that it is not logged for this one.
         self.take_limit();
         // The stream header can have named another account.
         self.cancel_attempt();
@@ -151,6 +156,8 @@ impl Socket {
             return;
         }
 
+        // The admission queue refunds the turns of this login to the rate limit of its address. The
+        // account's later attempts from this address no longer use the counters shared with others.
         self.with_turn(|turn| turn.note_login(Some(account)));
         if self.listener.rate_limited {
             self.context
@@ -167,6 +174,9 @@ impl Socket {
         mechanism: &str,
         refusal: &Refusal,
     ) {
+        // A verifier is a check value that a session keeps, so that its client can resume
+        // while the account's directory is unavailable. A mismatch gives a temporary failure,
+        // but is still a guess.
         let has_verifier = self.note_guess(false);
         let is_guess =
             refusal.is_guess || (has_verifier && refusal.failure == Failure::TemporaryAuthFailure);
@@ -188,6 +198,7 @@ impl Socket {
             self.count_failed_attempt(&account.cloned().map_or(Secret::Unnamed, Secret::Password));
         }
 
+        // Mark the attempt as a failure and drop it, which takes its tokens.
         self.note_password_test();
         self.take_attempt();
     }

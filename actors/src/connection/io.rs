@@ -238,6 +238,7 @@ impl Io {
     /// Makes the system reset the connection if it ends without [`Io::poll_shutdown`], as when this
     /// process is killed. Data that the client has not received yet is lost then.
     pub fn reset_unless_shut_down(&mut self) {
+        // The client's TCP connection ends at the other site, so that site must set the option.
         if let Self::Relay(link) = self {
             link.send(&RelayFrame::Managed);
         }
@@ -285,7 +286,8 @@ impl WriteBuffer {
         self.allocate()
     }
 
-    /// The buffer for output that can wait briefly for other data.
+    /// The buffer for an acknowledgement, which may wait up to two milliseconds for other output.
+    /// It waits only if the buffer has no other data.
     pub fn delayed_buffer(&mut self) -> &mut Vec<u8> {
         if self.len() == 0 {
             self.ack_position = QueuePosition::WANTED;
@@ -322,6 +324,8 @@ impl WriteBuffer {
 
     /// Writes as much as the connection accepts.
     pub fn poll_flush(&mut self, io: &mut Io, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // An acknowledgement that is alone in the buffer waits briefly, so that it can leave
+        // together with other output. The task is woken when that wait is over.
         if self.len() > 0 && !self.ack_position.has_waited(cx.waker()) {
             return Poll::Pending;
         }
@@ -341,6 +345,7 @@ impl WriteBuffer {
             SPARE.set(bytes);
         }
 
+        // A link to another site has an output buffer of its own.
         match io {
             Io::Relay(link) => link.poll_flush(cx),
             _ => Poll::Ready(Ok(())),

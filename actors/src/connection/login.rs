@@ -3,6 +3,10 @@
 //! A change of password ends the sessions of an account. A client that has authenticated
 //! and not yet bound a resource has no session. Therefore its credentials are checked again
 //! when it asks for one.
+//!
+//! A *source* is an external system that manages users, such as an LDAP directory. Its user gets an
+//! account in the store at the first login. The *revision* is a counter that rises whenever any
+//! node changes any credentials. If it has not risen since the lookup, the second check is skipped.
 
 use std::time::Duration;
 
@@ -62,8 +66,8 @@ impl Socket {
         std::mem::replace(&mut self.login.as_mut()?.token, client)
     }
 
-    /// Applies the limits for failed logins to a component that has sent its
-    /// secret. Other peers pass.
+    /// Applies the limits for failed logins to a component that has sent the correct secret, before
+    /// it gets its session. Other peers pass.
     pub(super) fn admits_component(&self) -> bool {
         let is_limited = self.listener.rate_limited && self.listener.profile == Profile::Component;
         let Some(domain) = self.stream.account().filter(|_| is_limited) else {
@@ -243,6 +247,7 @@ impl Socket {
                 .storage
                 .query(tokens::TOKENS.contains(account, &client).query)
         });
+        // If the client has used a password for a single device, that password must still exist.
         let device = self.stream.device_password().map(str::to_owned);
 
         let is_valid = async move {

@@ -1,4 +1,7 @@
 //! Reports the logins of a connection and their failures to the login history.
+//!
+//! The login history lists the recent logins of each account, so that an operator can see why a
+//! user cannot log in. It is part of the node's diagnostics.
 
 use jid::{BareJid, FullJid};
 use muster_proto::stream::{Framing, LoginMethod};

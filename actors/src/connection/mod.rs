@@ -3,6 +3,14 @@
 //!
 //! An idle connection holds no read buffer and no timer: the registry checks all
 //! connections in turn.
+//!
+//! The *stream* is the protocol logic, without I/O. The socket *feeds* it inputs and performs its
+//! effects. After the login, the socket is *attached* to a session, which can run on another node.
+//! The socket sends it numbered *events*, and repeats the unconfirmed ones after a failover.
+//!
+//! A *turn* is the permission from the admission queue to run a login. With several sites, a client
+//! can connect to another site than the *home* of its account. That *visited* site then *relays*
+//! the bytes to a socket at the home.
 
 mod ack_coalescing;
 mod ack_requests;
@@ -217,6 +225,8 @@ impl Socket {
     /// Registers the connection with the runtime of this thread, and starts TLS if the listener
     /// uses it from the first byte.
     fn open(&mut self, ctx: &mut Context<Self>) -> std::io::Result<()> {
+        // At the home of a relayed stream, TLS has ended at the visited site. Only
+        // heartbeats are needed.
         if let Io::Relay(_) = self.io {
             Self::watch_visited_site(ctx);
             return Ok(());
@@ -337,6 +347,7 @@ impl Socket {
                 Poll::Ready(Err(_)) => return self.on_io_error(ctx),
             }
 
+            // If this socket relays its client to another site, it also moves that site's frames.
             let has_frames = self.exchange_with_home(cx, ctx);
             if !self.take_input(cx, ctx) && !has_frames {
                 return;
@@ -354,6 +365,7 @@ impl Socket {
         cx: &mut std::task::Context<'_>,
         ctx: &mut Context<Self>,
     ) -> bool {
+        // A handshake is costly, so a client that has let its turn expire waits for another one.
         if !self.has_turn(LoginTurn::covers_handshake, cx, ctx) {
             return false;
         }
@@ -427,6 +439,7 @@ impl Socket {
     fn end(&mut self, error: StreamError, ctx: &mut Context<Self>) {
         self.write_all_waiting(ctx);
         self.feed(Input::End(error), ctx);
+        // For a relayed stream, the home writes the error, and this socket closes afterwards.
         if !self.stream.is_relayed() {
             self.begin_close(true, ctx);
         }
@@ -453,10 +466,13 @@ impl Socket {
 
         self.sid = None;
         self.admission.login = None;
+        // Release what an unfinished login has reserved in the limits for failed logins.
         self.suspend_attempt();
 
         let was_attached = std::mem::take(&mut self.attached);
         if was_attached && let Some(account) = self.stream.account() {
+            // The session of a server or a component must keep its stanzas, unless a planned close
+            // has confirmed all of them.
             let resumable = if self.stream.is_client() {
                 resumable
             } else {
@@ -468,6 +484,8 @@ impl Socket {
                 resumable,
             };
 
+            // This node keeps the second copy of the session's unreplicated output. That copy must
+            // outlive the socket until the session has replicated the end of the connection.
             let completion = self.context.sockets.retain_copy(&self.context, self.id);
             self.call_entity(account, gone, DeliveryContext::new(completion, None));
         }
@@ -499,6 +517,8 @@ impl Actor for Socket {
         }
 
         self.start_login_timeout(ctx);
+        // Near the limit for connections without a session, a newer connection can
+        // displace this one.
         self.watch_eviction(ctx);
         self.start_target_timeouts(ctx);
 

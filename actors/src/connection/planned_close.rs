@@ -1,5 +1,8 @@
-//! Runs the planned close of a connection. Its stream decides when the peer has
-//! nothing more to settle.
+//! Runs the planned close of a connection, for example during a drain of the node.
+//!
+//! A planned close lets a login finish and waits for the last acknowledgements, so that no stanza
+//! is lost or repeated. The stream, which is the protocol logic without I/O, decides when that wait
+//! is over. This file supplies its timers.
 
 use std::time::Duration;
 
@@ -35,6 +38,8 @@ impl Socket {
     /// Begins the close when the login has completed, or after so many seconds. It
     /// checks once a second.
     fn close_after_login(&mut self, why: StreamError, seconds: u8, ctx: &mut Context<Self>) {
+        // The login is complete when the connection has a session, or when another site has
+        // accepted the login and this socket only relays the bytes.
         if self.sid.is_none() && !self.stream.is_relayed() && seconds > 0 {
             ctx.run_later(Duration::from_secs(1), move |socket, ctx| {
                 socket.close_after_login(why, seconds - 1, ctx);
@@ -79,7 +84,8 @@ impl Socket {
         });
     }
 
-    /// Lets the stream take the next step of its close. The socket has just read all that it may.
+    /// Lets the stream take the next step of its close. `poll_io` calls this after the socket has
+    /// read all that it may, so the stream knows whether the peer is silent.
     pub(super) fn continue_close(&mut self, ctx: &mut Context<Self>) {
         let unsent = self.unsent.len();
         let is_peer_silent = self.is_silent();

@@ -1,6 +1,13 @@
 //! Takes input from the peer when the [`ReadGate`](crate::overload::read_gate::ReadGate) allows it.
-//! A client that sends a few stanzas at a time is read at once. Each further batch of a burst needs
-//! credit of the pacer.
+//! The I/O loop of the socket calls `take_input` in each round.
+//!
+//! The stream parses a client's input in *batches* of a few stanzas. A client that sends only one
+//! batch is read at once. Each further batch of a burst needs *credit* from the pacer, which admits
+//! work only as fast as the node completes it.
+//!
+//! The *window* limits the stanzas that the session has not handled yet. A client is *managed* if
+//! it uses stream management (XEP-0198). A stream is *relayed* if this site only passes its bytes
+//! to the *home* site of the account.
 
 use std::task::Poll;
 use std::time::Duration;
@@ -61,7 +68,8 @@ impl Socket {
         has_parsed
     }
 
-    /// Parses one batch, after the stream has added these bytes to its input.
+    /// Adds these bytes to the stream's input, and parses one batch. Acknowledgements do not count
+    /// against the socket's read allowance, so the gate is told if the batch has one.
     fn parse(&mut self, bytes: &[u8], ctx: &mut Context<Self>) {
         let acked = self.stream.last_acked();
         self.feed(Input::Bytes(bytes), ctx);
@@ -119,6 +127,8 @@ impl Socket {
                 };
                 let deadline = clock::now() + SLOW_NODE_WAIT_MAX * factor;
 
+                // The pacer has no credit now. Wait for it, and check afterwards whether the wait
+                // was so long that the client should move to another node.
                 ctx.spawn(
                     fut::wrap_future::<_, Self>(admitted).map(move |(), socket, ctx| {
                         socket.gate.admit();
@@ -154,8 +164,9 @@ impl Socket {
         }
     }
 
-    /// As [`Self::read`], within the bytes that the last turn covers, and within the limits
-    /// for failed logins.
+    /// As [`Self::read`], for a connection that still logs in. Each turn in the admission queue
+    /// allows a limited number of bytes. A password is read only if the limits for failed
+    /// logins allow an attempt.
     fn read_before_session(
         &mut self,
         cx: &mut std::task::Context<'_>,
@@ -172,6 +183,8 @@ impl Socket {
             .map_or(READ_BYTES, |turn| turn.bytes_left());
 
         let has_more = self.read(bytes_max, cx, ctx);
+        // An attempt must not reserve capacity of those limits while the server
+        // waits for the client.
         self.suspend_attempt();
         has_more
     }
@@ -214,6 +227,8 @@ impl Socket {
     /// to a relayed stream.
     pub(super) fn on_bytes(&mut self, bytes: &[u8], ctx: &mut Context<Self>) {
         self.has_received = true;
+        // While this thread is busy reading, outgoing acknowledgements wait
+        // briefly for other output.
         ack_coalescing::note_read();
         self.with_turn(|turn| turn.count_input(bytes.len()));
 
@@ -227,6 +242,8 @@ impl Socket {
         self.parse(bytes, ctx);
         self.count_unfinished(ctx);
 
+        // A full buffer or unparsed input shows a burst, whose next batch needs
+        // credit of the pacer.
         let is_full = bytes.len() == READ_BYTES && self.sid.is_some() && self.stream.is_client();
         if is_full {
             self.gate.end_turn();
@@ -257,6 +274,7 @@ impl Socket {
             return;
         };
 
+        // Only the excess counts, because the quota has a fixed amount for each client.
         if share.update(bytes - CLIENT_BYTES, &self.context, account) {
             self.memory = Some(share);
         } else {

@@ -19,7 +19,8 @@ const LINE_RATE: Rate = Rate {
 const ADDRESS_CHARS_MAX: usize = 200;
 
 impl Socket {
-    /// Reports a skipped stanza of `bytes` bytes.
+    /// Logs and counts a stanza of `bytes` bytes that the parser has skipped for its size, depth or
+    /// expansion. An oversized stanza always gets a line at info level.
     pub(super) fn report_over_limit(&self, stanza: &Stanza, bytes: usize, reason: &str) {
         crate::runtime::metrics::muster_stanzas_over_limit_total("in").increment(1);
         if bytes <= self.context.options.load().limits.stanza_bytes_max {

@@ -1,4 +1,9 @@
 //! The connections of this node by number, distributed over the actor threads.
+//!
+//! The registry also keeps the *copy* of each connection. A session does not replicate some
+//! steps, such as presence, to its backup node. The node of the client's socket keeps their
+//! output instead. After a failover, the new owner reads the copy and *seals* it against late
+//! output of the dead owner.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -162,7 +167,9 @@ impl SocketRegistry {
         schedule.next = schedule.next.min(Instant::now() + schedule.interval);
     }
 
-    /// Sends the idle check to the connections that are due. Called periodically.
+    /// Sends the idle check to the connections that are due. The node's periodic tick
+    /// calls this. Connections are divided into buckets by their numbers, and one bucket
+    /// is due in each interval.
     pub fn check_idle(&self) {
         let mut schedule = self.idle_checks.lock();
         let now = Instant::now();
@@ -339,6 +346,8 @@ impl Sockets for SocketRegistry {
             None => Err(SocketCall::Owner(message)),
         };
 
+        // If the undelivered message gave the connection its session, that session must learn that
+        // the connection is gone. Other messages need no action.
         if let Err(SocketCall::Owner(message)) = sent {
             context.undo_attach(socket, &message);
         }
@@ -352,6 +361,7 @@ impl Sockets for SocketRegistry {
         output: UnreplicatedOutput,
     ) {
         let now = context.now();
+        // The copy refuses the output if its owner has died and the successor has read the copy.
         if self.with_copy(socket.number, |kept| kept.add(owner, &output, now)) == Some(false) {
             return;
         }
@@ -360,6 +370,8 @@ impl Sockets for SocketRegistry {
             self.send(context, socket, ToSocket::SmStanza(number, stanza));
         }
 
+        // The node that sent this delivery keeps it until it is confirmed. It is safe now, because
+        // this node has the second copy.
         if let Some((number, is_urgent)) = output.receipt {
             context.link(owner).confirm(number, is_urgent);
         }
@@ -398,6 +410,8 @@ impl Sockets for SocketRegistry {
     }
 
     fn begin_failover(&self, lost: Vec<bool>) {
+        // The node calls this before it changes the routing table. Sockets of the lost slots hold
+        // back new events from now on, so that those cannot overtake unconfirmed ones.
         let failover = Arc::new(self.last_failover(0).next(lost));
         for shard in &self.shards {
             *shard.last_failover.lock() = failover.clone();
@@ -405,6 +419,7 @@ impl Sockets for SocketRegistry {
     }
 
     fn finish_failover(&self) {
+        // The routing table has the new owners now, so each affected socket can repeat its events.
         let failover = self.last_failover(0).clone();
         failover.is_finished.store(true, Ordering::Release);
 

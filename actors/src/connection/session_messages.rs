@@ -1,4 +1,8 @@
 //! Handles messages from the session to its connection.
+//!
+//! The session runs on the node that owns the account, and sends `ToSocket` messages. In the other
+//! direction, the socket sends numbered *events*, and keeps them until the session confirms them. A
+//! client is *managed* if it uses stream management (XEP-0198).
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -21,8 +25,9 @@ impl Socket {
         self.sid.map(|sid| SessionId(sid.get()))
     }
 
-    /// Ends the login of a connection that has got its session: frees its permit and its turn, and
-    /// stops its timer. `how` is the text for the log.
+    /// Ends the login of a connection that has got its session. The connection stops counting for
+    /// the limit of its IP address, leaves the admission queue, and stops its login timer. `how` is
+    /// the text for the log.
     fn open_session(
         &mut self,
         sid: SessionId,
@@ -31,6 +36,8 @@ impl Socket {
         ctx: &mut Context<Self>,
     ) {
         self.sid = NonZeroU64::new(sid.0);
+        // If a directory has confirmed the password, the session keeps a check value for it. The
+        // client can then resume while that directory is unavailable.
         self.keep_verifier(sid);
 
         self.admission.release_permit();
@@ -78,7 +85,8 @@ impl Socket {
                 }
             }
             WriteOutcome::Duplicate => return,
-            // The missing stanzas arrive first, and then this message again.
+            // An earlier stanza is missing. `reattach` asks the session, only once, to send
+            // everything after the last written stanza. That includes this one.
             WriteOutcome::OutOfOrder if std::mem::replace(&mut self.is_resend_requested, true) => {
                 return;
             }
@@ -99,6 +107,7 @@ impl Socket {
             message => message,
         };
 
+        // A request that has got its response must not be repeated after a failover.
         if let ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza) = &message
             && is_response(stanza)
             && self.stream.is_client()
@@ -132,7 +141,7 @@ impl Socket {
             }
             ToSocket::Handled(handled) => self.on_handled(handled, ctx),
             ToSocket::Received(number) => self.unacked.received = self.unacked.received.max(number),
-            // The registry has taken these.
+            // `SocketRegistry::receive_output` handles these, so they do not reach the socket.
             ToSocket::Unreplicated(_) => {}
             ToSocket::Repeat(next) => self.repeat(next, ctx),
             ToSocket::HeldBy(holder) => self.repeat_session_request(holder, ctx),
@@ -202,6 +211,7 @@ impl Socket {
 
     /// The session continues on this connection.
     fn resumed(&mut self, how: Resumption, ctx: &mut Context<Self>) {
+        // This node has dialled another server with success, so no failure must be reported.
         if let Some(mut attempt) = self.attempt.take() {
             attempt.dismiss();
         }
@@ -244,8 +254,8 @@ impl Socket {
         self.feed(Input::NotResumed(h), ctx);
     }
 
-    /// All output is flushed. If the peer sends no acknowledgements, the session can
-    /// now drop the stanzas.
+    /// Called when all output is flushed. If the peer sends no acknowledgements, the flush counts
+    /// as one, so that the session can drop the stanzas.
     pub(super) fn on_flushed(&mut self) {
         if let Some(number) = self.stream.confirm_flushed() {
             self.send_event(SessionEvent::SmEvent(SmEvent::Acked(number)));

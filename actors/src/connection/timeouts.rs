@@ -1,5 +1,9 @@
 //! Time limits of clients: for silence, and for the login. Time in which the client waits for this
 //! server does not count.
+//!
+//! This file also has the time limits for outgoing connections to other servers. A *target* is a
+//! host and port of the remote domain, usually from an SRV record. `Socket::attempt` is set only
+//! for such connections.
 
 use std::time::Duration;
 
@@ -25,7 +29,8 @@ const TARGET_TLS_TIME_MAX: Duration = Duration::from_secs(4);
 const TARGET_LOGIN_TIME_MAX: Duration = Duration::from_secs(12);
 
 impl Socket {
-    /// Ends the connection if its client does not get a session in time.
+    /// Ends the connection if its client does not get a session in time. The time is extended once
+    /// if the client has authenticated or waits for this server.
     pub(super) fn start_login_timeout(&mut self, ctx: &mut Context<Self>) {
         let limit = self.context.options.load().limits.login_time();
         self.login.get_or_insert_default().timer = ctx.run_later(limit, move |socket, ctx| {

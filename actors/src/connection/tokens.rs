@@ -1,4 +1,5 @@
-//! Tokens of clients in the store (XEP-0484).
+//! Reads and writes the tokens with which clients log in without a password (FAST, XEP-0484). The
+//! stream requests both operations during a login. Tokens are stored by account and client name.
 
 use std::sync::Arc;
 
@@ -40,6 +41,8 @@ impl Socket {
         tokens: Option<ClientTokens>,
         ctx: &mut Context<Self>,
     ) {
+        // The login remembers the name of the client's tokens. Before it gets a session, it checks
+        // that they were not revoked meanwhile. `used` is set if the client has logged in with one.
         let used = self.note_token(None);
         let kept = tokens.as_ref().map(|_| client.clone());
         let now = self.context.clocks().date;
@@ -76,6 +79,7 @@ async fn save(
     }
 
     let stored = TOKENS.all(&account).read(&*providers).await?;
+    // Only the chaos tests switch this fault on, to prove that they detect it.
     if tokens.is_none() && sabotage::is_on(sabotage::TOKENS_STAY) {
         return Ok(());
     }

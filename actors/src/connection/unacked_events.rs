@@ -3,6 +3,10 @@
 //!
 //! The new owner also gets the number of the last stanza that was written to the client, and sends
 //! the rest. It gets the client's last acknowledgement too, which its replica can lack.
+//!
+//! An *event* is a stanza of the peer or a stream management element. The socket numbers its
+//! events, and stops reading when too many are unhandled. That limit is the *window*. A client
+//! is *managed* if it uses stream management (XEP-0198).
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -144,7 +148,8 @@ fn completes(response: &Stanza, request: &Stanza, account: &BareJid) -> bool {
 }
 
 impl Socket {
-    /// The address of the entity of this connection, which has authenticated as `account`.
+    /// The address of the entity of this connection, which has authenticated as `account`. A remote
+    /// domain or a component can have several entities, its *partitions*, to spread its load.
     pub(super) fn entity_address<'a>(&self, account: &'a BareJid) -> Cow<'a, BareJid> {
         match self.partition {
             0 => Cow::Borrowed(account),
@@ -168,6 +173,8 @@ impl Socket {
 
     /// Requests a session.
     pub(super) fn request_session(&mut self, request: SessionRequest) {
+        // A server or a component connects to one partition of its domain. An outgoing connection
+        // belongs to the partition that has asked for it.
         if let Some(domain) = self.stream.account().filter(|_| !self.stream.is_client()) {
             let dialled = self
                 .attempt
@@ -178,6 +185,7 @@ impl Socket {
             });
         }
 
+        // Register first, so that the request is repeated if the owner dies before it answers.
         self.follow_failovers();
         self.attached = true;
         self.login.get_or_insert_default().session_request = Some(Box::new(request));
@@ -262,6 +270,9 @@ impl Socket {
     /// Sends an event to the session, and keeps it for the next owner.
     pub(super) fn send_event(&mut self, event: SessionEvent) {
         if self.is_complete_ack(&event) && !self.context.membership.is_alone() {
+            // An acknowledgement costs no account anything, so it counts for the connection's
+            // read rate. If no stanza has followed our request (`QUIET`), it may wait for other
+            // traffic on the link.
             self.read_rate.element(clock::now());
             return self.send_ack(
                 self.stream.last_written(),
@@ -273,8 +284,8 @@ impl Socket {
             return;
         };
 
-        // The event can cause a replicated step, which would carry the stanzas that the
-        // client has acknowledged.
+        // Send a delayed acknowledgement first. This event can cause a replication, which would
+        // otherwise include stanzas that the client has already acknowledged.
         if matches!(
             event,
             SessionEvent::SmEvent(SmEvent::Stanza(..) | SmEvent::Active(_))
@@ -283,6 +294,8 @@ impl Socket {
         }
 
         self.events_sent += 1;
+        // The account's rate limits pay for a stanza, so the connection's read rate is refunded.
+        // The stanza still uses a part of what the socket may read before it waits for the pacer.
         match event.stanza() {
             Some(stanza) => {
                 self.read_rate.stanza(stanza.content_bytes());
@@ -315,8 +328,9 @@ impl Socket {
         });
     }
 
-    /// The session misses a stanza: repeats it and all later unconfirmed events. If a dead owner
-    /// without a replica had handled the stanza, only the client still has it.
+    /// Handles the session's report that it lacks the client's stanza with the number `next`.
+    /// Repeats all unconfirmed events if they include that stanza. Otherwise a dead owner without a
+    /// replica had handled it, and only the client still has it.
     pub(super) fn repeat(&mut self, next: u32, ctx: &mut Context<Self>) {
         let first = self
             .unacked

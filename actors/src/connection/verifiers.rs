@@ -1,5 +1,9 @@
 //! Keeps and finds the verifiers that let clients resume while the source of their
 //! account is unavailable.
+//!
+//! A *source* is an external system that checks passwords, such as an LDAP directory. A login that
+//! the source has confirmed leaves a *verifier*, a check value for the password, with its session.
+//! A later login that matches the verifier may only resume.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +47,8 @@ impl Socket {
     ) {
         let answer = find(self.context.clone(), account, VerifierRequest::Find(query));
         ctx.spawn(answer.into_actor(self).map(|answer, socket, ctx| {
+            // A comparison with a verifier tests a password, so it counts for the
+            // limits on failed logins.
             socket.note_guess(answer.tests_password());
             let found = if let VerifierAnswer::Found(found) = answer {
                 Some(Box::new(found))

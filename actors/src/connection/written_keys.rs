@@ -3,6 +3,10 @@
 //! A session replicates nothing for such a stanza. After a failover the sender repeats its
 //! input, and the next owner derives the stanza again. Only the socket knows of the first copy,
 //! so it drops the second.
+//!
+//! A *key* identifies a stanza by the input that caused it: the source of that input and its
+//! number. The *watermark* of a key is the number below which all inputs of the source are safe, so
+//! older keys can be forgotten. A `DeliveryTracker` serves here as a bounded set of keys.
 
 use muster_proto::machine::StanzaKey;
 
@@ -31,6 +35,7 @@ impl WrittenKeys {
         let key = IdempotencyKey::from_parts(key.source, key.number).with_watermark(key.watermark);
         let is_repeated = failovers == StanzaKey::REPEATED;
 
+        // This is the first stanza of a new owner, so all keys so far came from dead owners.
         if failovers > self.failovers && !is_repeated {
             self.before_failover = self.all.clone();
             self.failovers = failovers;
@@ -62,7 +67,8 @@ impl Socket {
         written.record(key, time)
     }
 
-    /// Frees the keys when no sender can repeat their inputs any more.
+    /// Frees the keys when no sender can repeat their inputs any more. The periodic
+    /// idle check calls this.
     pub(super) fn expire_written(&mut self) {
         self.written.take_if(|written| {
             self.context

@@ -50,7 +50,8 @@ impl Pins {
         })
     }
 
-    /// Whether DNS names this certificate for any server of a domain.
+    /// Whether DNS names this certificate for any server of a domain. This authenticates an
+    /// incoming connection, for which this node does not know which of those servers has connected.
     ///
     /// # Errors
     /// No record that was found names the certificate, and a lookup has failed.

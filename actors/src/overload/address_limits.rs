@@ -1,4 +1,7 @@
 //! The limits that apply to each IP address, and the addresses that have reached one lately.
+//!
+//! The counters are in other modules. The list of addresses only serves the operator, who can see
+//! why a client is refused and can release its address.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};

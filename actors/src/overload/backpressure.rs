@@ -1,4 +1,7 @@
 //! Counts the bytes that rooms have produced and not sent yet.
+//!
+//! A room's output waits in memory until its change is committed. The node counts that output, so
+//! that rooms can delay their input before it grows without bound.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

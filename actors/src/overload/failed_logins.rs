@@ -11,6 +11,10 @@
 //!
 //! Other users need those two shared counters too. So the more often a device has failed, the more
 //! tokens it must leave in them.
+//!
+//! A *device* is one address together with one secret. A *branch* is a site other than the primary
+//! site; it can relay logins and names their addresses itself. Familiar addresses are also stored,
+//! so that all nodes know them.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
@@ -297,8 +301,8 @@ impl FailedLogins {
             .set_familiar((source, account.clone()), Duration::ZERO);
     }
 
-    /// The account has logged in from there. [`Self::next_unstored`] returns the address, unless it
-    /// has done so lately.
+    /// Records that the account has logged in from there. The address is also queued for the store,
+    /// unless it was queued within the last day.
     pub(crate) fn note_login(&self, source: LoginSource, account: &BareJid) {
         let pair = (source, account.clone());
         let now = clock::now();
@@ -316,7 +320,8 @@ impl FailedLogins {
         state.set_familiar(pair, renewal);
     }
 
-    /// Waits for familiar addresses that the store may lack.
+    /// Waits for familiar addresses that the store may lack. A background task in
+    /// `services/login_limits.rs` calls this, and stores them.
     pub(crate) async fn next_unstored(&self, count_max: usize) -> Vec<(LoginSource, BareJid)> {
         loop {
             let next = Vec::from_iter(
@@ -331,8 +336,8 @@ impl FailedLogins {
         }
     }
 
-    /// Forgets the failures of an address, and those of the accounts that their limit
-    /// has refused there.
+    /// Forgets the failures of an address, when an administrator releases it. Also resets each
+    /// account whose limit for unfamiliar addresses has lately refused this address.
     pub(super) fn release(&self, address: IpAddr) {
         let address = network(address);
         let listed = self.limits.list(clock::now());

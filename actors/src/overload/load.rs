@@ -3,6 +3,10 @@
 //! Each thread sets a timer ten times a second. A timer runs after the work that is queued before
 //! it, so its lateness is the queueing delay. The lateness includes pauses of the process, such as
 //! those of a CPU quota. Messages cause no measurement.
+//!
+//! The admission queue derives its rates from these values, and the node reports them to
+//! its peers. The *read wait* is the time for which an overloaded thread makes its sockets
+//! wait before they read.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -12,6 +12,10 @@
 //!
 //! Evictions begin at seven eighths of the limit, because an evicted permit counts until
 //! its holder drops it.
+//!
+//! A *network* has 24 bits in IPv4 and 48 in IPv6. A *holder* is the connection or session that has
+//! a permit. An *eviction* tells the holder to end, at once or after a grace period. The last
+//! eighth of the limit is the *reserve*.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Range;

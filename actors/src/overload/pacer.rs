@@ -13,6 +13,10 @@
 //!
 //! Bulk work has the lower target delay, so it slows down first. A slow peer never delays the reads
 //! of ordinary users.
+//!
+//! A *barrier* is an empty message that passes the same queues as the work, so its delay measures
+//! their length. A *round* lasts from one barrier to the next. A *producer* is a socket or a room
+//! that wants to start work.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -262,6 +266,7 @@ impl Pacer {
         cost: usize,
     ) -> Option<oneshot::Receiver<()>> {
         let mut rounds = self.bulk.lock();
+        // Before an entry for another node is added, drop those of dead nodes.
         if !rounds.contains_key(&node) {
             rounds.retain(|node, it| {
                 it.round.is_running || node.is_none_or(|it| !self.membership.is_dead(it))
@@ -292,7 +297,8 @@ impl Pacer {
         Some(async { drop(admitted.await) })
     }
 
-    /// The barrier passes all actor threads, because the reads of one thread cause
+    /// Measures the delay and renews this thread's read credit, until a round uses less than
+    /// half of it. The barrier passes all actor threads, because the reads of one thread cause
     /// work on the others.
     async fn run_read_rounds(self: Arc<Self>) {
         while READ_ROUND.with_borrow(|round| round.is_running) {

@@ -8,6 +8,10 @@
 //!   waits for one turn.
 //! - Acknowledgements (XEP-0198 §4) do not wait. A session keeps and replicates the stanzas whose
 //!   acknowledgement is unread.
+//!
+//! The *pacer* admits work only as fast as the node completes it, by handing out *credit*. A turn
+//! costs read credit. A *batch* is a few stanzas that are parsed in one step. If a client sends
+//! more than its turn covers, that is a *burst*, and each further batch costs *bulk* credit.
 
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};

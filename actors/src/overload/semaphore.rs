@@ -1,5 +1,8 @@
 //! Semaphores with a second limit for each key, so that one address or domain
 //! cannot take all permits.
+//!
+//! A `ShareKey` is a pair of hashes: a domain, and an account or a client's network within it.
+//! `Shares` counts the permits of both, and derives their limits from what the others hold.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::Hash;

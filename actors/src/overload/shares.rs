@@ -3,6 +3,10 @@
 //! A domain may use three quarters of what the other domains leave. Its busy accounts compete for
 //! one half of that limit: each may use half of what the others leave. The second half remains for
 //! accounts within their *reserve*.
+//!
+//! A *pool* is any limited resource, such as permits or the entries of a queue. The reserve
+//! is a small fixed part of the pool that an account may use however busy the other accounts
+//! of its domain are.
 
 use std::net::IpAddr;
 

@@ -1,5 +1,8 @@
 //! Sends requests to the nodes of this cluster, and matches the responses. Nodes are named by
 //! their incarnations.
+//!
+//! An *incarnation* identifies one membership of a node: a node that joins again gets a new one.
+//! A *link* is the ordered connection between two nodes. An *active* member is up or draining.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -218,7 +221,8 @@ impl Requests {
         since.elapsed().saturating_sub(distance)
     }
 
-    /// Reserves an id. It is unpredictable, so that no client can forge the response to a stanza.
+    /// Reserves an id for a response. A stanza that the server sends for a request carries this id
+    /// as its trace id. It is unpredictable, so that no client can forge the response.
     pub(crate) fn expect_response(&self, from: Option<Incarnation>) -> PendingRequest {
         let id = Trace::awaited(simulation::random()).0;
         let (sender, response) = oneshot::channel();
@@ -249,6 +253,8 @@ impl Requests {
         let Ok(links) = self.links() else { return };
         match message {
             RequestMessage::Barrier(id) => {
+                // The completion calls its function when all its clones are settled, which is after
+                // each thread has run the work that was queued before.
                 let passed =
                     Completion::new(move || links.respond(from, RequestMessage::Passed(id)));
                 for executor in &self.executors {

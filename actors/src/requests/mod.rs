@@ -211,6 +211,8 @@ impl Requests {
             from_site: |requests, json| {
                 let senders = R::SENDERS.ok_or_else(|| RequestError::Unknown(R::NAME.into()))?;
                 Ok(Box::new((
+                    // Addresses from another site are validated, unlike those from
+                    // nodes of this cluster.
                     jid::untrusted(|| serde_json::from_value::<R>(json))?,
                     requests.state::<R>()?,
                     senders,

@@ -1,4 +1,6 @@
 //! The options of a node, which a change of the cluster's settings replaces.
+//!
+//! The *registries* are the parts of the options that change in place, such as the hosted domains.
 
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};

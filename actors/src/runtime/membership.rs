@@ -1,5 +1,8 @@
 //! The table of owners by which this node acts, and the place of this node in it. Nodes are named
 //! by their incarnations.
+//!
+//! An *incarnation* identifies one membership of a node: a node that joins again gets a new one.
+//! Each slot has an owner for each *role*: sessions and rooms.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -196,6 +196,8 @@ impl Tasks {
                     if tasks.is_stopped() {
                         return Ok(Next::End);
                     }
+                    // `watch` reports a step that makes no progress for too long. It does
+                    // not cancel the step.
                     overdue::watch(&record, interval, step.run()).await
                 };
 

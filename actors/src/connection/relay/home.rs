@@ -1,5 +1,8 @@
 //! The home's side of a relay. Its socket has a link to the visited site in place of a
 //! connection to the client.
+//!
+//! The *home* is the site that has the account. The *visited* site is another site to which the
+//! client has connected, and which passes its bytes on in frames.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -81,6 +84,8 @@ pub fn accept_relay(context: &Arc<NodeContext>, connection: SiteConnection) {
         let is_limited = client.is_rate_limited_at_home(&context.options.load());
         let listener = Arc::new(ClientListener::new(tls, is_limited, None));
 
+        // Continue the stream in the state that it has reached at the visited site. The login then
+        // waits in the admission queue like that of a direct client.
         if let Some(stream) = Stream::relayed(
             client.stream,
             visited,
@@ -137,6 +142,8 @@ impl Socket {
         match link.poll_frame(cx) {
             Poll::Pending => return false,
             Poll::Ready(Some(RelayFrame::Data(bytes))) => self.on_bytes(&bytes, ctx),
+            // The node at the visited site shuts down. A planned close lets the client and its
+            // session exchange their last acknowledgements.
             Poll::Ready(Some(RelayFrame::End(error)))
                 if self.sid.is_some() && error.condition == StreamCondition::SystemShutdown =>
             {

@@ -1,4 +1,7 @@
 //! The connection that carries one relayed stream between two sites. An idle link holds no buffers.
+//!
+//! A stream is relayed if its client has connected to another site than the home of its account.
+//! Both sides send heartbeats, so that each notices the loss of the other.
 
 use std::io;
 use std::pin::Pin;
@@ -149,7 +152,8 @@ impl RelayLink {
         }
 
         if self.input.len() >= FRAME_BYTES_MAX && !self.has_write_failed {
-            // Backpressure hides the heartbeats.
+            // The input buffer is full, so this side reads no heartbeats. It relies on the node's
+            // general knowledge of whether that site is reachable.
             self.silent_intervals = 0;
             return !sites.is_down(self.peer);
         }

@@ -3,6 +3,11 @@
 //!
 //! The socket at the visited site reads from one side only while it has nothing to
 //! write to the other.
+//!
+//! With several sites, each account lives at one *home* site. A client can connect to another one,
+//! the *visited* site. That site ends TLS, and passes the login to the home. After a successful
+//! login it passes on all bytes unread. The two sockets exchange *frames* over a connection of
+//! their own, the *link*.
 
 mod home;
 mod link;
@@ -50,6 +55,7 @@ impl Socket {
             RelayEffect::Send(frame) => self.send_frame(&frame, ctx),
             RelayEffect::TakenOver => {
                 crate::runtime::metrics::muster_site_relayed_streams_total().increment(1);
+                // The login is over, so the connection leaves the limits and the queue for logins.
                 self.admission.release_permit();
 
                 // The home has accepted the login, and paces the further input.
@@ -204,6 +210,8 @@ impl Socket {
                     self.unsent.buffer().extend_from_slice(&bytes)
                 }
                 Some(RelayFrame::Heartbeat) => {}
+                // The client has enabled stream management. If this process is killed, a TCP reset
+                // lets it notice that at once.
                 Some(RelayFrame::Managed) => self.io.reset_unless_shut_down(),
                 Some(frame) => self.feed(Input::Relay(frame), ctx),
                 None => self.on_home_lost(ctx),

@@ -9,6 +9,8 @@
 //!
 //! The node measures what a turn costs, and gives as many turns as the share pays for. So no
 //! rate is configured.
+//!
+//! A *turn* is the permission for one connection to run its TLS handshake and its login.
 
 use std::time::Duration;
 

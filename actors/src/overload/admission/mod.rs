@@ -8,6 +8,11 @@
 //! At both gates, classes of peers, their networks and their addresses take [turns]. The rate of
 //! each address is [limited](peers) too. A connection enters the queue when its peer has sent
 //! something. One that closes leaves the queue at no cost.
+//!
+//! A *turn* is the permission to pass a gate. Each gate has a token bucket, and each turn takes
+//! one token. A `Path` is the class, the network and the address of a login. The *backlog*
+//! consists of the admitted logins that wait for this server. *Strangers* are networks whose
+//! connections rarely log in.
 
 mod backlog;
 mod budget;
@@ -371,9 +376,9 @@ impl AdmissionQueue {
         silent + self.state.lock().connections.waiting.len()
     }
 
-    /// The number of logins that wait at a gate, without the connections from networks of
-    /// [strangers](peers). While online users wait, each step of an admitted login waits too. Those
-    /// logins then count as well.
+    /// The number of logins that wait at a gate, which the node reports as a part of its load.
+    /// Connections from networks of [strangers](peers) do not count. While online users wait, each
+    /// step of an admitted login waits too, so those logins then count as well.
     pub(crate) fn waiting_users(&self) -> usize {
         let state = self.state.lock();
         let connections = match state.connections.waiting.len() {

@@ -8,6 +8,9 @@
 //! - The repeated logins of one account count as failures, because a loop is no crowd of users.
 //! - A network without a login yet is judged by the first turns of all such networks. So an
 //!   attacker gains nothing from fresh addresses.
+//!
+//! A *turn* is the queue's permission for one connection to log in. A `Path` names the class, the
+//! network and the address of that connection.
 
 use std::net::IpAddr;
 use std::sync::Arc;
