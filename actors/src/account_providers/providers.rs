@@ -325,7 +325,7 @@ impl AccountProviders {
         mut related: Vec<Write>,
     ) -> Outcome {
         let provider = self.provider_of(address.domain().as_str());
-        // The mirror of an external user and the permitted logins are kept in the store, so even a
+        // The mirror of an external user and the device passwords are kept in the store, so even a
         // read-only provider allows these changes.
         if provider.is_read_only() && !matches!(change, Change::Mirror(..) | Change::SetLogins(..))
         {

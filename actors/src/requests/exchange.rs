@@ -221,8 +221,8 @@ impl Requests {
         since.elapsed().saturating_sub(distance)
     }
 
-    /// Reserves an id for a response. A stanza that the server sends for a request carries this id
-    /// as its trace id. It is unpredictable, so that no client can forge the response.
+    /// Reserves an id for a response. It also serves for stanzas that the server sends itself. So
+    /// it is unpredictable, and no client can forge the response.
     pub(crate) fn expect_response(&self, from: Option<Incarnation>) -> PendingRequest {
         let id = Trace::awaited(simulation::random()).0;
         let (sender, response) = oneshot::channel();
