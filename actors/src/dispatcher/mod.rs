@@ -1,4 +1,5 @@
-//! Receives the messages of other nodes, each on one arbiter, and passes them on at once.
+//! Receives the messages of other nodes, and passes each at once to an entity, a socket, a replica
+//! or the handover. The links of `muster_cluster` call it on their threads.
 
 mod unreadable;
 
@@ -47,6 +48,8 @@ impl Inbox<NodeMessage> for Dispatcher {
     }
 
     fn decode_body(&self, message: &mut NodeMessage, body: Body<'_>) -> Result<(), BodyError> {
+        // Snapshots and changes have a body that follows the message. Its type depends on the kind
+        // of the entity, so the link cannot decode it.
         let Some((kind, _)) = message.body_mut() else {
             return body.decode();
         };
@@ -71,7 +74,8 @@ impl Inbox<NodeMessage> for Dispatcher {
     }
 }
 
-/// Handles a message, unless it must wait for a view.
+/// Handles a message, unless its sender had a newer view than this node. Such a message waits until
+/// this node has that view.
 fn handle_or_defer(context: &Arc<NodeContext>, from: Incarnation, message: NodeMessage) {
     let now = match message.epoch() {
         Some(epoch) => context
@@ -233,16 +237,19 @@ impl NodeContext {
         }
 
         match message {
+            // This node keeps a copy of such an output, because the backup node does not get it.
             ToSocket::Unreplicated(output) => {
                 self.sockets.receive_output(self, from, socket, *output)
             }
-            // These messages could confirm an output that the sealed copy has refused.
+            // The copy is sealed: the sender has died, and the new owner has read the copy. These
+            // late messages could confirm an output that the copy has refused.
             ToSocket::Ack(_) | ToSocket::Handled(_) if self.sockets.is_sealed(socket, from) => {}
             message => self.sockets.send(self, socket, message),
         }
     }
 
-    /// Sends the copy of a connection to the new owner of its entity. Later outputs of the dead
+    /// Sends the copy of a connection to the new owner of its entity. The copy has the changes that
+    /// the dead owner has sent to this node instead of its backup node. Later outputs of the dead
     /// owner are dropped.
     fn send_socket_copy(
         &self,
@@ -273,7 +280,8 @@ impl NodeContext {
         self.kinds.get(kind).zip(body.take())
     }
 
-    /// Receives a machine, with its tracker, from its previous owner.
+    /// Receives a machine from its previous owner, with the tracker of its unconfirmed effects.
+    /// `holders` are the other nodes that keep a replica of it.
     fn receive_handover(
         self: &Arc<Self>,
         from: Incarnation,
@@ -281,7 +289,8 @@ impl NodeContext {
         kind: KindId,
         body: DecodedBody,
     ) {
-        // This node would not store the entity any more. The sender keeps its replica.
+        // This node is stopping, and would not store the entity any more. The sender keeps its
+        // replica.
         if self.lifecycle.stops.has_reached(Stage::Ending) {
             return;
         }
@@ -302,17 +311,20 @@ impl NodeContext {
         }
 
         registry.replicas.remove(address);
+        // The entity revokes these older replicas before its next commit.
         holders.retain(|node| *node != self.membership.me() && *node != from);
         holders.push(from);
         snapshot.old_holders = holders;
 
         simulation::adopts(registry.kind.name, address.as_str());
         registry.adopt(slot, address, snapshot);
-        // The entity may know these losses already. A session tells its client in any case, but a
-        // room would drop new occupants silently.
+        // Other sessions and rooms can have been lost while the entity was on its way. The entity
+        // may know that already. A repeated report is harmless for a session, but a room would drop
+        // new occupants silently.
         if registry.kind.role == Role::Sessions {
             self.handover().repeat_losses(registry, slot, address);
         }
+        // If the slot is leaving this node again, the entity follows it.
         self.handover().forward_entity(registry, slot, address);
         registry.call_if_running(slot, address, Call::Resume);
     }
@@ -356,7 +368,8 @@ impl NodeContext {
     }
 }
 
-/// Receives changes from their owner, and applies them to the replica.
+/// Receives changes from their owner, and applies them to the replica. `lsn` is the number of the
+/// last change. With enough threads, the thread of the slot does the work.
 fn receive_changes(
     context: &Arc<NodeContext>,
     owner: Incarnation,
@@ -364,6 +377,7 @@ fn receive_changes(
     kind: KindId,
     body: DecodedBody,
 ) {
+    // A removed owner gets no confirmation, because it must never commit again.
     if context.membership.is_dead(owner) {
         return;
     }

@@ -16,7 +16,8 @@ use crate::message::{NodeMessage, ReplicaError};
 use crate::runtime::metrics::count_dropped;
 
 impl NodeContext {
-    /// Informs the sender of a message that cannot be decoded.
+    /// Informs the sender of a message that cannot be decoded, as can happen between versions. The
+    /// link calls this with the name of the variant, and `head` decodes only its first fields.
     pub fn refuse_unreadable(self: &Arc<Self>, from: Incarnation, message: &Unreadable<'_>) {
         let refuse_delivery = |number: u64| {
             if self.send(from, NodeMessage::Unreadable { number }).is_err() {

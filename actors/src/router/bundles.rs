@@ -12,6 +12,9 @@
 //!
 //! A cluster with several sites forms no bundles. There, the stanzas for an account can wait in
 //! stored logs, which have single stanzas.
+//!
+//! Each stanza comes with a completion, which must be settled when its work is safe. A bundle keeps
+//! one completion, and settles those of its other stanzas at once.
 
 use std::sync::Arc;
 

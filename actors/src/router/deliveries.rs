@@ -1,5 +1,10 @@
 //! Messages to the owners on other nodes. Each message has a number on its link and is kept until
 //! the other node confirms it. When a node dies, its unconfirmed messages go to the new owners.
+//!
+//! Such a message is a *delivery*. Its receiver keeps it *open* until its work is safe, and then
+//! confirms it. The confirmation settles the sender's completion. The idempotency key of a delivery
+//! lets the entity recognise a repetition. Its *first epoch* is that of the view by which it was
+//! first routed.
 
 use std::sync::Arc;
 
@@ -176,7 +181,8 @@ impl NodeContext {
         )
     }
 
-    /// Sends an essential message after all deliveries that wait for room on the link.
+    /// Sends an essential message, which even a full link takes, after all deliveries that wait for
+    /// room on the link. Handovers use this for messages that must not overtake deliveries.
     pub(crate) fn send_after_deliveries(&self, to: Incarnation, message: NodeMessage) {
         let nodes = self.deliveries.unconfirmed.read();
         let mut unconfirmed = nodes.get(&to).map(|it| it.lock());
@@ -271,6 +277,8 @@ impl NodeContext {
             context: self.clone(),
             id,
         };
+        // A confirmation can wait for the next batch on the link, unless a client or another
+        // site waits for it.
         let is_urgent = routed.is_awaited(&self.options.load()) || arrival.is_some();
         let completion = Completion::new(move || open.confirm(is_urgent));
 
@@ -313,6 +321,7 @@ impl NodeContext {
                 return;
             };
             let mut unconfirmed = unconfirmed.lock();
+            // A confirmation suggests that the link has room again.
             self.send_unsent(by, &mut unconfirmed);
             numbers
                 .filter_map(|number| unconfirmed.take(number))
@@ -363,7 +372,9 @@ impl NodeContext {
                 routed, delivery, ..
             } in elsewhere
             {
-                // A receipt has no owner. It is settled after the lock is released.
+                // A receipt is an entry without receivers, which only waits for a node's
+                // confirmation or death. It has no owner, and is settled after the lock is
+                // released.
                 let Some(owner) = owner_of(&routed, &self.kinds, new) else {
                     refused.push((routed, delivery));
                     continue;
@@ -391,8 +402,9 @@ impl NodeContext {
         }
     }
 
-    /// Repeats messages that have waited too long for a confirmation. The time of an outage of the
-    /// store does not count, because a message is confirmed only after it is stored.
+    /// Repeats messages that have waited too long for a confirmation. Called twice a second. The
+    /// time of an outage of the store does not count, because a message is confirmed only after it
+    /// is stored.
     pub fn resend_unconfirmed(self: &Arc<Self>) {
         for (to, unconfirmed) in self.deliveries.unconfirmed.read().iter() {
             self.send_unsent(*to, &mut unconfirmed.lock());

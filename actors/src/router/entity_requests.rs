@@ -106,6 +106,7 @@ impl NodeContext {
         });
 
         let sent = from.map(|from| {
+            // With several sites, the id lets the response find the site that has asked.
             let id = self.options.host_request_id(pending.id.to_string());
             self.route(
                 request.with_from(from).with_id(&id),

@@ -1,5 +1,14 @@
 //! Routes stanzas and calls to the owners of their addresses, on this node or another. The router
 //! is a shared handle, not an actor.
+//!
+//! A *call* is a message for an entity, usually an input of its state machine. An *order* is an
+//! input that is no stanza: a command of the server itself. A `DeliveryContext` accompanies each
+//! input. It has the idempotency key, by which the receiver recognises a repetition, and the
+//! *completion*. Settling the completion tells the sender that this part of the work is safe.
+//!
+//! A call is *parked* while its slot is moving to this node. Its *first epoch* is that of the view
+//! by which it was first routed, and restores the order of parked calls. A *site* is one of several
+//! clusters for the same domains, and an address runs only at its *home* site.
 
 pub(crate) mod bundles;
 mod deliveries;
@@ -41,6 +50,8 @@ impl NodeContext {
     /// Routes a stanza to the owner of the address in `to`. An unreachable address is
     /// answered with an error.
     pub fn route(self: &Arc<Self>, stanza: Stanza, delivery: DeliveryContext) {
+        // `System::send` waits to learn whether its message was refused. The error is
+        // still routed as usual.
         if self.is_awaited_refusal(&stanza) {
             self.report_awaited_refusal(&stanza);
         }
@@ -65,7 +76,8 @@ impl NodeContext {
         self.route_here(stanza, delivery);
     }
 
-    /// Routes a stanza that has waited on its way. The stanza passes those that wait behind it.
+    /// Routes a stanza that has waited until the home of its receiver was known. Unlike `route`,
+    /// this does not queue it behind other stanzas that wait for that home.
     pub fn route_again(self: &Arc<Self>, stanza: Stanza, delivery: DeliveryContext) {
         let location = stanza
             .to
@@ -109,6 +121,8 @@ impl NodeContext {
             "routed"
         );
 
+        // A domain that is not active takes and sends no new messages. Answers and the ends of
+        // presences still pass.
         let refusal = self.options.refusal_while_inactive(&stanza);
         if refusal.is_none()
             && let Some((registry, address)) =
@@ -127,7 +141,8 @@ impl NodeContext {
         delivery.completion.settle();
     }
 
-    /// Answers a stanza with an error, unless it is an answer itself or a replay.
+    /// Answers a stanza with an error, unless it is an answer itself or a replay. A replay is a
+    /// stanza that was delivered before, and that sites repeat.
     pub fn route_error(
         self: &Arc<Self>,
         stanza: &Stanza,
@@ -142,6 +157,7 @@ impl NodeContext {
 
     /// Routes one stanza to many accounts. Its payload crosses each link once.
     pub fn fanout(self: &Arc<Self>, stanza: Stanza, to: Vec<Jid>, delivery: DeliveryContext) {
+        // The receivers at other sites are served first, and those of this site remain.
         let to = if let Some(sites) = self.sites.others() {
             sites.fanout(&stanza, to, &delivery)
         } else {
@@ -170,6 +186,8 @@ impl NodeContext {
 
         for (node, to) in elsewhere {
             let routed = RoutedMessage::Fanout(stanza.clone(), to);
+            // An error means that the routing table has changed. Each receiver is then
+            // routed separately.
             if let Err((routed, delivery)) =
                 self.deliver_or_refuse(node, &table, routed, delivery.clone())
             {
@@ -320,8 +338,11 @@ impl NodeContext {
                 Err(Undelivered::Full(full)) => {
                     return self.refuse_call(full, Condition::ResourceConstraint);
                 }
+                // The node is stopping and stores its entities. The sender gets no confirmation, so
+                // it repeats the input to the next owner.
                 Err(Undelivered::Frozen(unconfirmed)) => return drop(unconfirmed),
                 Err(Undelivered::Moved(again)) => call = again,
+                // The account has no actor, and the registry has found that this stanza needs none.
                 Err(Undelivered::Skipped(answer, delivery)) => {
                     if let Some(answer) = answer {
                         self.route(answer, delivery.for_effect(KeySource::at(address.as_str())));
@@ -332,8 +353,8 @@ impl NodeContext {
         }
     }
 
-    /// Routes a call that waited here for its slot. If the slot has moved on, the call follows it
-    /// to its `next_owner`.
+    /// Routes a call that was parked here for its slot. The handover calls this when it releases
+    /// the parked calls. If the slot has moved on, the call follows it to its `next_owner`.
     pub fn call_after_waiting(
         self: &Arc<Self>,
         kind: KindId,
@@ -377,7 +398,9 @@ impl NodeContext {
         }
     }
 
-    /// Calls an entity on this node, which is about to own the address.
+    /// Calls an entity on this node without asking the routing table. `change_table` uses this for
+    /// the messages to a dead owner, just before it installs the table that makes this node the
+    /// owner.
     pub fn call_local(self: &Arc<Self>, kind: KindId, address: &BareJid, call: Call) {
         let Some(registry) = self.kinds.get(kind) else {
             return self.refuse_call(call, Condition::FeatureNotImplemented);
@@ -417,7 +440,8 @@ impl NodeContext {
         let epoch = table.epoch();
 
         let message = match input {
-            // Links lack this input. Only a late snapshot in a slot that has just left comes here.
+            // `Undelivered` is a message from a stored snapshot, and has no encoding on links. It
+            // comes here only if its slot has just left, and travels as a plain stanza.
             Input::Undelivered(stanza) => {
                 return self.call_remote(
                     owner,
@@ -445,6 +469,8 @@ impl NodeContext {
                     _ => Ok(()),
                 };
             }
+            // The session does not wait for this acknowledgement of its client, so it travels with
+            // the next message on the link.
             Input::SmEvent {
                 sid,
                 socket,
@@ -516,6 +542,7 @@ impl NodeContext {
     }
 
     /// Detaches a session that was bound or resumed for a connection that has ended meanwhile.
+    /// Called with each message that could not be passed to its socket.
     pub fn undo_attach(self: &Arc<Self>, socket: SocketId, message: &ToSocket) {
         let account = match message {
             ToSocket::Bound { jid, .. } => jid.to_bare(),
@@ -527,6 +554,8 @@ impl NodeContext {
             socket,
             resumable: true,
         };
+        // The socket's node keeps a copy of the session's unreplicated changes. That copy must stay
+        // until the entity has handled the close.
         let delivery = DeliveryContext::new(self.sockets.retain_copy(self, socket), None);
         self.call_in(
             self.kind_at(&account),

@@ -1,4 +1,8 @@
 //! Answers and reports the inputs that an entity cannot take, or that [`crate::poison`] refuses.
+//!
+//! An input is refused if, for example, a mailbox or a link is full. A *poison* input is one that
+//! was being handled when two processes crashed or hung. The *quarantine* is the set of these
+//! inputs, and an entity checks it before a step.
 
 use std::sync::Arc;
 
@@ -81,6 +85,8 @@ impl NodeContext {
             RefusalCause::Overload.report("");
         }
 
+        // An outbox is the entity that queues entries for another site. The code for sites repeats
+        // or refuses the input, and settles the completion.
         if let Input::Outbox(input) = input {
             return self.sites.notify(NodeEvent::OutboxBusy(input, delivery));
         }
@@ -100,6 +106,7 @@ impl NodeContext {
             Input::Stanza(stanza) | Input::Undelivered(stanza) => {
                 self.route_error(&stanza, condition, delivery)
             }
+            // A bundle has the stanzas of one answer. Only the last one is treated as refused.
             Input::Bundle(stanzas) => {
                 if let Some(last) = stanzas.last() {
                     self.route_error(last, condition, delivery);

@@ -3,6 +3,10 @@
 //!
 //! The writer queues a change for the others, and confirms it without waiting for them.
 //! A task later sends the changes that a node has missed, or that precede its start.
+//!
+//! The store can lose recent writes, for example in a failover of the database. Writes that change
+//! who has access must survive that, even if the node that made them has died. So each node keeps
+//! them in its `AccessLog`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

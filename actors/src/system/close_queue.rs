@@ -5,6 +5,9 @@
 //! returned in the last seconds. So that time bounds the absence of a client unless the peers admit
 //! fewer than the lowest rate, and late gossip cannot cause a burst. A rate controller would learn
 //! of an overload only when the closed clients return, which can take many seconds.
+//!
+//! `System::drain` calls `CloseQueue::next_batch` once in each `STEP`. The *peers* are the other
+//! nodes. A client is *absent* from the close of its connection until it has *returned* at a peer.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -200,6 +200,7 @@ impl System {
         self.context()
             .inspect(|address| range.contains(address.domain().as_str()), report);
 
+        // A domain can be divided into several entities, its partitions. Their states are added.
         for (entity, status) in found.await {
             let domain = entity.rsplit('@').next().unwrap_or_default();
             peers.entry(domain.to_owned()).or_default().merge(&status);

@@ -12,8 +12,8 @@ use crate::delivery::completion::DeliveryContext;
 use crate::message::call::Call;
 
 impl System {
-    /// Ends the sessions and empties the rooms of all inactive domains, as far as
-    /// this node owns them.
+    /// Ends the sessions and empties the rooms of all inactive domains, as far as this node owns
+    /// them. Called when the domains have changed, and after snapshots were restored.
     pub fn close_inactive_domains(&self) {
         let domains = &self.options().domains;
         if !domains.has_inactive() {
@@ -27,6 +27,8 @@ impl System {
         };
 
         self.context.kinds.of::<Session>().call_each(close);
+        // An account whose devices stay in rooms without a session has no entity. It must be loaded
+        // before it can be closed.
         self.context
             .kinds
             .of::<Session>()

@@ -1,5 +1,9 @@
 //! Tests the threads of this node and its access to the store. The cluster decides from the result
 //! whether the node withdraws.
+//!
+//! The result is the node's *fitness*. `Proven` is the best value, and greater values are worse. A
+//! node that *withdraws* gives its slots to the other nodes. A *probe* is a test write to the
+//! store.
 
 use std::time::Duration;
 
@@ -119,6 +123,8 @@ impl System {
             executor.barrier().await;
         }
 
+        // The cluster asks for a probe while this node lacks the store, or any member
+        // wants to withdraw.
         if self.cluster.needs_write_probe() || storage.queue_state() != QueueState::Normal {
             probe.needed_at = Some(Instant::now());
         }
@@ -134,6 +140,8 @@ impl System {
         let members = self.cluster.table().view().voters().count();
         let fitness = match probe.result(members).await {
             _ if !storage.is_reachable() => Fitness::NoStore,
+            // If entities of this node block a handover, the node withdraws so that their
+            // replicas take over.
             _ if self.context.handover().blocks_handover() => Fitness::Stalled,
             Fitness::Proven if began.elapsed() >= PROVEN_WITHIN || self.needs_all_owners() => {
                 Fitness::Normal

@@ -1,5 +1,9 @@
 //! How a node ends while others continue: it hands its slots over, or a later
 //! process has replaced it.
+//!
+//! That orderly end is a *drain*. It moves the slots, closes the connections, and then waits until
+//! no other node needs this node's messages or replicas. A node is *fenced* while it lacks its
+//! lease. *Gossip* is the load report that each node spreads to the others.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -130,8 +134,9 @@ impl System {
         is_empty
     }
 
-    /// Hands over all steps of a large handover but the last. Meanwhile the node is not ready, and
-    /// still does all its work. Returns `false` if the drain was cancelled.
+    /// Begins a drain. A large handover moves the slots in several steps, and this function waits
+    /// for all but the last. Meanwhile the node is not ready, and still does all its work. Returns
+    /// `false` if the drain was cancelled.
     async fn reduce_share(&self, stall_time_max: Duration) -> bool {
         self.context
             .lifecycle
@@ -151,11 +156,13 @@ impl System {
     /// Waits while this node [must stay up](Self::must_stay_up). The time limit applies only
     /// without a lease or without the store.
     async fn wait_for_redundancy(&self, stall_time_max: Duration) {
+        // `share_to_reduce` is `None` after the drain was cancelled, which ends the wait.
         let count = || usize::from(self.must_stay_up() && self.cluster.share_to_reduce().is_some());
         while !Progress::new(stall_time_max)
             .wait_while("the repair of replicas", count)
             .await
         {
+            // `register` tells whether the store of the views has answered its last call.
             if self.context.is_fenced() || !self.cluster.status().register {
                 return;
             }
@@ -210,7 +217,8 @@ impl System {
         Ok(())
     }
 
-    /// The other nodes by gossip. Draining nodes count too, so simultaneous drains slow each other
+    /// The state of the other nodes according to gossip. Each step of a drain uses it to decide how
+    /// many connections to close. Draining nodes count too, so simultaneous drains slow each other
     /// down. `None`: no node could take a client.
     fn state_of_peers(&self) -> Option<Peers> {
         let status = self.cluster.status();

@@ -1,5 +1,9 @@
 //! When a node takes new connections. Otherwise its ports refuse them, so that programs try the
 //! next address (RFC 6120 §3.2.1).
+//!
+//! A node *drains* when it hands its slots and clients over before a stop. It is *withdrawn* when
+//! it has given up its slots because of an impairment. The *fence* of the sockets closes when the
+//! node has lacked its lease for too long.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,5 +1,9 @@
 //! The task that maintains the indexes and counts of long lists.
 //! [`muster_proto::lists`] has the rules.
+//!
+//! The lists are those of each domain, such as its rooms. An *update* applies this node's recent
+//! writes to the index of a list. A *check* goes through the whole list, and repairs what updates
+//! have missed.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -163,6 +167,8 @@ async fn apply_writes(
 ) {
     let CountSchedule { changed, pauses } = schedule;
     for (map, addresses) in store.storage().take_list_changes() {
+        // A write to another map can change a list too: the numbers of occupants belong to the list
+        // of rooms. Only a write to the list itself needs a new count.
         let list = index::list_of(&map);
         let is_updated = match addresses {
             Some(addresses) => index::update(store, &list, addresses).await.is_ok(),

@@ -2,6 +2,11 @@
 //!
 //! Each node ends the entities of its own slots. A request stays in the store until it is
 //! confirmed, so the next owner continues.
+//!
+//! An import or a restore is a command that writes stored records while the nodes run. It first
+//! puts a *mark* on an address, which keeps the entity from loading these records. It then stores a
+//! `Begin` request, and waits until the entity in memory has ended. After its last change it stores
+//! an `End` request. A node confirms a request by removing it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -159,6 +164,7 @@ async fn end_entity(
         return Ok(None);
     }
 
+    // `Relocate` ends the sessions or removes the occupants.
     let handled = until_safe(|done| {
         context.order_here(address, Order::Relocate, DeliveryContext::new(done, None))
     });

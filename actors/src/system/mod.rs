@@ -1,4 +1,13 @@
 //! Starts and stops the actors of a node.
+//!
+//! `System` is the handle through which the rest of the server uses a node. This file has the
+//! start, the readiness check, and the permanent tasks that follow the cluster. `leaving.rs` and
+//! `stop.rs` have the end of a node.
+//!
+//! An *incarnation* is one membership of a node: a node that restarts, or joins again after its
+//! removal, gets a new one. A node is *fenced* while it lacks its lease, and must not act as an
+//! owner then. To *drain* is to hand all slots and clients over to other nodes. An *arbiter* is a
+//! thread of actix, and an *executor* is a handle to one.
 
 mod access_log;
 mod accounts;
@@ -161,6 +170,8 @@ impl System {
         prepare: impl AsyncFnOnce(Arc<dyn Storage>, Arc<AccountProviders>, &mut Options),
     ) -> Result<Self, StartError> {
         let storage = storage::open_when_reachable(&setup.storage).await?;
+        // The node must not start if a restore from a backup is incomplete, or has replaced
+        // the server secret.
         storage::restore_marker::RestoreMarker::admit(
             &*storage,
             &setup.options.server_secret.current(),
@@ -201,6 +212,8 @@ impl System {
             .domains
             .apply(setup.options.domains.iter().map(with_provider));
 
+        // These checks refuse a site that must not run, and a store that belongs to other nodes.
+        // They come before the node changes any view.
         if let Some(sites) = setup.sites {
             (sites.admit)(&*storage, &setup.options.sites).await?;
         }
@@ -257,6 +270,8 @@ impl System {
             context.requests.register::<ScramHashes>(&context);
             let sites = setup.sites.map(|sites| (sites.attach)(&context));
 
+            // The quarantine refuses inputs that have crashed processes. It is loaded before the
+            // node enters the cluster, where other nodes would repeat such an input.
             context.quarantine.open(&setup.data);
             // The task repeats this at once, and reports a failure.
             let _ = context
@@ -515,6 +530,7 @@ impl System {
         if self.context.lifecycle.draining.load(Ordering::Relaxed) {
             return Err("draining");
         }
+        // `leaving` is set before `draining`. In between, the node still accepts connections.
         if self.context.lifecycle.leaving.load(Ordering::Relaxed) {
             return Err("about to drain: waiting until load balancers have noticed");
         }
@@ -539,10 +555,14 @@ impl System {
             return Err("no node owns accounts yet");
         }
 
+        // A site that was recovered must first learn which accounts and rooms have their
+        // home at other sites.
         if !self.knows_homes() {
             return Err("recovering: reading the home registries of the other sites");
         }
 
+        // Only the start waits for slots and replicas. Later handovers do not
+        // make the node unready.
         if !self.context.lifecycle.settled.load(Ordering::Relaxed) {
             if !self.is_settled() {
                 return Err("starting: receiving slots and building replicas");
@@ -599,7 +619,8 @@ impl System {
         }
     }
 
-    /// Requests slots as soon as the other nodes can be informed of the move.
+    /// Joins the cluster, once at the start. The node first loads the data that its entities need,
+    /// and waits until a view lists it. Only then does it request slots.
     async fn join(&self) {
         self.context.sites.load(SiteData::Table).await;
         self.stop_outdated_site();
@@ -613,8 +634,9 @@ impl System {
             .handover()
             .apply_table(self.cluster.table(), NodeContext::handle_message);
 
-        // The first node continues the cluster time now. If this fails, the slots wait
-        // for the next attempt.
+        // `restore` looks for the snapshots of an earlier stop of the whole cluster. With them, the
+        // first node continues the cluster time of that stop. After a failure, the slots wait for
+        // the next attempt.
         drop(self.restore().await);
         if self.context.lifecycle.draining.load(Ordering::Acquire) {
             return;
@@ -631,6 +653,8 @@ impl System {
         let mut tables = self.cluster.watch();
         loop {
             let table = tables.borrow_and_update().clone();
+            // Deaths in quick succession can come from one input that crashes each new owner. The
+            // failover then pauses, so that a dead node can restart and publish that input.
             if let Some(pause) = self
                 .context
                 .quarantine
@@ -643,8 +667,8 @@ impl System {
             self.context
                 .handover()
                 .apply_table(table, NodeContext::handle_message);
-            // Only members are told of a change, and a node that died may have told
-            // only some of them.
+            // Settings and groups are read again after each view. Only members are told when these
+            // change, and a node that died may have told only some of them.
             self.context.settings_outdated.request(None);
             self.context.group_reloads.refresher.request(None);
 
@@ -717,6 +741,8 @@ impl System {
             .handover()
             .apply_table(self.cluster.table(), NodeContext::handle_message);
         context.lifecycle.started.store(false, Ordering::Relaxed);
+        // A node that is removed during its drain can take the last copies of entities with it.
+        // `stop` reports that as an error.
         if context.lifecycle.leaving.load(Ordering::Relaxed) && self.may_have_last_copies() {
             context
                 .lifecycle
@@ -749,8 +775,9 @@ impl System {
             }
         }
 
+        // While it was cut off, this node may have missed the removal of accounts.
         context.diagnostics.logins.clear();
-        // All other nodes can have stopped meanwhile.
+        // All other nodes can have stopped meanwhile, and left snapshots in the store.
         context.lifecycle.stops.expect_snapshots();
     }
 
@@ -764,8 +791,9 @@ impl System {
         join_all(executors.map(Executor::barrier)).await;
     }
 
-    /// Updates the time for which entities keep idempotency keys. The update says whether a fault
-    /// can delay repetitions at present.
+    /// Updates the time for which entities keep idempotency keys, by which they recognise a
+    /// repeated input. Called at each tick. A fault can delay repetitions, so the update says
+    /// whether there is one.
     fn update_key_retention(&self) {
         let context = &self.context;
         // The cluster time jumps when a starting node learns it.
@@ -800,14 +828,16 @@ impl System {
             let began = Instant::now();
 
             self.stop_outdated_site();
+            // These two calls repeat what can have failed: notices of changed credentials that a
+            // full link has refused, and requests for the slots that this node waits for.
             self.context.send_missed_notices();
             self.context.handover().request_slots();
             self.context
                 .handover()
                 .check_handover_progress(&handover_stall);
 
-            // An announcement asks all nodes. Overlapping ones would delay each other
-            // beyond their time limit.
+            // A node that has handed slots over tells all others when it has finished. Overlapping
+            // announcements would delay each other beyond their time limit.
             if announcing.as_ref().is_none_or(JoinHandle::is_finished) {
                 let announcement = self.context.handover().announce_handover_end();
                 announcing = announcement
@@ -818,6 +848,7 @@ impl System {
             self.update_key_retention();
             let time = self.context.tracker_time();
             for registry in self.context.kinds.iter() {
+                // Passive entities have no actor, so this loop serves their timers.
                 registry.activate_due();
                 registry.replicas.compress_quiet(
                     &self.context.executors,
@@ -828,6 +859,7 @@ impl System {
             self.context.report_queue_state();
             self.context.resend_unconfirmed();
             self.context.sites.notify(NodeEvent::Tick);
+            // This closes the client connections if the node has been without a lease for too long.
             SocketRegistry::of(&self.context).update_fence(&self.context);
             SocketRegistry::of(&self.context).check_idle();
             self.context.send_missing_snapshots();
@@ -841,6 +873,7 @@ impl System {
             self.context.overload.tick(self.cluster.peer_delay());
             gauges::set(&self.context, load);
             self.cluster.report_load(load);
+            // If all members report that no replica is missing, this records full redundancy.
             self.context.handover().check_redundancy(load);
 
             // A round visits each arriving slot. On a slow node, overdue rounds would leave no time
@@ -856,7 +889,8 @@ impl System {
         self.context.overload.load.cluster_delay()
     }
 
-    /// The load of this node.
+    /// The load of this node. Gossip carries it to the other nodes at each tick, and the status for
+    /// operators shows it.
     pub fn load(&self) -> Load {
         let meter = &self.context.overload.load;
         let admission = &self.context.overload.admission;

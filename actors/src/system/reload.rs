@@ -8,6 +8,9 @@
 //! effects of its input are safe, and the store may have lost them. So a repetition runs again: a
 //! message can arrive twice, but a key cannot drop its last copy. An account still drops a repeated
 //! message that its archive has.
+//!
+//! A *rollback* is such a loss of recent writes, as after a failover of the database. Each running
+//! node repeats its own writes then, but nobody repeats those of a node that has stopped.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -169,6 +172,8 @@ pub(super) fn start(node: &Arc<NodeContext>) {
             reload_all::<PubsubNode>(&context).await;
             reload_all::<Room>(&context).await;
             reload_all::<Session>(&context).await;
+            // The summaries of sleeping accounts were dropped. This makes their hourly check due,
+            // which loads them again.
             context.kinds.of::<Session>().request_check();
         }
         Ok(Next::Interval)
@@ -202,6 +207,8 @@ async fn reload<M: EntityKind>(context: &Arc<NodeContext>, address: &BareJid) {
 
     let ended = async {
         while registry.is_running(slot, address) {
+            // Accounts and rooms have a home. `Relocate` ends their sessions or
+            // removes their occupants.
             if M::HAS_HOME {
                 call(Call::Input(
                     Input::Order(Order::Relocate),

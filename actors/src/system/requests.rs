@@ -43,9 +43,12 @@ impl System {
         key: Option<&str>,
     ) -> Result<Option<Stanza>, RequestError> {
         let context = self.context();
+        // A node of a site that has just joined may not know the current home of the receiver yet.
         super::sites::await_current_homes(context).await?;
 
         let mut pending = context.requests.expect_response(None);
+        // A message shows its sender to users, so the id of the request travels in the trace. The
+        // router reports a refusal under that id.
         message.trace = Trace(pending.id);
         let key = key.map(|key| IdempotencyKey::single(hash64(key.as_bytes())));
         until_safe(|completion| context.route(message, DeliveryContext::new(completion, key)))

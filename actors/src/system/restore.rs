@@ -4,6 +4,11 @@
 //! The owner of a slot removes a snapshot from the store before it starts the entity, so no
 //! snapshot is used twice. The entity continues as after a failover in which the nodes of all its
 //! connections have died.
+//!
+//! While the store can have snapshots, each new slot of a node waits for a *pass*: one call of
+//! `restore`. The snapshots are divided by slot into *partitions*, each one record in the store. A
+//! *stop* is the record that a stopping node writes about itself. To *fence* a record is to make
+//! the store refuse writes of older epochs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -98,6 +103,8 @@ impl System {
 
         let slots = context.handovers.awaiting_snapshots();
         if !slots.is_empty() {
+            // A node of a site can have missed changes of homes while it was joining. It must know
+            // them before it starts entities.
             super::sites::read_site_changes(context).await;
         }
 
@@ -140,6 +147,7 @@ impl System {
                 count = counts.restored,
                 "this node has restored sessions and rooms from the store"
             );
+            // A domain can have become inactive while the cluster was stopped.
             self.close_inactive_domains();
         }
         if counts.unused > 0 {
@@ -172,6 +180,8 @@ impl System {
                 }
             }
 
+            // A newer view, or a draining owner without a successor, can still bring snapshots. The
+            // task then keeps looking.
             let is_needed =
                 !context.membership.is_current_table(&table) || has_draining_owner(&table);
             state.expects_snapshots.store(is_needed, Ordering::Release);
@@ -498,6 +508,8 @@ impl Restore<'_> {
         let slot = slot_of(address);
         reached!("entity-is-restored-from-store");
         if let Some(stopped_at) = self.stops.values().map(|stop| stop.time).max() {
+            // The tracker forgets the idempotency keys of silent senders. The time in which no node
+            // ran must not count as silence.
             snapshot
                 .tracker
                 .exclude_downtime(self.context.now().since(stopped_at));
@@ -514,6 +526,8 @@ impl Restore<'_> {
             );
         }
 
+        // The entity learns of the sessions and rooms that were lost while its slot waited. If the
+        // slot has moved on meanwhile, the entity follows it.
         self.context
             .handover()
             .repeat_losses(registry, slot, address);
@@ -550,7 +564,8 @@ impl Restore<'_> {
         }
     }
 
-    /// Contacts and rooms will learn which entities of the slot are lost.
+    /// Marks a slot that may have lost entities. Contacts and rooms will then learn which entities
+    /// of the slot are lost.
     fn mark_incomplete(&self, key: SlotKey) {
         self.context
             .handovers

@@ -1,4 +1,7 @@
 //! The start and the end of a node as a part of a site.
+//!
+//! A *site* is one of several clusters that serve the same domains. Each account and room runs at
+//! one site, its *home*. The *home registry* lists the homes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -55,7 +58,8 @@ impl System {
         old.map(|member| member.node.to_string()).collect()
     }
 
-    /// Ends all service of a site that is outdated or removed.
+    /// Ends all service if the table of sites says that this site is outdated or removed. Called
+    /// when the node joins, and at each tick.
     pub fn stop_outdated_site(&self) {
         let sites = &self.context.options.sites;
         let Some(reason) = sites
@@ -113,8 +117,8 @@ pub(super) async fn read_site_changes(context: &NodeContext) {
     }
 }
 
-/// Waits until this node has missed no change of a home. A message that comes from no entity needs
-/// this, because it waits for no slot.
+/// Waits until this node has missed no change of a home. `System::send` calls this. Messages of
+/// entities need no such wait, because their slots start only after `read_site_changes`.
 pub(super) async fn await_current_homes(context: &Arc<NodeContext>) -> Result<(), RequestError> {
     let current = async {
         while context.options.sites.is_enabled() {

@@ -2,6 +2,16 @@
 //!
 //! A slot is due once an hour. It is also due when this node gets it, because its accounts may have
 //! lost rooms or sessions in a restart.
+//!
+//! A *sleeping account* has devices that stay in rooms without a session. It needs no entity: its
+//! owner keeps a *summary* in memory. The check pings its rooms, or loads the account if a deadline
+//! has passed or the summary is missing.
+//!
+//! An *announced* account has sessions whose last events (`unavailable` and `disconnected`) are not
+//! written yet. The check loads the account, which then writes the events of the sessions that were
+//! lost.
+//!
+//! Each index is divided by slot into *partitions*, each one record in the store.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -114,6 +124,8 @@ impl System {
                 is_indexed = true;
             }
 
+            // Other code can make all slots due at once, for example after the
+            // store has lost writes.
             let requested = context.kinds.of::<Session>().check_requests();
             if std::mem::replace(&mut requests, requested) != requested {
                 checks.fill(LastCheck::default());

@@ -6,6 +6,10 @@
 //! as good as replicas: senders repeat what is unconfirmed. Only the entities of a moving slot can
 //! be missing then. Such a stop stores the messages of its replicas, and ends with an
 //! [`IncompleteStop`].
+//!
+//! The *applied view* is the one by which this node acts, and can be older than the newest view. An
+//! *incarnation* is one membership of a node. The *fence* of a record is the lowest epoch with
+//! which the store still accepts writes to it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -218,6 +222,8 @@ impl System {
         lifecycle.leaving.store(true, Ordering::Relaxed);
         self.tasks().stop();
 
+        // `None` means that no other node can take the slots. This node has not left then, and
+        // stores its entities first.
         let (mut saved, left) = match self.cluster.leave_unless_last().await {
             Some(Err(error)) if entities(&self.context) > 0 => {
                 (Err(IncompleteStop::NoSuccessor), Err(error))
@@ -248,6 +254,7 @@ impl System {
             tracing::warn!("the store was not closed in time; its last writes can be missing");
         }
 
+        // This marks the end as clean, so the next start does not count it as a crash.
         self.context.quarantine.close();
         self.kill();
         saved
@@ -290,6 +297,8 @@ impl System {
         };
         let has_all_entities = is_settled || moving_slots(context) == 0;
 
+        // The registries now take no further inputs. Each entity then adds its snapshot to
+        // `stops.unwritten`, and ends.
         stops.stage.store(Stage::Frozen as u8, Ordering::Release);
         for registry in context.kinds.iter() {
             registry.freeze();

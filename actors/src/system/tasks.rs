@@ -1,4 +1,7 @@
 //! The background tasks of a node, and the choice of the node that runs a singleton.
+//!
+//! A *singleton* is a task that only one node runs for each name, such as a domain. The name is
+//! hashed to a slot, and the owner of that slot runs the task.
 
 use std::sync::Arc;
 
@@ -87,7 +90,8 @@ impl System {
     }
 }
 
-/// Starts the task that shows the clocks to the retention clock once a second.
+/// Starts the task that passes the cluster time and the date to the retention clock once a second.
+/// That clock supplies the date by which old data expires. Called once at the start.
 pub(super) fn follow_wall_clock(context: &Arc<NodeContext>) {
     let node = context.clone();
     context.tasks.every(
@@ -100,14 +104,19 @@ pub(super) fn follow_wall_clock(context: &Arc<NodeContext>) {
     );
 }
 
-/// Starts the tasks of the quarantine. One saves its inputs, and the other refreshes
-/// it from the store.
+/// Starts the two tasks of the quarantine, once at the start of the node. The quarantine refuses
+/// inputs that were being handled when two processes crashed: see `crate::poison`.
 pub(super) fn follow_quarantine(context: &Arc<NodeContext>) {
+    // After a node has died, the quarantine is active: each thread records the input that
+    // it is handling. This task saves these records to a file, which the next process
+    // reads after a crash.
     let node = context.clone();
     context.tasks.serve("quarantine", async move || {
         node.quarantine.save_inputs().await
     });
 
+    // This task exchanges the crashes of all nodes through the store, and updates the set
+    // of refused inputs.
     let node = context.clone();
     let mut epoch = Epoch::ZERO;
     context.tasks.every(
