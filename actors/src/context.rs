@@ -1,5 +1,9 @@
 //! State that all actors of a node share. Actors call it directly, so no single actor
 //! handles all stanzas.
+//!
+//! A *link* is the connection to another node, and an `Incarnation` names one membership of a node.
+//! The *copy* of a connection has the changes that its entity has sent to the socket's node instead
+//! of the backup node. The next owner reads it after a failover.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -363,6 +367,7 @@ impl NodeContext {
                 return;
             };
             for node in context.membership.others() {
+                // `send_missed_notices` later makes that node drop all its cached credentials.
                 if !context.send_keys_changed(node, account) {
                     context.providers.missed_notices.add(node);
                 }
@@ -422,6 +427,8 @@ impl NodeContext {
         let Some(cluster) = self.cluster() else {
             return Err((message, Condition::RecipientUnavailable));
         };
+        // Most stanzas join the batch that the link sends next. The other messages come back, and
+        // are sent directly.
         let Some(message) = self.link(to).merge(message) else {
             return Ok(());
         };

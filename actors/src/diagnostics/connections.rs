@@ -1,5 +1,8 @@
 //! Sorted lists of this node for administrators: the accounts that are online, other
 //! servers and components.
+//!
+//! An *external domain* is another server or a component. It is divided into *partitions*, each an
+//! entity with its own connections.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

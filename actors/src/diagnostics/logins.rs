@@ -3,6 +3,9 @@
 //! A node records the attempts at its own listeners, and copies them to one other node. Three
 //! tables have separate limits. So failures never displace successful logins, and guessed names
 //! never displace the failures of real accounts.
+//!
+//! Twice a second, `Diagnostics` sends the *uncopied* records to the other node, which merges them
+//! into its tables.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;

@@ -3,6 +3,11 @@
 //!
 //! An event takes only the head of a stanza. Of the content it takes the condition of an error, and
 //! the text only if this step has written it.
+//!
+//! An administrator starts a *trace* to see what happens to the stanzas of one address. While any
+//! trace runs, an entity calls `Observation::begin` before each step and `Observation::finish`
+//! after it. In between, the observation collects *findings*: the outcomes of stanzas. Each becomes
+//! an event in the traces that cover its addresses.
 
 use std::sync::Arc;
 
@@ -308,6 +313,8 @@ impl Observation {
     fn origin(&self, stanza: &Stanza) -> Option<&Stanza> {
         self.input.as_ref().filter(|input| {
             input.kind.name() == stanza.kind.name()
+                // `trace` is a number that copies and answers of a stanza keep. Without one, the id
+                // and the sender must match.
                 && match stanza.trace.0 {
                     0 => stanza.id == input.id && [&stanza.from, &stanza.to].contains(&&input.from),
                     number => number == input.trace.0,

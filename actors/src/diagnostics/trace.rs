@@ -1,5 +1,9 @@
 //! Traces of addresses. Every node knows all traces, and keeps the events of its own entities in a
 //! ring buffer for each.
+//!
+//! An administrator starts a trace to see what happens to the stanzas of one address.
+//! `observation.rs` adds the events. A *tenant* is a domain whose administrators have no rights in
+//! the rest of the cluster.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

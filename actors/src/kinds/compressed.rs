@@ -1,5 +1,7 @@
 //! A machine as a compressed snapshot. It needs a fraction of the memory, and the next
 //! input decompresses it.
+//!
+//! Quiet entities, quiet replicas and accounts with sleeping devices are kept in this form.
 
 use std::marker::PhantomData;
 use std::time::Duration;

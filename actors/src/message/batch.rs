@@ -3,6 +3,10 @@
 //! A batch has outputs that share sockets or stanzas, or stanzas for one entity. The
 //! receiver restores the single messages in their order, so keys, numbers and views apply
 //! as without a batch.
+//!
+//! An *output* is a message for a socket. A *delivery* is a numbered message for an entity, which
+//! its receiver confirms. `draft.rs` fills a batch, and the dispatcher of the other node unpacks
+//! it.
 
 use jid::BareJid;
 use muster_cluster::Epoch;

@@ -3,6 +3,9 @@
 //!
 //! A sender encodes the body from references, directly into the frame. A receiver decodes it
 //! directly from the frame.
+//!
+//! The *tracker* of an entity has its unconfirmed effects and the keys of its recent inputs. An
+//! *orphan* is the replica of a dead owner, which its holder sends to the new owner.
 
 use std::any::Any;
 

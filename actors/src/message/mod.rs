@@ -249,7 +249,8 @@ impl Message for NodeMessage {
         matches!(self, Self::Changes { .. })
     }
 
-    /// Each of these belongs to one view, slot or replica, which bounds their number.
+    /// A link takes an essential message even when it is full. Each of these belongs to one view,
+    /// slot or replica, which bounds their number.
     fn is_essential(&self) -> bool {
         matches!(
             self,
@@ -267,7 +268,8 @@ impl Message for NodeMessage {
 }
 
 impl NodeMessage {
-    /// Whether the message begins new work that can be refused with an answer.
+    /// Whether the message begins new work that can be refused with an answer. `NodeContext::send`
+    /// only offers such a message to a link, which refuses it when it is loaded.
     pub fn is_new_work(&self) -> bool {
         match self {
             // An order has no sender who could be told of a refusal.
@@ -321,8 +323,9 @@ impl NodeMessage {
     }
 }
 
-/// Whether an entity of this cluster keeps the stanza in its tracker. Otherwise its confirmation
-/// opens the window of a connection.
+/// Whether the stanza is one that a local entity sends to many receivers. Only the tracker of that
+/// entity waits for its confirmation, which is therefore not urgent. For other stanzas, a
+/// connection can wait for the confirmation before it reads more.
 pub(crate) fn is_broadcast(stanza: &Stanza, options: &Options) -> bool {
     let Some(from) = &stanza.from else {
         return false;

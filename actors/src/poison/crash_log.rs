@@ -11,6 +11,9 @@
 //! A death blames its inputs only with evidence that the process has ended by itself. Either it has
 //! recorded a fatal signal, or the kernel has counted a kill for lack of memory. A process also
 //! blames an input whose step hangs.
+//!
+//! An entry has the *fingerprint*, a hash, of the input that its thread is handling. The quarantine
+//! refuses an input that two deaths *blame*.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -155,8 +158,8 @@ impl CrashLog {
         }
     }
 
-    /// Notes that this process has survived these [`memory_kills`], and adds a crash for
-    /// the steps that hang.
+    /// Notes that this process has survived these `memory_kills`, and adds a crash for the steps
+    /// that hang. Each refresh of the quarantine calls this.
     pub(super) fn check(&self, now: Timestamp, memory_kills: u64) {
         let numbers = &self.in_progress.numbers;
         let mut checked = self.checked.lock();

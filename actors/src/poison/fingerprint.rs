@@ -1,4 +1,7 @@
 //! Recognises an input when it is repeated, also on another node or in another session.
+//!
+//! A crash log records these hashes. The quarantine refuses an input whose hash was recorded at two
+//! crashes.
 
 use std::num::NonZeroU64;
 

@@ -1,5 +1,10 @@
 //! Finds the inputs that were being handled at several deaths. Nodes share their crash logs
 //! through the store.
+//!
+//! A *death* is the end of any node without a drain. It makes the quarantine *active* for a while:
+//! each thread then records the *fingerprint*, a hash, of the input that it is handling. A *crash*
+//! lists the fingerprints that a process had recorded when it failed or hung. An input that two
+//! recent crashes list is *poison*, and is refused.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::Path;
@@ -191,11 +196,13 @@ impl Quarantine {
     }
 
     /// Exchanges crashes with the store, and decides which inputs are refused. The node's own
-    /// crashes count without the store, too.
+    /// crashes count without the store, too. A task calls this after each view, and periodically
+    /// while the quarantine is active.
     ///
     /// # Errors
     /// The store has failed or has not answered, so the crashes of other nodes can be missing.
     pub async fn refresh(&self, storage: &dyn Storage, now: Timestamp) -> Result<(), StoreError> {
+        // This adds a crash for each step that hangs in this process.
         if let Some(log) = self.log.get() {
             log.check(now, memory_kills());
         }

@@ -3,6 +3,10 @@
 //!
 //! A notification can arrive at any site, which passes it to the subscribing node of each site. A
 //! periodic fetch of all items repairs lost notifications.
+//!
+//! A list is a publish-subscribe node of another service, and contains hashes of blocked senders.
+//! Its *source* is the text that identifies it. The owner of that name's slot subscribes. Each
+//! write sets a new *revision* in the store, by which the other nodes notice the change.
 
 use std::collections::BTreeMap;
 use std::error::Error;

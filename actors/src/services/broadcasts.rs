@@ -1,5 +1,8 @@
 //! Messages and requests of entities to all nodes and sites: notices to users, settings of
 //! administrators, changes of groups, states of write queues, and lists.
+//!
+//! A *barrier* is a request that a node answers after it has handled all earlier messages of the
+//! sender. The *write queue* of a node has the writes that wait for the store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -243,6 +246,8 @@ impl NodeContext {
                 let in_use = record
                     .zip(self.options.sites.table())
                     .filter(|(record, table)| record.is_in_use(table));
+                // The entity only asks whether the account exists, so an empty document stands in
+                // for its credentials.
                 let credentials = in_use.map(|_| b"{}".to_vec());
                 Either::Left(std::future::ready(Ok(Reply::Document(credentials))))
             }
@@ -274,6 +279,7 @@ impl NodeContext {
             QueueState::Normal
         };
 
+        // A normal state is sent once, when it returns. Other states are repeated at each call.
         if outage.report(self.membership.me(), state) || state != QueueState::Normal {
             for node in self.membership.others() {
                 if self.send(node, NodeMessage::WriteQueue(state)).is_err() {
@@ -309,6 +315,8 @@ pub fn follow_settings(node: &Arc<NodeContext>) {
             is_all,
         } = changes;
         if is_all {
+            // The periodic full read also refreshes the table of sites, in case this node
+            // has missed a change.
             context.sites.load(SiteData::TableOnce).await;
             names = context
                 .options

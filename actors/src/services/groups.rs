@@ -1,5 +1,9 @@
 //! Keeps the node's copy of the shared groups and the delivery rules up to date, and tells running
 //! sessions and rooms about changes.
+//!
+//! A *shared group* gives its members common contacts and rooms. *Delivery rules* decide who may
+//! write to whom, and each list of rules belongs to a domain or to all domains. A `Refresher`
+//! queues requests for the task that reads them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -3,6 +3,9 @@
 //!
 //! A login reads the store only if a limit blocks it. A background task stores the addresses of
 //! successful logins.
+//!
+//! An IP address is *familiar* to an account that has recently logged in from it. Most limits spare
+//! familiar addresses, so an attacker cannot lock the user out.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,6 +76,8 @@ pub(crate) async fn attempt(
             continue;
         }
 
+        // This lists the address for operators. The attempt then waits if running attempts can
+        // still succeed, or if the limit allows another one soon.
         logins.note_blocked(source, secret, blocked);
         match blocked {
             Blocked::Undecided if began.elapsed() < UNDECIDED_TIME_MAX => sleep(RETRY_PAUSE).await,

@@ -25,6 +25,7 @@ impl NodeContext {
     /// # Errors
     /// There is no such invitation, or the store does not answer.
     pub async fn invitation(self: &Arc<Self>, token: &Token) -> Result<Invitation, StanzaError> {
+        // With several sites, the invitation can be stored at any of them.
         if let Some(sites) = self.sites.others() {
             let invitation = sites.invitation(token).await?;
             return Ok(Some(invitation)
@@ -150,6 +151,8 @@ impl NodeContext {
             "none"
         };
 
+        // The request carries the token, so the inviting account approves it without asking
+        // its user (XEP-0379).
         if let Some((true, token)) = invitation {
             let preauth = Element::bare("preauth", ns::PARS).with("token", token.to_string());
             let request = Stanza::presence(PresenceType::Subscribe).with_from(account.clone());

@@ -1,5 +1,8 @@
 //! The messages that this node has sent as the holder of a lock in the store, and that
 //! are not handled yet.
+//!
+//! An operation on an account holds such a lock. The next holder asks all nodes whether messages of
+//! the previous one are still on their way: see `services/accounts/locks.rs`.
 
 use std::sync::{Arc, Weak};
 

@@ -1,5 +1,15 @@
 //! Finds the entities of one kind. There is one shard for each arbiter, and all entities of a slot
 //! are in the same shard.
+//!
+//! An *arbiter* is a thread of actors. The router passes each *call*, a message for an entity, to
+//! the registry, which starts the entity if needed.
+//!
+//! An entity is in one of three forms. It has an actor with a mailbox, or it is *passive*:
+//! compressed and without an actor. Or it is a *sleeping account*, whose devices stay in rooms
+//! without a session. Such an account has no entity, only a *summary* that tells which stanzas it
+//! ignores.
+//!
+//! A registry is *frozen* while its stopping node stores the entities.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -204,6 +214,7 @@ impl Shard {
         options: &Options,
     ) -> Option<Unloaded> {
         let skip = |summary: &dyn Summary| {
+            // If the account can have its home at another site, only its entity can find that out.
             (summary.ignores(stanza) && !options.may_be_elsewhere(address))
                 .then_some(Unloaded::Skip(None))
         };
@@ -269,7 +280,8 @@ impl EntityRegistry {
         if !still_ours() {
             return Err(Undelivered::Moved(call));
         }
-        // No sender repeats an undelivered message.
+        // An undelivered message comes from a stored snapshot. No sender would repeat it, so even a
+        // frozen registry takes it.
         if self.is_frozen.load(Ordering::Relaxed)
             && !matches!(call, Call::Input(Input::Undelivered(_), _))
         {
@@ -295,8 +307,9 @@ impl EntityRegistry {
         };
 
         let entity = actors.get_mut(address).filter(|it| it.is_alive());
-        // A call that has waited can come under the lock of the unconfirmed messages, and must
-        // not be settled there.
+        // A stanza that an account without an actor does not need is skipped. A call without
+        // `checks` is never skipped: its caller can hold the lock of the unconfirmed messages,
+        // under which no completion may be settled.
         if let Call::Input(input, _) = &call
             && let Some((options, _)) = checks
             && self.kind.id == Session::ID
@@ -331,6 +344,8 @@ impl EntityRegistry {
         call: Call,
         bound: usize,
     ) -> Result<(), Undelivered> {
+        // `report_death` uses this filter to call only the entities that can have a
+        // connection on the dead node.
         if let Call::Input(Input::Login { socket, .. } | Input::Reattach { socket, .. }, _) = &call
         {
             entity.socket_nodes |= node_bit(socket.node);
@@ -386,8 +401,8 @@ impl EntityRegistry {
         }
     }
 
-    /// Replaces the actor with the result of `passive`, unless a call waits. `passive` is evaluated
-    /// under the lock of the shard.
+    /// Replaces the actor with the result of `passive`, unless a call waits. The actor calls this
+    /// when it has become quiet. `passive` is evaluated under the lock of the shard.
     pub fn passivate_if_quiet<A: actix::Actor>(
         &self,
         slot: Slot,
@@ -516,8 +531,8 @@ impl EntityRegistry {
         true
     }
 
-    /// Removes an entity, and gives these inputs to a new one. The lock of the shard lets no other
-    /// call overtake them.
+    /// Removes an entity, and gives these inputs to a new one. An evicted actor calls this with the
+    /// inputs that have waited for its end. The lock of the shard lets no other call overtake them.
     ///
     /// Returns `false`, and does nothing, while a call waits. Takes no input if the entity has lost
     /// its address, or the registry is frozen.
@@ -554,8 +569,8 @@ impl EntityRegistry {
         true
     }
 
-    /// Removes an entity if no call waits for it. Returns whether it did. `account` is evaluated
-    /// under the lock of the shard.
+    /// Removes an idle entity if no call waits for it. Returns whether it did. `account` gives the
+    /// sleeping account that remains, if any, and is evaluated under the lock of the shard.
     pub fn retire_if_quiet(
         &self,
         slot: Slot,

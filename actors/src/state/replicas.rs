@@ -1,4 +1,11 @@
 //! The replicas that this node keeps as a backup, and its own entities that lack a replica.
+//!
+//! An owner sends a snapshot of an entity, and then its changes. The *LSN* (log sequence number)
+//! counts these entries. Beside the machine, a replica has the *tracker*: the effects that are not
+//! confirmed, and the keys of recent inputs. A new owner repeats these effects.
+//!
+//! A replica is *stale* when the view no longer requires it here. It is kept for a while, because
+//! another node may still need it.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -81,6 +88,7 @@ impl Shard {
                 if let Some(compressed) = snapshot.machine.compressed() {
                     snapshot.machine = compressed;
                 }
+                // The tracker frees the keys of silent senders, and tells when it can free more.
                 if let Some(wait) = snapshot.tracker.shrink(time) {
                     self.to_compress
                         .lock()
@@ -196,12 +204,16 @@ impl Replicas {
             .get_mut(address)
             .filter(|replica| replica.owner == of)?;
 
+        // An entry that is no change must remove the writes of a step from the tracker. If the
+        // numbers disagree, entries are missing.
         let entries = lsn.checked_sub(replica.lsn)?;
         let removals = entries.checked_sub(changes.len() as u64)?;
         if removals > 0 && removals != replica.snapshot.tracker.write_removals(&delta) as u64 {
             return None;
         }
 
+        // The machine can be compressed, or be one that this node has handed over. Both need
+        // a conversion first.
         if let Some(machine) = replica.snapshot.machine.unpacked() {
             replica.snapshot.machine = machine;
         }

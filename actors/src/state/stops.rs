@@ -12,6 +12,10 @@
 //! Each write of a node to these tables carries the epoch of a view in which that node is a
 //! member. A node raises the store's epoch before it reads. So the store refuses a late write
 //! of a removed node.
+//!
+//! That epoch in the store is the *fence* of a record. An *incarnation* is one membership of a
+//! node. `system/stop.rs` writes these tables, and `system/restore.rs` reads them at the next
+//! start.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 
@@ -218,6 +222,8 @@ pub(crate) async fn discard_snapshot(
             .read(store)
             .await?;
         if has_snapshot {
+            // The stop now lacks an entity. The next start then tells contacts and rooms which
+            // entities are lost.
             change_stops(store, |stop| stop.is_complete = false).await?;
             Store::write(store, vec![SNAPSHOTS.remove(&owner, &name.field())]).await?;
         }

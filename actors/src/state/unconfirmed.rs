@@ -1,4 +1,9 @@
 //! The messages that other nodes have not confirmed yet. The router sends and repeats them.
+//!
+//! The messages to each node are numbered, and stay here until that node confirms that their work
+//! is safe. The confirmation settles the *completion* of a message, which informs its origin. A
+//! *receipt* is an entry without receivers. With it, an entity waits for the node of a socket to
+//! confirm an output.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -164,7 +169,8 @@ impl UnconfirmedMessages {
         self.unsent.len()
     }
 
-    /// The repetitions of all messages, in the order in which they were first sent.
+    /// The repetitions of all messages, in the order in which they were first sent. Called when
+    /// their receiver has died, so that they go to the new owners.
     pub(crate) fn into_repetitions(self, now: ClusterTime) -> impl Iterator<Item = InFlight> {
         self.messages
             .into_iter()

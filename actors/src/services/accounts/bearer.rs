@@ -1,4 +1,7 @@
 //! Logins with the token of an identity provider.
+//!
+//! The *mirror* of a directory's user is that user's account in the store. With several sites, only
+//! the *home* site of an account logs it in.
 
 use muster_proto::accounts::single_sign_on::{self, Identity};
 use muster_proto::options::Options;
@@ -55,6 +58,8 @@ impl AccountService {
         user: &Identity,
         share: ShareKey,
     ) -> Result<Credentials, BearerError> {
+        // Without an id of its own, the token names a user of a directory. `confirm` asks that
+        // directory, and updates the mirror.
         if user.id.is_none() {
             self.confirm(&user.account, user.source, share)
                 .await

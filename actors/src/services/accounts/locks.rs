@@ -2,6 +2,9 @@
 //!
 //! A node records its messages first, and then lets the store check the lock. So a later holder of
 //! the lock finds that record.
+//!
+//! An operation on an account holds a lock in the store, and can lose it while its orders and
+//! stanzas are on their way. `AccountService::deliver` calls both functions of this file.
 
 use std::sync::Arc;
 use std::time::Duration;

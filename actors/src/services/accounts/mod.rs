@@ -1,4 +1,11 @@
 //! Runs operations on accounts ([`muster_proto::accounts`]) on a node, or on a store alone.
+//!
+//! `muster_proto` has the logic of each operation, and calls `AccountService` for all I/O. A
+//! command of the command line uses the service without a node.
+//!
+//! A *provider* has the accounts of a domain. A *source*, such as a directory, manages users
+//! elsewhere, and the store has a *mirror* of each. With several sites, a site must *claim* the
+//! name of a new account, and becomes its *home*.
 
 pub mod api_tokens;
 mod bearer;
@@ -223,6 +230,8 @@ impl AccountEnvironment for AccountService {
         if !is_removal {
             related.extend(muster_proto::events::account_change(self, address, change));
         }
+        // A stopped cluster can have a snapshot of the account's sessions in the store. They must
+        // not continue at the next start.
         if is_removal && !self.has_cluster() {
             crate::state::stops::discard_snapshot(self.providers.storage(), address).await?;
         }
@@ -242,6 +251,8 @@ impl AccountEnvironment for AccountService {
             self.claim_name(address).await?;
             let domain = self.options().domain(address.domain().as_str());
             let has_quota = domain.is_some_and(|domain| domain.quota.accounts_max.is_some());
+            // With a quota, this process creates one account of the domain at a time. So it
+            // competes only once for the lock that `within_quota` takes in the store.
             let _turn = if has_quota {
                 Some(self.providers.creation_turn(address).await)
             } else {
@@ -252,6 +263,7 @@ impl AccountEnvironment for AccountService {
                 .providers
                 .count(address.domain().as_str(), Selection::All);
             within_quota(self, address, count, apply).await?;
+            // A snapshot from the last stop can belong to an earlier account of this name.
             if !self.has_cluster() {
                 crate::state::stops::discard_snapshot(self.providers.storage(), address).await?;
             }
@@ -337,6 +349,8 @@ impl AccountEnvironment for AccountService {
         matches!(self.process, Process::Node(_))
     }
 
+    /// Sends the messages of an operation, and returns whether all were confirmed. Barriers, checks
+    /// and broadcasts run first, in their order. Orders and stanzas then leave together.
     async fn deliver(&self, messages: Vec<Message>) -> bool {
         let Process::Node(context) = &self.process else {
             return false;
@@ -348,6 +362,8 @@ impl AccountEnvironment for AccountService {
         for message in messages {
             match message {
                 Message::Barrier => is_done &= context.await_nodes().await,
+                // The operation may have lost its lock in the store. It must send
+                // nothing further then.
                 Message::Require(condition) => {
                     let Ok(lock) = context.check_lock(condition).await else {
                         return false;
@@ -376,7 +392,8 @@ impl AccountEnvironment for AccountService {
             }
         }
 
-        // The references to the locks outlast a timeout of this call.
+        // Each message keeps the references until it is handled, even after a timeout of this call.
+        // The next holder of the lock can wait for that.
         let delivery = |done: Completion| {
             let locks = locks.clone();
             let handled = Completion::new(move || {

@@ -1,4 +1,9 @@
 //! Logins at the sources of accounts, which update the mirror in the store.
+//!
+//! A *source* is a system that manages users, such as a directory. The *mirror* of a user is a
+//! stored account without keys, so messages and rosters never wait for the source. An account is
+//! *unclaimed* while no user of a source is linked to it. `share` names the party, usually a
+//! network, in whose turn an expensive check runs.
 
 use jid::BareJid;
 use muster_proto::accounts::{AccountEnvironment, AccountError, mirror};

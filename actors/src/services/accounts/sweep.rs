@@ -3,6 +3,9 @@
 //!
 //! A node tells the next one where its page ends, before it examines the page. So only
 //! positions cross the links.
+//!
+//! The pass applies the retention limits to archives that get no new message, and removes expired
+//! uploads from their index. The retention task calls `sweep_step` for each host.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,9 @@
 //! The state of the slots that move to or from this node. The router reads it, and
 //! [`crate::handover`] advances it.
+//!
+//! A call for a slot that is still arriving is *parked* until the slot starts. Its *first epoch* is
+//! that of the view by which it was first routed. A message of another node is *early* if its
+//! sender had a newer view than this node.
 
 pub mod barriers;
 pub mod parked;
@@ -80,7 +84,8 @@ pub(crate) struct Moves {
 }
 
 impl Moves {
-    /// Records that this node has performed an action for these slots.
+    /// Records that this node has performed an action for these slots. A flush is the action that
+    /// waits until all members have handled this node's earlier messages.
     pub(crate) fn finish(&mut self, action: Action, slots: &[SlotKey]) {
         for slot_key in slots {
             if let Some(moving) = self
@@ -199,7 +204,8 @@ impl Handovers {
             .unwrap_or(false)
     }
 
-    /// Parks a call if it must wait for its slot. A call without a first epoch gets `epoch`.
+    /// Parks a call if it must wait for its slot. The router calls this while any slot moves. A
+    /// call without a first epoch gets `epoch`.
     pub fn park(
         &self,
         membership: &Membership,
@@ -236,8 +242,8 @@ impl Handovers {
             return ParkResult::Full(call);
         }
 
-        // The call may have waited for the view that has removed its sender: see
-        // `ParkedCalls::discard_from`.
+        // The call may have waited for the view that has removed its sender. It is dropped then,
+        // because others repeat all calls of that node in their order.
         let parked = ParkedCall {
             kind: kind.id,
             address: address.clone(),

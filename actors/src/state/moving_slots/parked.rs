@@ -62,8 +62,8 @@ impl ParkedCalls {
         });
     }
 
-    /// Removes the calls that were first routed before this epoch. Returns them in the order in
-    /// which they were sent.
+    /// Removes the calls that were first routed before this epoch, for the handover to deliver or
+    /// forward. Returns them in the order in which they were sent.
     pub(crate) fn take_before(&mut self, epoch: Epoch) -> Vec<ParkedCall> {
         let later = self.0.split_off(&epoch);
         let earlier = std::mem::replace(&mut self.0, later);

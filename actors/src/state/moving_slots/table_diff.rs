@@ -1,4 +1,7 @@
 //! The differences between two tables, as one node needs them.
+//!
+//! A routing table names the owner and the backup node of each slot, for sessions and for rooms.
+//! When a node applies a new table, it starts its handovers and failovers from this comparison.
 
 use std::collections::BTreeSet;
 
