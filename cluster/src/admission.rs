@@ -1,5 +1,13 @@
 //! Decides before a node starts whether the node may use its store, and repairs a view
 //! whose members are gone.
+//!
+//! The *register* is the key in the store that holds the view. A *stand-alone* node has no network,
+//! and must be the only user of its store. The view's *identity* says which cluster or stand-alone
+//! node the store belongs to.
+//!
+//! The calling process has no links to the members. It learns whether a member is alive from a lock
+//! of the operating system, or from `probe::ask`, which writes a question into the register and
+//! waits for answers there.
 
 pub(crate) mod probe;
 
@@ -52,6 +60,8 @@ pub async fn admit(config: &Config, register: &dyn ViewRegister) -> Result<(), S
 async fn try_admit(config: &Config, register: &dyn ViewRegister) -> Result<bool, StartError> {
     let view = checked_view(config, register, load(register).await?).await?;
 
+    // A member without a link address is stand-alone, and `checked_view` has found it dead. A
+    // stand-alone node that passed that check shares its store with nobody.
     let is_obsolete = |member: &Member| member.link.is_none() || config.network.is_none();
     let members = view.members.iter().cloned().filter_map(|member| {
         if is_obsolete(&member) {
@@ -80,13 +90,15 @@ pub async fn check(config: &Config, register: &dyn ViewRegister) -> Result<(), S
     checked_view(config, register, view).await.map(drop)
 }
 
-/// Returns a view that admits the node. A stand-alone member of this view is dead.
+/// Checks the node's certificate, and that the store does not belong to other nodes. Returns the
+/// view, which may be newer than `view`. A stand-alone member of the returned view is dead.
 async fn checked_view(
     config: &Config,
     register: &dyn ViewRegister,
     mut view: View,
 ) -> Result<View, StartError> {
     if let Some(network) = &config.network {
+        // Only the error matters: the certificate must be usable and name this node or its cluster.
         Tls::new(&network.tls, &config.node, &network.cluster_id)?;
     }
 
@@ -105,6 +117,7 @@ async fn checked_view(
     }
 
     match Conflict::find(config, &view) {
+        // `Conflict::find` assumes that a stand-alone member is alive, but it was found dead above.
         None | Some(Conflict::StandAlone(_)) => Ok(view),
         Some(conflict) => Err(conflict.into()),
     }
@@ -157,6 +170,8 @@ pub async fn recover_with(
     };
 
     let identity = Identity::of(config);
+    // A running node that is not active is still waiting to join. It may stay if it
+    // fits the identity.
     let probe::ProbeResult { view, alive } = probe::ask(register, Member::is_active).await?;
     if let Some(paused) = view.stand_alone().filter(|_| is_locked(config, &view)) {
         return Err(RecoverError::Alive(vec![paused.node.clone()]));
@@ -178,6 +193,7 @@ pub async fn recover_with(
         .collect();
 
     if !is_copy {
+        // A paused member does not answer in the register, but its port still accepts connections.
         // A new node may have the address of an old member.
         let may_listen = |member: &&Member| {
             member.is_active() && waiting.iter().all(|new| new.link != member.link)
@@ -209,7 +225,8 @@ pub async fn recover_with(
     }
 }
 
-/// The members that are alive, or may be paused. Writes nothing if all members have left the view.
+/// The members that are alive, or may be paused. An import calls this to learn whether nodes use
+/// the store. Writes nothing if all members have left the view.
 ///
 /// # Errors
 /// The register is unavailable.

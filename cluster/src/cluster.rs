@@ -1,4 +1,14 @@
 //! The handle through which the rest of the program uses the cluster.
+//!
+//! The membership protocol runs on the cluster's own thread. The handle sends commands to that
+//! thread, and reads its results from `Shared`.
+//!
+//! - An *incarnation* is one membership of a node. A restart or a rejoin begins a new one.
+//! - The *register* is the key in the store that holds the view.
+//! - The *lease* is the time until which this node may act as an owner. A majority renews it.
+//! - A `Remote` is the link to one peer. Its *outbox* keeps encoded messages until the peer
+//!   confirms them. Its *draft* is a batch that the application can extend until the link writes.
+//! - An impaired node *withdraws*: it gives up its slots. `Fitness` names the impairment.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -145,6 +155,7 @@ impl<M: Message> Sink for DecodingSink<M> {
         version: u8,
         payload: &[u8],
     ) -> Result<(), (&'static str, String)> {
+        // This only counts the message for a simulation. In production it does nothing.
         crate::simulation::receives(payload, crate::wire::variants::<M>);
 
         let message = self.message(version, payload).map_err(|error| {
@@ -394,6 +405,7 @@ impl<M: Message> Cluster<M> {
             return Err(SendError::Unknown(message));
         }
 
+        // The draft holds earlier content. It enters the outbox first, so that the order is kept.
         remote.flush_draft(false);
         if remote.outbox.push(&message.frames, message.count) {
             Ok(())
@@ -606,6 +618,9 @@ impl<M: Message> Cluster<M> {
     ///
     /// # Errors
     /// The node is no such member, or no view came in time.
+    ///
+    /// This is an operator's command. The request is repeated, because the cluster's thread drops
+    /// it after one proposal, which can lose against another view.
     pub async fn forget(&self, node: &NodeId) -> Result<(), TransitionError> {
         match self
             .status()
@@ -653,9 +668,12 @@ impl<M: Message> Cluster<M> {
         *self.shared.load.lock() = load;
     }
 
-    /// The upper quartile of the [`Load::delay`] of the other members that are up. Of up to four,
-    /// that is the longest delay. A larger cluster nearly always has a busy node, which gets little
-    /// of the work that this figure slows down.
+    /// The upper quartile of the [`Load::delay`] of the other members that are up. With up to four
+    /// such members, that is the longest delay.
+    ///
+    /// Overload control uses this figure to slow down logins and drains. It is not the
+    /// maximum, because a larger cluster nearly always has one busy node, which gets only a
+    /// small part of that work.
     pub fn peer_delay(&self) -> Duration {
         let table = self.shared.table.load();
         let reports = self.shared.reports.load();
@@ -691,6 +709,9 @@ impl<M: Message> Cluster<M> {
 
     /// Whether the application should test the store with a write: this node lacks the store, or a
     /// member wants to withdraw.
+    ///
+    /// The application's periodic fitness check calls this. A member may withdraw only if enough
+    /// peers have just proven with such a write that they can take over its slots.
     pub fn needs_write_probe(&self) -> bool {
         let table = self.shared.table.load();
         let reports = self.shared.reports.load();

@@ -1,4 +1,16 @@
 //! One incarnation of a node: performs what [`Membership`] decides and reports events to it.
+//!
+//! An *incarnation* is one membership of a node; a restart or a rejoin begins a new one.
+//! `thread.rs` runs one driver for each, on the cluster's own thread. `Membership` has no I/O, so
+//! the driver owns the links, gossip and timers, and publishes the results in `Shared`.
+//!
+//! - The *register* is the key in the store that holds the view.
+//! - The *lease* is the time until which this node may act as an owner. It rests on *promises*: a
+//!   peer that answers a ping promises not to vote for the sender's removal for some seconds.
+//! - An impaired node *withdraws*: it gives up its slots. A node's *share* is the percentage of its
+//!   slots that it takes.
+//! - The *grace* is extra time that a node short of processor time gives to silent peers.
+//! - A `Remote` is the link to one peer.
 
 mod gossiping;
 mod register_calls;
@@ -168,6 +180,8 @@ impl<'a> MembershipDriver<'a> {
         });
 
         if !resources.is_stand_alone() {
+            // A new incarnation has no lease until peers answer its pings. It also takes the
+            // cluster time from them.
             shared.set_lease(Duration::ZERO);
             shared.time.unset();
         }
@@ -195,6 +209,8 @@ impl<'a> MembershipDriver<'a> {
             ));
         }
 
+        // `Membership` uses the configuration to refuse a store of another cluster. A
+        // simulation skips that check.
         let identity = resources
             .environment
             .is_none()
@@ -282,7 +298,8 @@ impl<'a> MembershipDriver<'a> {
                 self.step(Input::Tick);
             }
 
-            // A leaving node first lets its peers confirm its messages, because its links end with it.
+            // A leaving node first lets its peers confirm its messages, because its
+            // links end with it.
             if let Some(Leaving { since, state }) = self.leaving
                 && (since.elapsed() >= FLUSH_TIME_MAX || self.is_flushed())
             {
@@ -342,6 +359,8 @@ impl<'a> MembershipDriver<'a> {
             .lock()
             .tick(lacks_register, is_draining, load.delay(), now);
 
+        // A node with weight zero owns no slots, so it compares itself only with nodes
+        // that accept clients.
         let roles = if config.weight == 0 {
             Roles::EDGE
         } else {
@@ -355,6 +374,8 @@ impl<'a> MembershipDriver<'a> {
                 .advise(roles, fitness, load, || shared.status(), now),
         };
 
+        // Health gives the share to aim at. `steps` approaches it gradually, so that few
+        // slots move at once.
         let advice = match advice {
             Advice::Serve(share) => Advice::Serve(shared.steps.lock().next(
                 share,
@@ -554,12 +575,16 @@ impl<'a> MembershipDriver<'a> {
         } else {
             before.next(view)
         });
+        // Sets the metrics of the new table.
         report(&table, self.context.me.incarnation);
         shared.table.store(table.clone());
         shared.watch.send_replace(table);
     }
 
     /// Keeps links with all members that are not down, and with no other node.
+    ///
+    /// A node that the view has removed drops all links. A node that has left by itself keeps them,
+    /// because it still sends that view to its peers.
     fn update_links(&mut self, view: &View) {
         let mine = self.context.me.incarnation;
         let me = self.resources.member(mine);
@@ -589,6 +614,8 @@ impl<'a> MembershipDriver<'a> {
                     let ours = me.messages;
                     tracing::error!(member = %member.node, theirs, ours, "the versions of two nodes are too far apart for a link; stop all nodes of the older version");
                 }
+                // A link that repeatedly passed only pings stays closed for a while. That record
+                // outlives incarnations.
                 let closure = self.resources.shared.closures.of(&member.node, self.context.now());
                 let remote = Arc::new(Remote::new(peer, address, version, &self.context.limits, closure));
                 fresh.push(remote.clone());
@@ -736,7 +763,9 @@ impl<'a> MembershipDriver<'a> {
         }
     }
 
-    /// [`Membership`] only stores this input, and uses it when it handles the next one.
+    /// Tells [`Membership`] when the peer was last heard, which ping it last answered, and what
+    /// gossip says of it. The only possible effect is the reset of a silent link; votes and
+    /// proposals wait for the next input.
     fn refresh_peer(&mut self, peer: Incarnation, remote: &Remote) {
         let facts = self.resources.shared.reports.load();
         let fact = facts

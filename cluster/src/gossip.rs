@@ -1,5 +1,9 @@
 //! Gossip tells which other nodes exist, their load, and whether they seem alive. It proposes
 //! changes and decides nothing. Only this file and its transport use chitchat.
+//!
+//! chitchat is a library that spreads each node's key-value pairs over UDP. `driver/gossiping.rs`
+//! calls `publish` and `reports` four times a second. An *incarnation* is one membership of a node;
+//! a restart or a rejoin begins a higher one.
 
 mod encryption;
 mod fanout;
@@ -123,6 +127,9 @@ impl Gossip {
     }
 
     /// Reports this node's epoch, load, missing links and fitness to the others.
+    ///
+    /// `register` says whether this node reaches the view in the store. `fitness` says whether
+    /// it can do its work.
     pub(crate) async fn publish(
         &self,
         epoch: Epoch,
@@ -132,6 +139,7 @@ impl Gossip {
         fitness: Fitness,
     ) {
         let fitness = serde_json::to_string(&fitness).expect("a fitness is a name");
+        // The load changes all the time, so a large cluster publishes it less often.
         let is_load_due = self.fanout.lock().admits_load();
 
         self.handle

@@ -17,6 +17,14 @@
 //!
 //! A slow node without work looks healthy. So it returns with a small share of its slots, which
 //! doubles while it has headroom.
+//!
+//! To *withdraw* is to give up all slots. The *hold* is the time for which a withdrawn node must be
+//! healthy before it returns, and the *slow start* is the return with a growing share. A
+//! node *keeps up* if its work waits at most `Load::DELAY_TARGET`. It has *headroom* if its
+//! utilization plus its longest wait in seconds is below 1.
+//!
+//! The driver calls `FitnessMeter::tick` and then `Health::advise` every 100 ms, and passes the
+//! advice to `Membership`, which proposes the view.
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -246,6 +254,7 @@ impl Health {
 
         let is_impaired = fitness > Fitness::Normal;
         if !is_impaired && self.withdrawn_for.is_none() && self.slow_start.is_none() {
+            // The call only lets the time of an earlier impairment decay.
             self.due_state(None, passed);
             return Advice::Serve(Member::SHARE_FULL);
         }
@@ -266,6 +275,7 @@ impl Health {
                     .is_none_or(|it| it.fitness.cause() != fitness.cause())
             };
             if !peers.suffice(differs) {
+                // Too many peers have the same impairment, so a withdrawal would not help.
                 self.stays_until = now + COMMON_FAULT_GRACE;
             }
         }
@@ -529,6 +539,8 @@ impl Peers {
             .iter()
             .any(|seen| seen.member.voter && seen.link == LinkStatus::Lost);
         let own_report = self.own().and_then(|own| own.gossip.as_ref());
+        // `lacking` counts this node's slots with an entity that has no replica. A
+        // failover would lose those.
         let lacks_nothing = own_report.is_some_and(|own| own.load.lacking == 0);
         self.suffice(is_better_off) && !has_lost_voter && lacks_nothing
     }

@@ -1,5 +1,8 @@
 //! The identity of the cluster or stand-alone node that uses a store, and the rule that excludes
 //! other nodes. This module is pure.
+//!
+//! `admission.rs` applies the rule before a node starts, and `Membership` applies it again before
+//! the node enters the view. A running node calls `Identity::update` after each read of the view.
 
 use serde::{Deserialize, Serialize};
 

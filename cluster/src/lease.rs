@@ -9,6 +9,10 @@
 //!
 //! The key only extends a lease. After a gap, another node can have held the key and proposed a
 //! removal that is still on its way.
+//!
+//! A *voter* is a member that can own slots and has been up. The *key* is an expiring lock in the
+//! store. `Membership` passes views, answers to pings and the store's grants to `Lease`, and the
+//! driver publishes `until` after each input.
 
 use std::time::Duration;
 
@@ -200,6 +204,8 @@ impl Lease {
 
     /// Whether to ask the store for its key now: this node will soon need the key for its lease, or
     /// needs it to remove a peer. If so, the request counts as made.
+    ///
+    /// `needs` says that the removal of a peer lacks only the store's vote.
     pub(crate) fn should_claim(&mut self, needs: bool, now: Duration) -> bool {
         let recently = self
             .key_requested_at

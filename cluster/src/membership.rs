@@ -15,6 +15,18 @@
 //! If only the link between two nodes is broken, one of them leaves the view until it
 //! reaches every member. That is the node that lacks more links, or cannot reach the store,
 //! or has the higher name.
+//!
+//! The driver (`driver.rs`) calls `Membership::handle` for each event and every 100 ms, and
+//! performs the effects.
+//!
+//! - An *incarnation* is one membership of a node. A restart or a rejoin begins a higher one.
+//! - The *register* is the key in the store that holds the view, and changes by compare-and-set.
+//! - The *store's key* is a separate, expiring lock that one node holds at a time.
+//! - A *promise* is an answer to a ping: its sender will not vote against the pinging node for
+//!   `PROMISE`. The promises of a majority form the *lease*, the time until which a node may
+//!   act as an owner.
+//! - The *advice* comes from `health.rs`, and says whether an impaired node should
+//!   give up its slots.
 
 mod proposal;
 mod suspicion;
@@ -384,6 +396,7 @@ impl Membership {
             Input::Tick => {}
         }
 
+        // Reads the register or proposes a view, if either is due now.
         self.act(now, out);
     }
 
@@ -497,6 +510,8 @@ impl Membership {
             return self.end(Effect::Evicted, out);
         }
 
+        // Before this node enters a view, it checks that the store does not belong to another
+        // cluster or to a stand-alone node.
         let is_absent = view.member_of(self.me.incarnation).is_none();
         if is_absent
             && let Some(conflict) = self

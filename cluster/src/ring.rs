@@ -14,6 +14,10 @@
 //!
 //! A member with a partial share comes last in the lists of the slots outside that share. The order
 //! of the others stays.
+//!
+//! Each node computes the same table from each new view. A *role* is sessions or rooms. A
+//! member's *share* is the percentage of its slots that it takes; it is partial during a gradual
+//! handover. A *zone* is a configured failure domain, and a slot's two copies avoid sharing one.
 
 mod update;
 
@@ -204,6 +208,7 @@ impl Owners {
                 .collect();
         }
 
+        // After a small change of the view, `ViewDiff` derives most pairs from the previous table.
         match before.and_then(|before| ViewDiff::between(before, role, view, seeds)) {
             Some(step) => Slot::all().map(|slot| step.pick(slot)).collect(),
             None => Slot::all()

@@ -3,6 +3,10 @@
 //! The messages for a slot wait while the slot moves. So a node that joins or drains changes its
 //! share of slots by one step in each view. The next step begins when all nodes have their slots
 //! and replicas. It begins later while users wait.
+//!
+//! A node's *share* is the percentage of its slots that it takes. The driver calls `next` every 100
+//! ms, and the node proposes a view with the result. *Users wait* if a node reports a delay above
+//! `Load::DELAY_TARGET`. `status.register` says whether this node reaches the view in the store.
 
 #[cfg(test)]
 mod tests;
@@ -83,6 +87,8 @@ impl ShareSteps {
 
     /// The share that a leaving node has before its last step, in percent. Zero: the last step is
     /// due, or the store is away.
+    ///
+    /// A node that leaves polls this through `Cluster::share_to_reduce`.
     pub(crate) fn remaining(&self, status: &Status, now: Duration) -> u8 {
         let is_own = |seen: &&MemberStatus| seen.member.incarnation == status.incarnation;
         let share = owners(status)

@@ -1,4 +1,8 @@
 //! State that the cluster's thread shares with the [`Cluster`](crate::Cluster) handle.
+//!
+//! The *lease* is the time until which this node may act as an owner. `remotes` are the links
+//! to peers, and `reports` are their entries in gossip. The *register* is the key in the store
+//! that holds the view.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
@@ -122,6 +126,8 @@ impl Shared {
         self.lease.store(until, Ordering::Release);
     }
 
+    /// Combines the view, the links and gossip into one entry for each member. Operators see the
+    /// result, and the node uses it to compare its health with that of its peers.
     pub(crate) fn status(&self) -> Status {
         let table = self.table.load();
         let remotes = self.remotes.load();

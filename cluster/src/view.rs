@@ -1,5 +1,8 @@
 //! The view: the members of the cluster and their states. It is pure data. A new view replaces the
 //! old one by compare-and-set on the epoch.
+//!
+//! An *incarnation* is one membership of a node; a restart or a rejoin begins a higher one.
+//! A *voter* is a member that counts for majorities.
 
 use std::net::SocketAddr;
 

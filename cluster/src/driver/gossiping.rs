@@ -1,4 +1,9 @@
 //! The gossip task of one incarnation, and its replacement in a simulation.
+//!
+//! Gossip spreads each node's *report* over UDP: its epoch, load, fitness (whether it can do its
+//! work), number of missing links, and whether it reaches the store. The driver starts the task
+//! when an incarnation, one membership of the node, begins. *Seeds* are the configured addresses of
+//! other nodes. To *greet* an address is to begin one gossip exchange with it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -85,6 +90,7 @@ async fn exchange_reports(gossip: &Gossip, shared: &Shared, context: &LinkContex
         let missing = shared.missing.load(Ordering::Relaxed);
         let fitness = shared.meter.lock().fitness;
 
+        // A large cluster gossips less often, so gossip needs the number of members.
         gossip.set_members(context.remotes.load().len() + 1);
         gossip
             .publish(

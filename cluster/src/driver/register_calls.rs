@@ -1,4 +1,7 @@
 //! Calls to the register, translated into inputs of [`Membership`](crate::membership::Membership).
+//!
+//! The *register* is the key in the store that holds the view. The driver spawns each call when
+//! `Membership` asks for it; `load` runs about once a second.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,12 +30,15 @@ pub(super) async fn load(
         Err(_) => return unavailable(&RegisterError("no answer in time".into())),
     };
 
+    // After a rotation of the cluster key, one member stores the new key's
+    // fingerprint beside the view.
     record.new_identity = Identity::update(&config, me, &record.view);
     if !record.answer(me) && record.new_identity.is_none() {
         return Input::Loaded(Some(record.view));
     }
 
     let view = record.view.clone();
+    // The write runs in the background, so that it does not delay the view.
     tokio::task::spawn_local(async move {
         if let Ok(Err(error)) = timeout(REGISTER_TIME_MAX, record.write(&*register)).await {
             tracing::debug!(%error, "a write to the register is repeated after the next read");

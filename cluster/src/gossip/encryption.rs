@@ -2,6 +2,9 @@
 //! cipher is AES-256-GCM with the cluster's name as associated data. The key is
 //! HMAC-SHA-256(cluster key, label ‖ salt). Each process has its own random salt, so random nonces
 //! stay far below their birthday bound. Datagrams that cannot be decrypted are dropped.
+//!
+//! `EncryptedSocket` is the transport of chitchat, the gossip library. The *keyring* holds the
+//! cluster's keys, and changes during a key rotation. Its first key is the *primary* one.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -223,6 +226,8 @@ impl Transport for EncryptedSocket {
 impl Socket for EncryptedSocket {
     /// Never fails. A datagram that cannot be sent is lost, as UDP permits.
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
+        // `Syn` begins an exchange. A large cluster skips some, because chitchat's
+        // interval cannot change.
         if matches!(message, ChitchatMessage::Syn { .. }) && !self.fanout.lock().admits() {
             return Ok(());
         }

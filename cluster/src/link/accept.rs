@@ -1,5 +1,13 @@
 //! The accepting side of links. Peers that fail to authenticate are refused, counted, and
 //! logged once a minute.
+//!
+//! A *link* is two TLS connections between two nodes: one for control frames, and the *lane* for
+//! application messages. The node with the lower name dials both. It sends a hello on the first;
+//! this side answers with a welcome and a random key, with which the lane must begin.
+//!
+//! A *permit* is a place among the limited number of unauthenticated connections. The *turn* is
+//! the lock that allows one link to a peer at a time. A `Remote` exists for each peer in the
+//! view that is not down.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -118,8 +126,11 @@ async fn serve_tcp(
     let handshake = async {
         let mut first = [0];
         tcp.peek(&mut first).await?;
+        // At the limit, connections that have sent nothing are displaced first.
         permit.has_sent_data();
 
+        // A new machine that runs `muster join` has no certificate yet. Its first byte
+        // differs from that of TLS.
         if let Some(requests) = join_requests.filter(|_| JOIN_PREAMBLE.starts_with(&first)) {
             if let Err(error) = requests.try_send(tcp.into_std()?) {
                 context.refused(
@@ -173,6 +184,7 @@ async fn serve(
         Err(error) => return context.refused(error.label(), from, &error),
     };
 
+    // A link that repeatedly passed only pings stays closed for a while: see `closures.rs`.
     if remote.stays_closed() {
         return;
     }
@@ -201,6 +213,7 @@ async fn serve(
         let lane = (&mut awaiting.lane)
             .await
             .map_err(|_| LinkError::UnexpectedLane)?;
+        // The test sends a large packet each way, to detect a network that drops such packets.
         connection::test_lane(context, &remote, lane).await
     };
     let lane = tokio::select! {
@@ -211,6 +224,7 @@ async fn serve(
 
     match lane {
         Ok(lane) => {
+            // If the peer knows a newer view, this makes the node read it from the store.
             context.report(Event::Epoch(hello.epoch));
             connection::run(
                 context,
@@ -291,7 +305,10 @@ async fn authenticate(
     }
 }
 
-/// Uses the information in the refused hello of an authenticated node.
+/// Acts on a refused hello of an authenticated node.
+///
+/// An unknown node may be a member of a newer view, so this node reads the view again. A hello from
+/// the node that should not dial means that it lacks the link, so this node dials at once.
 fn handle_refusal(context: &LinkContext, hello: &Hello, refusal: Refusal, remote: Option<&Remote>) {
     match refusal {
         Refusal::NotMember => context.report(Event::UnknownNode),

@@ -3,6 +3,10 @@
 //! One of the two nodes then leaves the view, and takes no slots until the link opens again. Each
 //! return can delay users again. So a closure belongs to the peer's name and outlasts both
 //! incarnations, and each relapse doubles its time.
+//!
+//! A *closure* is the time for which the link stays closed. `heartbeat.rs` begins one after
+//! three connections in a row have confirmed no message. A *relapse* is a closure soon
+//! after the previous one.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,9 @@
 //! An established link, until it breaks or is reset: the connection for control
 //! frames, and its lane.
+//!
+//! The *lane* is the link's second connection, which carries the application's messages. `dial.rs`
+//! and `accept.rs` call `run` after the handshake. An *outbox* queues the frames for one of the two
+//! connections, and keeps messages until the peer confirms them.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -157,10 +161,13 @@ pub(super) async fn run(
         return;
     }
 
+    // Messages that the peer has not received are written again. Control frames of the old
+    // connection are dropped.
     remote.outbox.rewind(peer_received);
     remote.control_outbox.rewind(0);
 
-    // The epoch goes first, because it determines the meaning of the following answers.
+    // The epoch goes first. The peer counts an answer to its ping for its lease only if this node
+    // knows no newer view.
     let known = Control::Known {
         epoch: context.epoch(),
     };
@@ -170,6 +177,7 @@ pub(super) async fn run(
         .push_control(&codec::control(&known).expect("a number fits into a frame"));
 
     let guard = LinkGuard::begin(context, remote, peer_epoch);
+    // Resets the count of unanswered pings, and sends the first ping.
     heartbeat::begin(context, remote);
 
     let mut lane = context.receivers.lanes.start(context, remote, lane, turn);
@@ -258,6 +266,8 @@ fn handle_received(
             received,
             time_millis,
         } => {
+            // A ping also carries the peer's cluster time, and confirms the messages
+            // that it has received.
             context.time.receive(time_millis, context.now());
             remote.outbox.confirm(received);
             heartbeat::handle_ping(context, remote, sent);
@@ -286,6 +296,9 @@ fn handle_received(
 }
 
 /// Writes waiting frames until the connection fails.
+///
+/// Both connections of a link use this. The lane's `flush_draft` moves the application's unfinished
+/// batch into the outbox just before a write.
 pub(super) async fn write(
     outbox: &Outbox,
     mut writer: WriteHalf<Stream>,

@@ -1,6 +1,10 @@
 //! Keeps the link with one incarnation. The node with the lower name dials. If the link is missing,
 //! the other node probes: it connects briefly. A probe makes the first node dial, and shows whether
 //! a process listens there.
+//!
+//! A link is two TLS connections: one for control frames, and the *lane* for application messages.
+//! An *incarnation* is one membership of a node, and the driver spawns `maintain` for each other
+//! one in the view. The *turn* is the lock that allows one link to a peer at a time.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -58,11 +62,15 @@ pub(crate) async fn maintain(context: Arc<LinkContext>, remote: Arc<Remote>) {
 
         match attempt(&context, &remote, dials).await {
             Ok(()) => failures = 0,
+            // No process listens, or a newer incarnation does. The peer can be removed without
+            // waiting for its silence.
             Err(LinkError::Closed | LinkError::RefusedByPeer(Refusal::Incarnation)) => {
                 context.report(Event::Gone(remote.peer.incarnation));
             }
+            // This is the normal answer to a probe. The peer dials now.
             Err(LinkError::RefusedByPeer(Refusal::WrongDirection)) => {}
             Err(LinkError::RefusedByPeer(Refusal::NotMember)) => {
+                // One of both nodes has an outdated view, so this node reads the view again.
                 context.report(Event::UnknownNode);
                 failures = failures.max(NON_MEMBER_FAILURES);
             }
@@ -111,7 +119,8 @@ async fn attempt(
         };
 
         context.report(Event::Epoch(welcome.epoch));
-        // This check comes only after the hello, so that this node still notices the death of the peer.
+        // A link that repeatedly passed only pings stays closed for a while. This check comes after
+        // the hello, so that this node still notices the death of the peer.
         if remote.stays_closed() {
             return Err(LinkError::Reset);
         }
@@ -224,6 +233,7 @@ async fn open_lane(
 
     let mut lane = verify_peer(context, remote, open(context, remote).await?).await?;
     connection::write_control(&mut lane.stream, &[asked]).await?;
+    // The test sends a large packet each way, to detect a network that drops such packets.
     connection::test_lane(context, remote, lane).await
 }
 

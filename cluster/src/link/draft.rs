@@ -1,6 +1,9 @@
 //! The draft of a link: a message that the application can extend until the lane writes. So related
 //! messages share their bytes without a further delay. A message that is sent directly follows the
 //! draft, which keeps the order.
+//!
+//! The *lane* is the connection that carries application messages to one peer, and the *outbox* is
+//! its queue of encoded frames. To *flush* a draft is to encode it into the outbox.
 
 use std::any::Any;
 use std::fmt;
@@ -71,8 +74,7 @@ impl DraftLink<'_> {
     /// Queues a message, even if the outbox is full, because its senders can no longer get an
     /// error. False: the message cannot be encoded.
     pub fn send<M: Message>(&mut self, message: &M) -> bool {
-        let encoded =
-            codec::encode_with_body(self.buffer, self.version, message, &(), usize::MAX);
+        let encoded = codec::encode_with_body(self.buffer, self.version, message, &(), usize::MAX);
         let is_sent =
             encoded.is_ok_and(|count| self.outbox.push_essential(self.buffer.as_slice(), count));
 

@@ -1,6 +1,12 @@
 //! The lane of a link: the connection that carries application messages. It runs on the
 //! application's threads, so a message passes no additional thread, and control frames do not
 //! wait behind messages.
+//!
+//! `connection::run` starts the lane after the handshake. The *turn* is the lock that
+//! allows one link to a peer at a time. The *outbox* keeps frames until the peer confirms
+//! them, and the *draft* is a batch that the application has not yet encoded.
+//! `remote.received` counts frames; a new connection resumes after that number.
+//! `remote.gone` is set when a view has removed the peer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -86,6 +92,8 @@ async fn run(
     turn: Arc<OwnedMutexGuard<()>>,
     writing: Option<Handle>,
 ) -> Result<(), LinkError> {
+    // The handshake ran on the cluster's thread, whose runtime would otherwise
+    // still poll the socket.
     lane.stream.move_to_this_thread()?;
     let (reader, writer) = tokio::io::split(lane.stream);
 

@@ -1,5 +1,10 @@
 //! Links. Two nodes share two TLS connections: one for control frames, and one, the lane, for
 //! application messages. Messages arrive in order and exactly once while both incarnations live.
+//!
+//! An *incarnation* is one membership of a node; a restart or a rejoin begins a new one. The driver
+//! keeps a `Remote` for each peer in the view, and that state outlives broken connections. Answers
+//! to pings carry *promises* not to vote against the pinging node, from which it derives
+//! its *lease*: the permission to act as an owner.
 
 mod accept;
 mod closures;

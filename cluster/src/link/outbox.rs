@@ -1,5 +1,9 @@
 //! The queue of messages to one peer. Frames stay in it until the peer has confirmed them, so a
 //! link can break and be replaced without a lost or repeated message.
+//!
+//! Any thread pushes frames, and the writer of the current connection calls `take`. Frames have
+//! consecutive numbers, and the peer confirms the number that it has received. The *draft* is a
+//! batch that the application has not yet encoded; flushing it pushes its frames here.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -226,6 +230,8 @@ impl Outbox {
 
     /// Whether messages wait on an established link and none was confirmed for `time_max`. The
     /// caller asks repeatedly.
+    ///
+    /// The heartbeat asks with each ping, and replaces the link if the answer is true.
     pub(crate) fn is_stuck(&self, is_up: bool, now: Duration, time_max: Duration) -> bool {
         let mut inner = self.inner.lock();
         let highest = inner.highest;

@@ -2,6 +2,9 @@
 //!
 //! At the limit, a new connection displaces one that has sent nothing or makes no progress. So
 //! attackers cannot lock a member out. An address that belongs to no member has a lower limit.
+//!
+//! `accept::listen` acquires a permit for each accepted connection, and refuses the connection if
+//! it gets none. A displaced connection is closed.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,5 +1,14 @@
 //! Chooses the next view that this node wants, and the node that writes it: this node, or a peer if
 //! this node cannot reach the register.
+//!
+//! `Membership::handle` calls `act` after each input. The *register* is the key in the store
+//! that holds the view. The *store's key* is an expiring lock that breaks a tie between an
+//! even number of voters.
+//!
+//! A *promise* is an answer to a ping: this node will not vote against the pinging node for some
+//! seconds. That node's right to act as an owner rests on such promises, and members in
+//! `voted_against` get none. The *advice* comes from `health.rs`: which *share*, a percentage, of
+//! its slots this node should take, or that it should give them up.
 
 use std::time::Duration;
 
@@ -191,6 +200,8 @@ impl Membership {
         }
 
         let key = self.lease.has_key(now);
+        // Asks the other voters about lost members, and returns a view without those that a
+        // majority has lost.
         let verdict = self.suspicion.verdict(&self.view, me, key, now, out);
         self.claim(verdict.needs_key, now, out);
         verdict.next
@@ -217,6 +228,7 @@ impl Membership {
     fn should_leave(&self, state: State, now: Duration) -> bool {
         // All nodes may miss the same dead peer, whose last gossip has reported a missing link. The
         // vote must come first.
+        // True if each peer that this node still hears reports a missing link too.
         let vote_time = if self.suspicion.do_all_lack_links(now) {
             PROMISE
         } else {

@@ -4,6 +4,14 @@
 //! A node that lacks processor time distrusts the silence of others, as in Lifeguard (Dadgar et
 //! al., 2018). Its late ticks add a *grace* to each time limit. Otherwise the nodes of an
 //! overloaded machine would remove each other, faster than they repair their replicas.
+//!
+//! A *suspect* is a peer whose process is dead, or whose link has been lost for too long. A *voter*
+//! is a member that counts for majorities. By answering a ping, this node *promises* not to vote
+//! against the sender for `PROMISE`, because the sender acts as an owner meanwhile. The *key* is an
+//! expiring lock in the store that breaks a tie.
+//!
+//! `Membership` reports views, link events and votes to `Suspicion`. It calls `verdict` whenever it
+//! could propose a view and has no other change to make.
 
 use std::time::Duration;
 
@@ -430,8 +438,8 @@ impl Suspicion {
                 verdict.needs_key |= is_tie;
             }
 
-            // Voters ask in groups, in the order of the view. The holder of the key asks first, because only
-            // it can decide a tie.
+            // Voters ask in groups, in the order of the view. The holder of the key asks first,
+            // because only it can decide a tie.
             let earlier = view
                 .voters()
                 .map(|m| m.incarnation)

@@ -1,6 +1,10 @@
 //! Updates a table from one view to the next. A new member is compared only with the owner and the
 //! backup of each slot. Slots of a lost member are assigned again. With fifty members this takes a
 //! tenth of the time of a complete computation.
+//!
+//! `Owners::pairs` uses this only if all members have the same weight and zone, and take all their
+//! slots. Then the two members with the highest hashes for a slot are its owner and backup node. A
+//! `MemberSeed` holds the input of a member's hashes; its `seed` comes from the node's name.
 
 use super::{MemberSeed, NO_MEMBER, Owners, Pair, RoutingTable};
 use crate::{Role, Slot, View};

@@ -3,6 +3,11 @@
 //! Each message names the *watermark* of its sender: all messages with lower numbers are
 //! confirmed. The receiver keeps each number until a watermark has passed it. So a late message is
 //! never taken for a duplicate.
+//!
+//! An entity's delivery tracker keeps such a set for a sender, to recognise inputs that are
+//! repeated after a failover. The *window* is a bitmap of the 64 numbers below the highest one.
+//! The *backlog* exists only while the watermark lies below the window. Without a backlog, all
+//! numbers below the window count as handled.
 
 use std::collections::VecDeque;
 

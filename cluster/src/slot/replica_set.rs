@@ -4,6 +4,10 @@
 //! comparing versions. The owner keeps this true as Kafka's leader does for its in-sync replicas.
 //! Before it commits without a replica, it *revokes* that replica: the holder confirms that it has
 //! dropped the replica, or a view removes the holder.
+//!
+//! The owner's replication (`actors/src/replication/sender.rs`) keeps one set for each entity, and
+//! sends the messages that the methods ask for. A *holder* is a node with a replica. A *snapshot*
+//! is the entity's whole state, with which a replica begins.
 
 use std::fmt;
 
