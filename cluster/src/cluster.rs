@@ -616,11 +616,11 @@ impl<M: Message> Cluster<M> {
     /// Removes a member from the view permanently. The member must be down, or unreachable without
     /// ever having been up.
     ///
-    /// # Errors
-    /// The node is no such member, or no view came in time.
-    ///
     /// This is an operator's command. The request is repeated, because the cluster's thread drops
     /// it after one proposal, which can lose against another view.
+    ///
+    /// # Errors
+    /// The node is no such member, or no view came in time.
     pub async fn forget(&self, node: &NodeId) -> Result<(), TransitionError> {
         match self
             .status()
