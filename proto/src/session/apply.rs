@@ -1,4 +1,9 @@
 //! Applies changes to a session. No other code modifies replicated state.
+//!
+//! The owner of the account applies each change when a step commits it, and the backup node applies
+//! the same change to its replica. A *managed* client uses stream management (XEP-0198). A *shared
+//! message* is one message with copies for several clients. All its copies have the same number,
+//! their `copy_group`.
 
 use super::{Change, Offline, Resource, Roster, Session};
 use crate::machine::SessionId;
@@ -19,6 +24,8 @@ impl Session {
                 self.resources.reserve_exact(1);
                 self.resources.push(resource);
 
+                // Only an account with clients replicates the contacts that it has
+                // from shared groups.
                 self.roster.set_online(true);
                 self.anonymous |= anonymous;
                 self.exists |= anonymous;
@@ -77,7 +84,8 @@ impl Session {
             Change::OfflineConfirmed(id) => self.offline.confirm(id),
             Change::OfflineRequeued(id) => self.offline.requeue(id),
             Change::Removed => self.reset(),
-            // The change only makes sure that both replicas have seen the message.
+            // This change has no content. It makes the step replicate the idempotency key of its
+            // input, so that a new owner recognises a repetition.
             Change::InputRecorded => {}
             #[cfg(feature = "next-version")]
             Change::Steps(steps) => self.steps = steps.0,
@@ -153,7 +161,8 @@ impl Session {
         self.mark_read(acked.copy_groups);
     }
 
-    /// Marks shared messages as received: one of the clients has them.
+    /// Records in all queues that one client has received these shared messages. The other copies
+    /// are then not delivered again when their sessions end.
     fn mark_read(&mut self, mut shares: Vec<u64>) {
         if shares.is_empty() {
             return;
@@ -178,6 +187,7 @@ impl Session {
         self.expired.clear();
         self.roster = Roster::default();
         self.requests.clear();
+        // `surviving` selects the few feature states that outlast the removal of an account.
         self.features = crate::events::surviving(&self.features);
         self.offline = Offline {
             count: 0,

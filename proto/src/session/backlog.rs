@@ -1,7 +1,10 @@
-//! Flow control for the backlog of another site, which can arrive much faster than a client reads.
+//! Flow control for a *backlog*: the stanzas that have waited at another site, for example while
+//! the link was down. They can arrive much faster than a client reads.
 //!
-//! Messages for a slow client wait in the offline store. Other stanzas cannot wait there, so the
-//! session confirms their entries late, and the inbox slows down.
+//! Each stanza arrives as an *entry* in this site's inbox (`site/inbox.rs`), which routes
+//! only a limited number of unconfirmed entries. Messages for a slow client wait in the
+//! offline store. Other stanzas cannot wait there, so the session confirms their entries
+//! late, and the inbox slows down.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,6 +35,9 @@ fn percent(used: usize, limit: usize) -> usize {
 
 impl Session {
     /// Counts a stanza for a client without stream management, if the stanza is part of a backlog.
+    ///
+    /// `Session::write` calls this for each such stanza. The client sends no acknowledgements, so
+    /// its connection is asked to report after each `REPORT_BYTES` that it has written.
     pub(super) fn count_backlog(
         &mut self,
         sid: SessionId,
@@ -71,6 +77,8 @@ impl Session {
     fn queue_percent(&mut self, sid: SessionId, env: &Env<'_>) -> usize {
         let limits = &env.options.limits;
         if let Some((_, managed)) = self.managed(sid) {
+            // `missed` is `Some` only for a disconnected client. A connected one
+            // has a higher limit.
             let stanzas = match managed.missed() {
                 Some(missed) => percent(missed, limits.resume_queue_max),
                 None => percent(
@@ -87,6 +95,7 @@ impl Session {
             .transient()
             .existing::<UnwrittenBacklog>()
             .and_then(|all| all.0.get(&sid).copied());
+        // The connection reports only whole parts, so the last part may be written already.
         percent(
             unwritten.unwrap_or(0).saturating_sub(REPORT_BYTES),
             limits.unsent_bytes_max,
@@ -131,6 +140,8 @@ impl Session {
         // beyond the threshold.
         let excess = (fullest - SLOW_PERCENT) as u32;
         let range = (STOPPED_PERCENT - SLOW_PERCENT) as u32;
+        // `OVERDUE_AFTER` is the longest useful pause: after it, the inbox stops
+        // waiting for the entry.
         OVERDUE_AFTER * excess.pow(2) / range.pow(2)
     }
 }

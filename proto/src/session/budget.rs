@@ -4,6 +4,14 @@
 //! An account that exceeds its budget is slowed down first: its connections are read less often. If
 //! that is not sufficient, its messages are refused, and its other stanzas wait in a bounded queue
 //! (`pacing.rs`). After thousands of refused stanzas its streams are closed.
+//!
+//! *Work* is measured in *points*, and every stanza other than a message or an IQ answer costs
+//! some. The *debt* of an account is the time until its bucket has recovered from an overdraft.
+//! `Session::handle_client` charges each stanza of a client before the filters see it. Costs that
+//! are known only afterwards, such as a broadcast, are charged by the other `charge_*` functions.
+//!
+//! `budget/reserve.rs` has an extra allowance for entering rooms. `budget/senders.rs` has the
+//! budgets that other users have at this account.
 
 mod reserve;
 mod senders;
@@ -291,6 +299,9 @@ impl Session {
         if self.is_exempt(step) {
             return Ok(());
         }
+        // A client must answer every IQ request. So the answer to a request of someone outside the
+        // roster is charged to a separate budget for such requesters, who could otherwise drain
+        // the account's budget.
         if let Some(charged) = self.charge_requester(stanza, step) {
             return charged;
         }
@@ -316,12 +327,15 @@ impl Session {
         if is_message && !self.fits_daily_quota(cost, step) {
             return self.throttle_or_refuse(sid, DAILY_LIMIT, Duration::MAX, step);
         }
+        // Joins and queries of rooms come in bursts at login. If the budget for work is too low for
+        // one, a separate allowance pays for it: the reserve.
         if !is_message && self.try_charge_reserve(stanza, address_kind, cost, step) {
             return Ok(());
         }
 
         let wait = self.transient.budget.charge(is_message, cost, &rate, now);
         if is_message && wait <= DEBT_MAX {
+            // The accepted bytes count against the daily quota. A timer stores their sum later.
             self.transient.unstored.add(cost, step.now);
         }
 
@@ -448,6 +462,8 @@ impl Session {
 
     /// Charges the stanzas that the server sends to contacts of the account. Publish-subscribe
     /// charges its events itself.
+    ///
+    /// `finish_step` calls this with the effects of each step.
     pub(super) fn charge_fanout(&mut self, effects: &[Effect<Self>], env: &Env<'_>) {
         let bytes = |effect: &Effect<Self>| match effect {
             Effect::Fanout { stanza, .. }
@@ -483,6 +499,8 @@ impl Session {
         });
 
         let request = Kind::Presence(PresenceType::Subscribe);
+        // Other users cause the waiting subscription requests, so the account gets them free of
+        // charge at a few logins in each minute.
         let is_free =
             delivered.clone().any(|stanza| stanza.kind == request) && self.try_free_login(env);
         let delivered = delivered.filter(|stanza| !is_free || stanza.kind != request);
@@ -499,6 +517,9 @@ impl Session {
 
     /// Charges an answer of the server to a client, and the notifications of a change that all
     /// clients of the account get. The server itself answers for domains, accounts and rooms.
+    ///
+    /// `Session::deliver` calls this for each stanza to a client. Only stanzas of at least
+    /// `points::SENT_BYTES` cost anything.
     pub(super) fn charge_answer(&mut self, stanza: &Stanza, env: &Env<'_>) {
         let points = stanza.inner.len() as u64 / points::SENT_BYTES;
         let is_of_server = |from: &Jid| {
@@ -542,6 +563,7 @@ impl Session {
                     self.resource(sid)
                         .is_some_and(|resource| !resource.is_available())
                 };
+                // An initial presence also sends a probe to each contact.
                 let asked = if kind == PresenceType::Available && is_away() {
                     self.roster.len_max() as u64
                 } else {

@@ -25,6 +25,9 @@ enum Destination {
 
 impl Session {
     /// Handles a stanza from a client of the account, or defers it.
+    ///
+    /// Flow control (`pace` in `pacing.rs`) keeps a stanza for later if the client has too many
+    /// joins or queries in progress, or if the account is far over its rate limit.
     pub(super) fn on_client_stanza(
         &mut self,
         sid: SessionId,
@@ -45,6 +48,7 @@ impl Session {
     ) {
         let first = step.out.effects.len();
         self.handle_client(sid, stanza, false, step);
+        // The account pays for the stanzas that this stanza has caused for its own clients.
         self.charge_notifications(step.out.effects.get(first..).unwrap_or_default(), step);
     }
 
@@ -73,6 +77,8 @@ impl Session {
         if stanza.to.is_none() && !matches!(stanza.kind, Kind::Presence(_)) {
             stanza.to = Some(self.address.clone().into()); // RFC 6120 §10.3
         }
+        // The receiver's domain may spell a non-ASCII name differently. Routing
+        // needs that spelling.
         if let Some(to) = stanza.to.as_ref().and_then(|to| step.options.respelled(to)) {
             stanza.to = Some(to);
         }
@@ -83,6 +89,9 @@ impl Session {
             return self.bounce(sid, &stanza, Condition::BadRequest.text(text), step);
         }
 
+        // The next two checks refuse the stanza if the queue of writes to the store is full, or a
+        // queue of events for external receivers. `InputRecorded` replicates the refusal, so that a
+        // new owner does not accept a repetition of the stanza after the client got an error.
         if let Err(error) = write_queue::check(&stanza, step.queue, || {
             self.commit(Change::InputRecorded, step)
         }) {
@@ -94,6 +103,8 @@ impl Session {
         }
 
         let address_kind = self.address_kind(stanza.to.as_ref(), step);
+        // The rate limits of the account apply (`budget.rs`), and then the restrictions for
+        // anonymous users (`guests.rs`).
         let charged = if is_closing {
             self.charge_at_close(sid, &stanza, address_kind, step)
         } else {
@@ -143,7 +154,7 @@ impl Session {
     /// account is not charged.
     ///
     /// # Errors
-    /// A filter has refused the message, or a journal is full.
+    /// A filter has refused the message, or a queue of events for external receivers is full.
     pub fn send_as_account(
         &mut self,
         mut message: Stanza,
@@ -210,7 +221,10 @@ impl Session {
 
     /// Checks a stanza that the account sends by itself to an address of the user's choice, as if a
     /// client had sent it.
+    ///
+    /// Push notifications and requests to approve a publish-subscribe subscription use this check.
     pub fn may_send(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) -> bool {
+        // `is_isolated_from`: the account is anonymous, and may not reach other servers.
         let is_isolated = stanza
             .to
             .as_ref()
@@ -255,8 +269,9 @@ fn filter_and_announce(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     verdict
 }
 
-/// Whether the session cannot answer a stanza to a publish-subscribe service. Only the primary site
-/// stores the lists of nodes.
+/// Whether a stanza to a publish-subscribe service must be routed there, because the session cannot
+/// answer it. That holds if it names a node, or if it reads the lists of nodes at a site other than
+/// the primary one. Only the primary site stores these lists.
 fn needs_service(stanza: &Stanza, env: &Env<'_>) -> bool {
     let reads_lists = || {
         stanza

@@ -3,6 +3,10 @@
 //!
 //! Such a session takes no new messages. A new session does not replace it before its connection
 //! has repeated these stanzas.
+//!
+//! A connection keeps each stanza of its client until the session entity confirms that it
+//! is *safe*: replicated, stored or answered. After a *takeover*, in which another node becomes the
+//! owner of the account, the connection repeats the unconfirmed stanzas to the new owner.
 
 use std::time::Duration;
 
@@ -70,6 +74,9 @@ impl Resource {
 impl Session {
     /// The connection whose session the request would end, while that connection may
     /// still repeat stanzas.
+    ///
+    /// `handle_session_request` names this connection to the new login instead of binding it.
+    /// `evicted` is the session that would end because the account has too many.
     pub(super) fn repeating_holder(&self, ask: &SessionRequest, env: &Env<'_>) -> Option<SocketId> {
         let SessionRequest::Bind {
             resource, inline, ..

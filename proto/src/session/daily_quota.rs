@@ -17,7 +17,7 @@ use crate::token_bucket::{Rate, TokenBucket};
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The usage is stored when it has grown by this number of bytes. Most accounts never send so much.
 const STORE_THRESHOLD_BYTES: u64 = 64 * 1024;
-/// The delay before the usage is stored. A message must not change the account: see
+/// The delay before a timer stores the usage. The step of a message does not store it itself: see
 /// `actors/src/delivery/completion.rs`.
 const STORE_DELAY: Duration = Duration::from_secs(10);
 
@@ -90,6 +90,9 @@ impl Session {
     }
 
     /// Stores the budget when it is due.
+    ///
+    /// The session's timer calls this. It charges the bytes that were counted in memory to
+    /// the stored bucket.
     pub(super) fn store_daily_usage(&mut self, step: &mut Step<'_, Self>) {
         if self.transient.unstored.due.is_none_or(|due| due > step.now) {
             return;

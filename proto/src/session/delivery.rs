@@ -1,4 +1,11 @@
 //! Delivery of stanzas to an account: the rules of RFC 6121 §8.5 as one pure function, and its use.
+//!
+//! An inbound stanza passes `receive`, `handle_inbound` and `filter_and_deliver`. Then `deliver`
+//! hands it to each chosen client.
+//!
+//! Some steps matter only with *sites*, which are several clusters that serve the same domains.
+//! `step.arrival` is set if the stanza comes from another site. A *replay* is a stanza that another
+//! site sends again, because this site was recovered and may have lost its effects.
 
 use super::hidden_presence::is_hidden_from;
 use super::{Change, Resource, Session};
@@ -140,17 +147,21 @@ pub(super) fn recipient_unavailable() -> StanzaError {
 impl Session {
     /// Handles a stanza from another address.
     pub(super) fn receive(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
-        // No filter applies, because a user can block the server's address.
+        // A connection of this server stores or looks up a login verifier (`verifiers.rs`). No
+        // filter applies, because a user can block the server's address.
         if stanza.is_request()
             && let Some(result) = self.answer_verifier_request(&stanza, step)
         {
             return step.route(result);
         }
 
+        // An account at another site can send its subscription state, so that both sides agree
+        // again after a recovery (`subscription_repair.rs`). No client gets that stanza.
         if step.arrival.is_some() && self.handle_comparison(&stanza, step) {
             return;
         }
 
+        // If this probe has caused the load, `exists` was read after it was sent, and is current.
         let caused_load =
             self.transient.is_just_loaded && stanza.kind == Kind::Presence(PresenceType::Probe);
         if self.exists || stanza.is_answer() || caused_load {
@@ -175,11 +186,14 @@ impl Session {
 
     /// Handles a stanza to this account: first the filters, then the delivery rules.
     pub(super) fn handle_inbound(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
+        // The HTTP API submits a message in the user's name inside a stanza to the account
+        // (`submission.rs`). `handle_awaited` unpacks and sends it.
         if stanza.trace.is_awaited() && self.handle_awaited(&stanza, step) {
             return;
         }
 
-        // The step of a replay can also release deferred stanzas of the account's clients.
+        // Only a replayed stanza of another address counts here. The step of a replay can also
+        // release deferred stanzas of the account's own clients, and those are new.
         let replayed_from = stanza
             .from
             .as_ref()
@@ -189,10 +203,13 @@ impl Session {
         let first = step.out.effects.len();
 
         match stanza.kind {
+            // The copies for several clients are marked as one message, so that it is not delivered
+            // again once any client has it.
             Kind::Message(_) => self.with_shared_delivery(step, |session, step| {
                 session.filter_and_deliver(stanza, step)
             }),
-            // No filter applies, because a user can block the server's address.
+            // A node of the cluster has sent this request for its administration. No filter
+            // applies, because a user can block the server's address.
             Kind::Iq(_) if step.options.is_node_request(&stanza) => {
                 self.answer(AddressKind::Account, &stanza, step)
             }
@@ -200,6 +217,7 @@ impl Session {
         }
 
         if let Some(from) = replayed_from {
+            // The first handling has sent the answers and the messages to other sites already.
             step.discard_repeated(first);
             // The user's answer to a subscription stanza can be lost.
             if matches!(kind, Kind::Presence(_)) {
@@ -215,8 +233,10 @@ impl Session {
             .as_ref()
             .and_then(|to| to.resource())
             .map(|resource| resource.as_str());
+        // An error for a message of the user is delivered like a chat message (`bounces.rs`).
         let kind = self.delivery_kind(stanza, env);
         match name.and_then(|name| self.resource_named(name)) {
+            // The client has closed its stream, so the stanza would be lost there (`closing.rs`).
             Some(found) if found.is_absent_for(stanza) => {
                 decide_for_absent_resource(kind, &self.resources)
             }
@@ -224,7 +244,8 @@ impl Session {
         }
     }
 
-    /// Checks that the store and the journals can take a stanza to this account.
+    /// Checks that the queue of writes to the store, and the queues of events for external
+    /// receivers, can take a stanza to this account.
     fn check_queues(&self, stanza: &Stanza, step: &Step<'_, Self>) -> Result<(), StanzaError> {
         // The session of the sender refuses messages earlier. A message that it has accepted still
         // fits into a full queue.
@@ -237,10 +258,14 @@ impl Session {
     /// Checks an inbound stanza against limits and filters, and carries out its
     /// [`DeliveryDecision`]. Features then learn which clients got it.
     fn filter_and_deliver(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) {
+        // With sites, a room can end the earlier occupancy of a client that enters. A client that
+        // had none must not get that presence.
         if self.ends_no_occupancy(&stanza, step) {
             return;
         }
 
+        // Presence of a room that is meant for an earlier session with the same address would
+        // confuse the client. It is only recorded for the event receivers.
         let is_stale = Self::is_stale_leave_confirmation(&stanza)
             && !self.is_for_occupant(&stanza, step)
             || self.is_stale_room_presence(&stanza, step);
@@ -252,6 +277,7 @@ impl Session {
             return self.refuse_message(&stanza, error, step);
         }
 
+        // An anonymous user may be barred from exchanging stanzas with other servers.
         if stanza
             .from
             .as_ref()
@@ -260,6 +286,7 @@ impl Session {
             return step.refuse(&stanza, Condition::ServiceUnavailable);
         }
 
+        // Senders have budgets at this account (`budget/senders.rs`).
         if !self.may_receive(&stanza, step) {
             let text = "This message was not delivered: the recipient gets too many at the moment.";
             let error = Condition::ResourceConstraint
@@ -299,10 +326,13 @@ impl Session {
                     self.commit(Change::InputRecorded, step);
                 }
 
+                // A room's presence can confirm or refuse the nickname of a client.
                 for sid in sids.iter() {
                     self.track_nickname(*sid, &stanza, step);
                 }
 
+                // The repair after a network failure between sites must know which presence the
+                // clients have seen. `false` means that this presence tells them nothing.
                 if step.options.sites.is_enabled() && !self.track_presence(&sids, &stanza, step) {
                     return;
                 }
@@ -321,6 +351,7 @@ impl Session {
                 Some(vec![])
             }
             DeliveryDecision::Drop => {
+                // An IQ answer can belong to a request that the server has sent for the account.
                 self.handle_response(&stanza, step);
                 Some(vec![])
             }
@@ -415,6 +446,9 @@ impl Session {
 
     /// Delivers a stanza to a client of the account, through [`Filter::ToClient`].
     pub fn deliver(&mut self, sid: SessionId, mut stanza: Stanza, step: &mut Step<'_, Self>) {
+        // After a failover, `out.delivered` names the clients that got this input from the former
+        // owner. They do not get it twice. An `id` other than 0 marks an offline message, which
+        // is not that input.
         if step.out.delivered.contains(&sid)
             && self.transient.delivery.id == 0
             && ends_with_session(&stanza)
@@ -422,6 +456,7 @@ impl Session {
             return;
         }
 
+        // The sender of a presence can name resources that must not see it (`hidden_presence.rs`).
         let Some(is_hidden) = self
             .resource(sid)
             .map(|client| is_hidden_from(&mut stanza, &client.jid))
@@ -429,6 +464,8 @@ impl Session {
             return;
         };
 
+        // A large answer costs the account work. The stanza may also complete a join, a query or a
+        // probe, which lets flow control release the next one (`pacing.rs`).
         self.charge_answer(&stanza, step);
         self.transient.windows.note(sid, &stanza, step.now);
 

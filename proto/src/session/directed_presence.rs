@@ -1,5 +1,11 @@
 //! Directed presence (RFC 6121 §4.6): it is forwarded unchanged, and its receivers are told when
 //! the sender becomes unavailable.
+//!
+//! `Resource::directed` lists these receivers for each client. A client joins a room by directed
+//! presence, so the list also has its occupant addresses, `room@service/nickname`.
+//!
+//! *Sites* are several clusters that serve the same domains. A *cut* is a network failure between
+//! two of them, after which `site_repair.rs` restores presence and rooms.
 
 use jid::Jid;
 
@@ -27,6 +33,9 @@ impl Session {
     ) {
         let Some(to) = stanza.to.clone() else { return };
         let is_local_room = step.options.conference(to.domain().as_str()).is_some();
+        // With sites, a client also records which rooms have confirmed its join. That record
+        // starts as a copy of the rooms in `directed`, so it must exist before this
+        // unconfirmed room is added.
         if is_local_room && step.options.sites.is_enabled() {
             self.begin_joined_rooms(sid, step);
         }
@@ -73,6 +82,7 @@ impl Session {
         for jid in stale {
             self.commit(Change::Directed(sid, jid, false), step);
         }
+        // Presence to an account at another site is kept, so that it can be sent again after a cut.
         if step.options.sites.is_enabled() {
             self.keep_directed(sid, &stanza, step);
         }
@@ -80,12 +90,16 @@ impl Session {
         if self.is_own(&to) {
             self.handle_inbound(stanza, step);
         } else {
+            // This routes the presence, but hides it from resources of the receiver
+            // that must not see it.
             self.route_presence(stanza, step);
         }
     }
 
     /// Sends unavailable presence to the selected receivers of directed presence (XEP-0191 §3.3).
     /// That also leaves rooms.
+    ///
+    /// It is called when the user blocks addresses, and when the delivery rules change.
     pub fn end_directed_presence(
         &mut self,
         is_ended: impl Fn(&Self, &Jid) -> bool,
@@ -136,6 +150,8 @@ impl Session {
 
     /// Keeps the nickname of a client equal to the one that it has in a room. A room can assign
     /// another nickname, or refuse one (XEP-0045 §7.2.2, §7.6).
+    ///
+    /// `filter_and_deliver` calls this for each stanza that the client is about to get.
     pub(super) fn track_nickname(
         &mut self,
         sid: SessionId,

@@ -30,6 +30,8 @@ struct Rank {
 }
 
 impl Rank {
+    /// Ranks a session. `device_password` is the id of the per-device password with which the new
+    /// client has logged in, if any. `id_of` reads such an id from the name of a resource.
     fn of(resource: &Resource, device_password: Option<&str>, now: ClusterTime) -> Self {
         let managed = resource.managed.as_deref();
         let expiry = managed
@@ -53,6 +55,8 @@ impl Session {
     /// The session that must end before a client binds this name. Among sessions of equal rank it
     /// is the oldest. `None`: the account is below its limit, or the new session replaces an
     /// earlier one of its client.
+    ///
+    /// `is_inline` means that the client binds together with its login (XEP-0386).
     pub(super) fn eviction_candidate(
         &self,
         name: Option<&str>,
@@ -86,6 +90,7 @@ impl Session {
         // Clients do not reconnect by themselves after `conflict`, so they do not evict
         // each other in turn.
         let reason = "too many of your clients are connected, and another one has logged in";
+        // If the evicted client tries to resume, it learns how many of its stanzas were handled.
         self.record_expiry(sid, step);
         self.end(
             sid,

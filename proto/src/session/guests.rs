@@ -72,6 +72,9 @@ impl Session {
 
 /// The addresses to which this server would write because of a stanza: invited users, new members
 /// of a room, and push services.
+///
+/// `restrict_guest` checks them too, so that a guest cannot reach another server through a room or
+/// a push registration.
 pub fn indirect_receivers(stanza: &Stanza) -> Vec<Jid> {
     if !stanza.is_request() && !stanza.facts.contains(Facts::MUC_USER) {
         return vec![];

@@ -24,6 +24,8 @@ impl Session {
         mut to: Vec<Jid>,
         step: &mut Step<'_, Self>,
     ) {
+        // Features name the full addresses that must not see the user's presence. Their accounts
+        // get a separate stanza, and all others share one fanout.
         let hidden = step.features.hidden_resources(self);
         let accounts: BTreeSet<_> = hidden.iter().map(|resource| resource.to_bare()).collect();
         for account in to.extract_if(.., |to| accounts.contains::<Jid>(to)) {
@@ -84,6 +86,9 @@ fn route(presence: Stanza, hidden: &[FullJid], step: &mut Step<'_, Session>) {
 
 /// Removes the names of hidden resources from a presence. Returns whether this
 /// client is among them.
+///
+/// `Session::deliver` calls this at the receiving account, for the `<hidden/>` child that
+/// `route` has appended.
 pub(super) fn is_hidden_from(stanza: &mut Stanza, client: &FullJid) -> bool {
     if !matches!(stanza.kind, Kind::Presence(_)) || !stanza.inner.ends_with(b"</hidden>") {
         return false;

@@ -1,5 +1,9 @@
 //! Requests to the server, to the account and to the conference service, and the
 //! features that answer them.
+//!
+//! A request is *open* until it is answered, which can need a write to the store. If the
+//! owner of the account dies meanwhile, the new owner reverts the request's changes
+//! (`revert`) and runs it again.
 
 use jid::BareJid;
 
@@ -23,7 +27,7 @@ impl Session {
             .run_hooks(&mut Cx::new(AddressKind::Account, self, sid, step), event);
     }
 
-    /// Answers an IQ to `place`. Results and errors are ignored.
+    /// Answers an IQ to an address of this kind. Results and errors are ignored.
     pub(super) fn answer(
         &mut self,
         address_kind: AddressKind,
@@ -31,6 +35,7 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) {
         if iq.is_request() {
+            // `serve` keeps the request open until its last continuation has run.
             step.serve(step.running(iq), |step| {
                 self.serve_request(address_kind, iq, step)
             });
@@ -74,6 +79,7 @@ impl Session {
         let Some(payload) = iq.payload.as_ref().filter(|_| hooks::is_well_formed(iq)) else {
             return step.refuse(iq, Condition::BadRequest);
         };
+        // A suspended or removed domain refuses most requests.
         if let Some(error) = step.options.refusal_while_inactive(iq) {
             return step.refuse(iq, error);
         }

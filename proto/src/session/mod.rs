@@ -1,4 +1,14 @@
-//! An account in use: its bound resources, its roster, and everything that happens to them.
+//! The state machine of the session entity: one account in use, with its bound
+//! resources and its roster.
+//!
+//! The entity runs on the account's *owner* node. Each input or timer is one *step*. A step changes
+//! replicated state only by committing a `Change`, which the backup node applies too. After a
+//! failover the backup node becomes the owner, and calls `on_takeover`. An *order* is an input from
+//! the server itself, such as the removal of the account.
+//!
+//! Every step ends with `finish_step` (`transient.rs`). It charges broadcasts to the account,
+//! delivers answers to the account's own clients, and counts open queries. *Deferred* stanzas are
+//! those that flow control holds back (`pacing.rs`).
 
 mod apply;
 mod backlog;
@@ -251,6 +261,8 @@ impl Machine for Session {
     }
 
     fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
+        // The first reply is the account's record. The others answer the queries
+        // of `load`, in order.
         let [
             account,
             roster,
@@ -276,8 +288,11 @@ impl Machine for Session {
         self.offline.id_last = newest_id(offline)?;
         self.last_archive_id = newest_id(archive)?;
         self.features.restore(owner, states.into_map()?)?;
+        // A journal is a receiver of events that are chained by hashes. Its head is the
+        // account's newest link.
         journal::restore(&mut self.features, owner, heads)?;
 
+        // The generation distinguishes this account from an earlier one with the same address.
         for change in credentials.iter().filter_map(removal::generation) {
             self.features.apply(change);
         }
@@ -297,6 +312,7 @@ impl Machine for Session {
     fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
         let first = step.out.effects.len();
         self.transient.share = None;
+        // If the shared groups have changed, the roster follows now or in a timer.
         self.notice_groups(step);
 
         let is_stanza_of_client = matches!(
@@ -308,6 +324,8 @@ impl Machine for Session {
                 }
         );
 
+        // Sessions that were lost with their nodes still owe their last events to
+        // external receivers.
         if self.transient.is_just_loaded || matches!(input, Input::Login { .. } | Input::Order(_)) {
             sessions::end_lost(&mut Cx::of_account(self, step));
         }
@@ -333,6 +351,8 @@ impl Machine for Session {
                 last_written,
             } => self.reattach(sid, socket, last_written, step),
             Input::Closed { socket, resumable } => self.closed(socket, resumable, step),
+            // The owner asks once an hour for a check of the devices that stay in rooms
+            // without a session.
             Input::Stanza(stanza) if self.is_check_request(&stanza) => {
                 self.check_sleeping_devices(step)
             }
@@ -382,6 +402,8 @@ impl Machine for Session {
 
         self.transient.is_just_loaded = false;
         step.out.delivered.clear();
+        // The step for a client's stanza must have the same changes when it is repeated, so it
+        // releases no deferred work.
         if !is_stanza_of_client {
             self.release_deferred(step);
         }
@@ -395,18 +417,26 @@ impl Machine for Session {
         self.apply_change(change);
     }
 
+    /// Continues the work of a dead owner. `writes` is the number of its writes that the entity
+    /// still repeats. This is called again when that number has decreased.
     fn on_takeover(&mut self, writes: usize, step: &mut Step<'_, Self>) {
         let first = step.out.effects.len();
         self.transient.repeated_writes = writes;
+        // For some seconds, connections repeat their unconfirmed stanzas. No new login may replace
+        // their sessions until then.
         if self.transient.repetitions_until == ClusterTime::default() {
             self.transient.repetitions_until = step.now.after(closing::REPETITION_PERIOD);
         }
 
+        // The repeated writes can contain older heads of the journals, so the current heads are
+        // written after them.
         if let Some(heads) = journal::after_takeover(&self.address, &self.features, writes) {
             self.commit(Change::InputRecorded, step);
             step.persist(heads);
         }
 
+        // The former owner has sent offline messages that no client has confirmed. The connections
+        // are asked for a report again. Without a client, the messages wait again.
         if self.offline.is_unconfirmed() && !self.message_receivers().is_empty() {
             self.await_written(self.offline.last_sent, step)
         } else {
@@ -427,6 +457,7 @@ impl Machine for Session {
         self.revert(undo, step)
     }
 
+    /// Runs a request again that a dead owner had not answered.
     fn repeat_request(&mut self, request: RunningRequest, iq: Stanza, step: &mut Step<'_, Self>) {
         let first = step.out.effects.len();
         let address_kind = self.address_kind(iq.to.as_ref(), step);
@@ -460,6 +491,9 @@ impl Machine for Session {
         self.expire_all(step);
         self.store_daily_usage(step);
         self.retry_delivery(step);
+        // The next three calls forget a recovered allowance for entering rooms, follow changed
+        // shared groups, and show clients of other sites as unavailable if their presence was
+        // not repeated in time.
         self.expire_reserve(step);
         self.on_groups_timer(step);
         self.hide_doubted(step);

@@ -41,6 +41,8 @@ impl Session {
         request: BindRequest,
         step: &mut Step<'_, Self>,
     ) {
+        // An empty archive needs no query, and the login does not wait for a store that is
+        // behind with its writes.
         if self.last_archive_id == 0 || step.queue != QueueState::Normal {
             return self.bind(socket, request, step);
         }
@@ -59,6 +61,9 @@ impl Session {
     }
 
     /// Executes the requests for a new resource. Returns `<bound/>` as text.
+    ///
+    /// `requests` is the XML that the client sent with its login, and `oldest` is the id of its
+    /// oldest archived message.
     pub(super) fn negotiate(
         &mut self,
         sid: SessionId,
@@ -78,6 +83,8 @@ impl Session {
             bound = bound.children_of(cx.step.features.handle_inline_bind(&mut cx, request));
         }
 
+        // The client will read this range in the archive, so offline delivery skips
+        // the messages in it.
         if let Some((first, last)) = ends {
             let part = ReadsArchive(
                 first.max(archive::oldest_retained(&self.address, step)),

@@ -78,6 +78,8 @@ impl Session {
     /// Stores a message for an absent user. Returns `false` if the message was refused.
     pub(super) fn store_offline(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) -> bool {
         let class = classify(&stanza);
+        // A bounce is the error for a message that the user has sent. It is stored without
+        // the repeated content.
         if class.is_bounce() {
             stanza = super::bounces::without_content(&stanza);
         } else if !class.is_for_offline_store() {
@@ -107,6 +109,8 @@ impl Session {
         if self.offline.is_empty() {
             writes.push(WAITING.set(domain.as_str(), &self.address, &()));
         }
+        // Strangers have a limited share of a filling store (`strangers.rs`), so their
+        // messages are counted.
         writes.extend(self.count_sender(&stanza, step));
 
         self.commit(Change::OfflineStored(id), step);
@@ -114,6 +118,8 @@ impl Session {
             self.notify_features(None, &Event::StoredOffline(&stanza, id), step);
         }
 
+        // The message stays in memory until it is written, so that it can be delivered during an
+        // outage of the store.
         self.transient.delivery.unwritten.push_back((id, stanza));
         step.persist_then(writes, move |session, step| {
             session.offline_written(id, step)
@@ -125,6 +131,7 @@ impl Session {
     /// The offline store is full. An archived message is accepted, because the user finds it in the
     /// archive. Returns `false` if the message was refused.
     fn overflow(&mut self, message: &Stanza, is_new: bool, step: &mut Step<'_, Self>) -> bool {
+        // The archive has added its id to the message if it has stored it.
         let Some(id) = archive::id_in(message, &self.address) else {
             let text = "This message was not delivered: the recipient is offline, and has too many offline messages.";
             self.refuse_message(message, Condition::ServiceUnavailable.text(text), step);

@@ -4,6 +4,11 @@
 //! A message stays in the store until a client has it: until a managed client has acknowledged it,
 //! or until it was written to the connection of another client. If the client leaves before, the
 //! message waits again.
+//!
+//! A *managed* client uses stream management. For any other client, the connection sends
+//! a *report* when it has written the messages. A *reader* is an available client with a priority
+//! of at least zero. A message is *unwritten* while its write to the store is in progress, and it
+//! then also has a copy in memory.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -113,8 +118,8 @@ impl Session {
         }
     }
 
-    /// Reads the next page, or pauses until a client can take more. Messages up to the id `until` go
-    /// only to the clients in `first`, and later messages go to all readers.
+    /// Reads the next page, or pauses until a client can take more. Messages up to the id `until`
+    /// go only to the clients in `first`, and later messages go to all readers.
     fn deliver_offline_to(&mut self, first: Vec<SessionId>, until: u64, step: &mut Step<'_, Self>) {
         self.transient.delivery.is_active = self.offline.count > 0 && !first.is_empty();
         if !self.transient.delivery.is_active {
@@ -149,6 +154,8 @@ impl Session {
 
     /// Continues the delivery from memory if no waiting message is in the store yet. So a user who
     /// returns during an outage of the store gets messages without delay.
+    ///
+    /// `finish_step` calls this at the end of each step.
     pub(super) fn deliver_unwritten(&mut self, step: &mut Step<'_, Self>) {
         while std::mem::take(&mut self.transient.delivery.reads_unwritten)
             && let Some(PausedDelivery { first, until }) = self.transient.delivery.paused.take()
@@ -228,6 +235,7 @@ impl Session {
         for (id, message) in delivery.unwritten.split_off(delivered) {
             self.commit(Change::OfflineBypassed, step);
             step.persist(vec![OFFLINE.remove(&self.address, id)]);
+            // The copies for all readers count as one message, which one acknowledgement confirms.
             self.with_shared_delivery(step, |session, step| {
                 for sid in readers.iter() {
                     session.deliver(*sid, message.clone(), step);
@@ -259,6 +267,7 @@ impl Session {
                 return; // the delivery continues when the write completes
             }
 
+            // The store has fewer messages than were counted, so the count is set to zero.
             let count = self.offline.count;
             let taken = self.offline.last_sent;
             return self.commit(Change::OfflineSent(count, taken), step);
@@ -359,6 +368,9 @@ impl Session {
 
     /// Removes confirmed messages from the store, and continues the delivery if a
     /// client can read more.
+    ///
+    /// It is called after each acknowledgement, report or resumption. `confirmed_before` is the
+    /// value of `offline.confirmed` before that event.
     pub(super) fn continue_delivery(&mut self, confirmed_before: u64, step: &mut Step<'_, Self>) {
         // The newest messages of a page may have been withheld from all clients, so that no
         // acknowledgement covers them.

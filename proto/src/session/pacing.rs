@@ -7,6 +7,11 @@
 //! acknowledgements and messages do not wait.
 //!
 //! Requests and presence also wait there while the account is far over its rate limit for work.
+//!
+//! A *window* is the limited set of a client's requests whose answers have not arrived
+//! (`pacing/window.rs`). A *deferred* stanza counts as handled for the client, so it is replicated.
+//! If its session ends, it is still executed if it is *lasting*, such as a roster change. *Points*
+//! are the unit of the rate limit for work (`budget.rs`).
 
 mod contacts;
 mod deferred;
@@ -137,11 +142,14 @@ impl Session {
         let count_max = step.options.limits.work_per_minute_max / POINTS_PER_DEFERRED;
         let fits = count <= count_max
             && bytes <= DEFERRED_BYTES_MAX
+            // The end of the sessions would execute all lasting stanzas at once. `may_owe` limits
+            // the debt that this would leave.
             && (points == 0 || self.may_owe(all_points, step));
         if let Err(error) = self.charge_deferral(sid, stanza, fits, step) {
             return self.bounce(sid, stanza, error, step);
         }
 
+        // `Precedes` says which later stanzas of the client must wait behind this one.
         let precedes = match stanza
             .to
             .as_ref()
@@ -199,6 +207,7 @@ impl Session {
     pub(super) fn finish_deferred(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         for stanza in self.take_deferred(sid, step) {
             if is_lasting(&stanza) {
+                // `true`: the rate limit charges the stanza, but does not refuse it.
                 self.handle_client(sid, stanza, true, step);
             }
         }
@@ -267,6 +276,8 @@ impl Session {
         for sid in self.transient.windows.sids() {
             self.transient.windows.entry(sid).begin_release(step.now);
             self.release_stanzas(sid, step);
+            // The same window paces the roster pushes for changed shared groups, and the probes
+            // of a large roster.
             self.release_contacts(sid, step);
             self.release_probes(sid, step);
 
@@ -327,8 +338,9 @@ impl Session {
             && self.has_read_enough(sid, step)
     }
 
-    /// Whether the client's backlog is small. Otherwise an acknowledgement or a report of the
-    /// connection continues the work.
+    /// Whether the client has read most of what it was sent. If not, its next acknowledgement
+    /// continues the deferred work. For a client without stream management, the connection is asked
+    /// to report when it has written everything.
     fn has_read_enough(&mut self, sid: SessionId, step: &mut Step<'_, Self>) -> bool {
         let Some(Resource {
             socket, managed, ..

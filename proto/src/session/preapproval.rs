@@ -24,6 +24,9 @@ impl Session {
 
     /// A requester with a valid invitation becomes a contact. Otherwise the user is asked, as
     /// always (XEP-0379 §4.1).
+    ///
+    /// `subscription_in` calls this for a request with a token. The token is removed first, so the
+    /// request is an ordinary one when it returns there.
     pub(super) fn redeem(
         &mut self,
         token: Token,
@@ -56,6 +59,7 @@ impl Session {
                             };
                         }
 
+                        // The operation marks the invitation as used by this contact, and can fail.
                         step.operate(
                             contact.clone(),
                             Operation::Redeem(token),

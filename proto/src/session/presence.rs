@@ -63,6 +63,8 @@ impl Session {
         );
 
         let contacts = self.presence_subscribers(step);
+        // This sends the presence to all subscribers, but hides it from resources
+        // that must not see it.
         self.fan_out_presence(&stanza, contacts, step);
 
         // The user's resources get the presence of each other and their own (§4.2.2).
@@ -70,6 +72,8 @@ impl Session {
 
         if is_initial {
             let probe = self.probe_of(sid, step);
+            // The probes of a large roster are sent in parts, as fast as the client
+            // reads the answers.
             self.probe_contacts(sid, probe, ProbeScope::All, step);
             self.repeat_requests(step);
             self.send_own_presences(sid, step);
@@ -126,6 +130,8 @@ impl Session {
             .iter()
             .filter(|jid| !gets_broadcast(jid))
             .cloned();
+        // A room confirms a leave. If the server leaves for a lost client, the presence gets an id
+        // by which `is_stale_leave_confirmation` recognises and drops that confirmation.
         let may_confirm = |jid: &Jid| {
             !by_itself && jid.is_full() && step.options.domain(jid.domain().as_str()).is_none()
         };
@@ -144,6 +150,8 @@ impl Session {
         }
 
         self.commit(Change::Presence(sid, None), step);
+        // With sites, the account records which clients of other sites it shows as available.
+        // Without an available client of its own it needs no such record.
         self.forget_shown(step);
         if was_available {
             self.notify_features(Some(sid), &Event::Unavailable(stanza), step);
@@ -153,6 +161,8 @@ impl Session {
     /// A client is gone: the server sends unavailable presence for it (§4.5.2) and
     /// releases its resource.
     pub(super) fn close(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
+        // Requests that flow control still holds back count as handled, so those with a lasting
+        // effect are executed now.
         self.finish_deferred(sid, step);
         self.notify_features(Some(sid), &Event::Closing, step);
 
@@ -177,6 +187,7 @@ impl Session {
         // to the offline store.
         self.commit(Change::Unbound(sid), step);
         self.redeliver(unacked, step);
+        // Offline messages that only this client got, and did not confirm, wait again.
         self.requeue_unconfirmed(step);
     }
 
@@ -201,6 +212,8 @@ impl Session {
             return;
         };
 
+        // After a network failure between sites, a room sends a special probe to ask whether its
+        // occupant is still there.
         if is_check(probe) && step.options.conference(from.domain().as_str()).is_some() {
             return self.answer_room_check(from, to, step);
         }

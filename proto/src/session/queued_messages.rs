@@ -27,6 +27,8 @@ pub struct QueuedMessages {
 impl Session {
     /// The unacknowledged messages (XEP-0198) of clients that are disconnected or slow to
     /// acknowledge. `None`: there are none.
+    ///
+    /// The node calls this when it lists the accounts with waiting messages.
     pub fn queued_messages(&self, clocks: Clocks) -> Option<QueuedMessages> {
         let mut messages = 0;
         let mut since = clocks.now;

@@ -1,4 +1,11 @@
 //! Deletion of an account, and forced ends of its streams.
+//!
+//! These functions handle *orders*: inputs that the server sends to the account's entity. Some
+//! orders are stored as a `PendingOrder` and repeated until the entity writes their *confirmation*.
+//!
+//! A *move* transfers the account to another site. *Deferred* stanzas are requests that flow
+//! control still holds back. The normal end of a session executes them, so most forced ends refuse
+//! them first. A *sleeping device* stays in rooms without a session.
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
@@ -163,6 +170,8 @@ impl Session {
     /// Another account was removed. Its roster item goes too, because groups and
     /// pre-approvals are rights.
     pub(super) fn forget_account(&mut self, account: &BareJid, step: &mut Step<'_, Self>) {
+        // The removed account loses its rights at this account's publish-subscribe nodes. The
+        // confirmation tells the removal that this account is done.
         pubsub::forget(&mut Cx::of_account(self, step), account);
         self.persist_contact(account.clone(), None, None, step);
         step.persist(vec![references::confirmation(account, &self.address)]);
@@ -223,6 +232,8 @@ impl Session {
         // belong to a new account.
         let mut writes: Vec<_> = records::erasure_writes(&self.address).collect();
         writes.extend(pubsub::unindex(&Cx::of_account(self, step)));
+        // `references` is the index of who holds a right for whom. This account leaves it for each
+        // local contact, and then confirms its own removal.
         for (contact, _) in self
             .roster
             .personal_items()

@@ -46,6 +46,9 @@ pub struct Resource {
 impl Session {
     /// The number of records in the state of the account: contacts, and stanzas that clients have
     /// not acknowledged. A service has the nodes of its users.
+    ///
+    /// The runtime uses this number as the size of the entity, for example to decide
+    /// whether to compress it.
     pub fn records(&self) -> usize {
         let managed = self
             .resources
@@ -131,6 +134,8 @@ impl Session {
         let unconfirmed = self
             .holder(&ask, step)
             .filter(|holder| instead_of != Some(*holder));
+        // Shortly after a failover, the old connection may still repeat stanzas to its session. The
+        // request gets `HeldBy` then, even if it was confirmed.
         if let Some(holder) = self
             .repeating_holder(&ask, step)
             .or(unconfirmed)
@@ -140,6 +145,8 @@ impl Session {
         }
 
         match ask {
+            // A new session is refused while the queue of writes to the store, or a queue of events
+            // for external receivers, cannot take its writes.
             SessionRequest::Bind { .. }
                 if step.queue == QueueState::Overfull
                     || !crate::events::admits_login(&self.address, step.options) =>
@@ -163,6 +170,8 @@ impl Session {
                     oldest: None,
                 };
 
+                // A client that binds with its login (XEP-0386) is told the range of its archive,
+                // which needs a query first.
                 if request.inline.is_some() {
                     self.bind_inline(socket, request, step)
                 } else {
@@ -271,6 +280,7 @@ impl Session {
         request: &BindRequest,
         step: &mut Step<'_, Self>,
     ) {
+        // If the account has the maximum number of sessions, one of them ends.
         self.evict_for(&jid, request.inline.is_some(), step);
 
         // The new session replaces an old one with the same resource (RFC 6120 §7.7.2.2).
@@ -304,6 +314,7 @@ impl Session {
         };
 
         self.commit(Change::Bound(resource, request.anonymous), step);
+        // The roster gets the current contacts of shared groups before the client can ask for it.
         self.follow_groups(step);
         self.confirm_bind(socket, sid, jid, request, step);
         if request.inline.is_some() {

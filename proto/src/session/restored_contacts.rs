@@ -1,5 +1,9 @@
 //! Takes the roster item of an account that has returned from a backup: see
 //! [`crate::accounts::restored_contacts`].
+//!
+//! The removal of an account erases its item in the rosters of its contacts. A restore sends each
+//! local contact an order with that item, and finally sends one to the restored account itself. An
+//! order is stored until its receiver confirms it.
 
 use super::{Generation, Session};
 use crate::accounts::PendingOrder;
@@ -19,8 +23,11 @@ impl Session {
             .get::<Generation>()
             .map(|generation| generation.0);
 
+        // The generation distinguishes this account from another one that had the same address.
         if self.exists && generation == restored.receiver_generation {
             if restored.account == self.address {
+                // The contacts have their items again, so the restored account asks them for
+                // its subscriptions.
                 self.repeat_requests(step)
             } else {
                 self.reconnect(restored, step)

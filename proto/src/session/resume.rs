@@ -1,4 +1,8 @@
 //! Stream management (XEP-0198): the events of managed clients, lost connections, and resumption.
+//!
+//! A *managed* client has enabled stream management. Its session is *attached* while it has a
+//! connection, and *detached* while it waits for a resumption. `h` is the XEP-0198 count of handled
+//! stanzas. A *guest* is an anonymous user.
 
 use super::closing::Closing;
 use super::stream_management::{self, ExpiredResource, GUEST_SEPARATOR, SmEvent};
@@ -43,6 +47,8 @@ impl Session {
             (_, SmEvent::Active(is_active)) => {
                 self.notify_features(Some(sid), &Event::ClientState(is_active), step);
                 if is_active {
+                    // If a failover has lost presence that was held back for the inactive client,
+                    // its contacts are probed again.
                     self.refresh_presence(sid, step);
                 }
             }
@@ -52,6 +58,8 @@ impl Session {
                     step,
                 );
             }
+            // A connection reports that it has written everything up to a `ReportWritten`. The id
+            // tells who has asked: flow control, the backlog of another site, or offline delivery.
             (_, SmEvent::Written(pacing::REPORT_ID)) => self.transient.windows.written(sid),
             (_, SmEvent::Written(super::backlog::REPORT_ID)) => self.backlog_written(sid),
             (None, SmEvent::Written(id)) => self.on_written(sid, id, step),
@@ -86,6 +94,8 @@ impl Session {
 
         match event {
             SmEvent::Stanza(number, stanza) => {
+                // `accept` passes only the next stanza in order. After a failover, the connection
+                // can repeat stanzas.
                 if managed.accept(number, socket, step) {
                     self.on_client_stanza(sid, stanza, step);
                 }
@@ -205,8 +215,10 @@ impl Session {
         match managed.newly_acked(h) {
             Ok(0) => {}
             Ok(count) => {
-                // A deadline of a feature can depend on the acknowledgement, for example that of a
-                // push notification.
+                // The entity uses these two values to decide whether the backup node needs the
+                // acknowledgement at once. It does if a deadline of a feature can depend on
+                // it, for example that of a push notification. `is_unrecorded` means that
+                // there is no replica.
                 if !step.out.is_unrecorded {
                     step.out.acked_bytes = managed
                         .queue
@@ -222,6 +234,8 @@ impl Session {
 
                 let confirmed = self.offline.confirmed;
                 self.commit(Change::Acked(sid, h), step);
+                // The acknowledgement can confirm offline messages, so that the
+                // next page can follow.
                 self.continue_delivery(confirmed, step);
             }
             Err(AckTooHigh) => {
@@ -278,6 +292,8 @@ impl Session {
         let sid = resource.sid;
         let bytes = managed.bytes;
 
+        // Each resumption sends the whole queue again, so the account has a rate
+        // limit for these bytes.
         if !self.may_replay(bytes, step) {
             let reason = "your session was resumed too often; please wait some seconds";
             let reason = StreamError::with_text(StreamCondition::ResourceConstraint, reason);
@@ -313,10 +329,14 @@ impl Session {
 
         let confirmed = self.offline.confirmed;
         self.commit(Change::Attached(sid, socket, h), step);
+        // Queued stanzas that features now withhold from the client are removed
+        // before the rest is sent.
         self.remove_withheld(sid, step);
         self.replay(sid, step);
         self.continue_delivery(confirmed, step);
         self.notify_features(Some(sid), &Event::Resumed, step);
+        // If a failover has lost presence that was held back for the client, its
+        // contacts are probed again.
         self.refresh_presence(sid, step);
     }
 
@@ -345,8 +365,8 @@ impl Session {
         );
     }
 
-    /// Handles a closed connection. A managed session waits for its client if `resumable` is set. Any
-    /// other session ends.
+    /// Handles a closed connection. A managed session waits for its client if `resumable` is set.
+    /// Any other session ends.
     pub(super) fn closed(&mut self, socket: SocketId, resumable: bool, step: &mut Step<'_, Self>) {
         let Some(resource) = self
             .resources
@@ -442,6 +462,7 @@ impl Session {
 
     /// Ends sessions whose time limit has passed, and removes old entries of ended ones.
     pub(super) fn expire_all(&mut self, step: &mut Step<'_, Self>) {
+        // Requests that the server has sent for the account time out here, too.
         self.expire_requests(step);
 
         let due = self

@@ -1,5 +1,8 @@
 //! The [delivery rules](crate::rules) at an account: its contacts, and the presence that ends or
 //! returns after a change.
+//!
+//! Delivery rules are lists with which administrators decide which stanzas pass between two
+//! addresses. A contact is *separated* while the rules permit no presence with it.
 
 use std::collections::BTreeSet;
 
@@ -125,12 +128,17 @@ impl Session {
 
     /// Ends the presence that the rules forbid now, and restores the presence that they permit
     /// again. Subscriptions stay.
+    ///
+    /// `follow_groups` calls this for an account with clients, for example after a change of the
+    /// rules or a failover.
     pub(super) fn follow_rules(&mut self, step: &mut Step<'_, Self>) {
         let SeparationChanges {
             mut separated,
             mut restored,
         } = self.record_separated(step);
 
+        // A contact whom a feature hides, for example by blocking, has seen no presence that
+        // would have to end.
         separated.retain(|contact| !step.features.hides_presence(self, contact));
 
         let subscribers = separated
@@ -152,6 +160,7 @@ impl Session {
         }
 
         restored.retain(|contact| self.roster.contains(contact));
+        // The clients get a roster push for each restored contact, and probe it.
         self.announce_contacts(
             restored
                 .iter()

@@ -4,6 +4,9 @@
 //! Each session acts for its own user. It probes new contacts, which brings their presence and last
 //! items. It sends unavailable presence to former contacts. Nodes learn of a change at different
 //! times, so a probe can wait until its receiver knows the sender.
+//!
+//! A *shared group* is defined by an administrator, and adds its members to rosters. Each node has
+//! a copy of the groups, whose *generation* changes when they do.
 
 use std::time::Duration;
 
@@ -99,6 +102,7 @@ impl Session {
             return self.release_early_probes(step);
         }
 
+        // A new generation can also bring other delivery rules, which end or restore presence.
         self.follow_rules(step);
         if let Some(updates) = self.roster.updates(&lists) {
             let is_watched = self
@@ -112,7 +116,8 @@ impl Session {
             };
 
             self.commit(Change::Shared(updates), step);
-            // New contacts have seen no presence that would have to end.
+            // This notes the new contacts with which the delivery rules forbid presence. They have
+            // seen no presence that would have to end.
             self.record_separated(step);
 
             let is_former =
@@ -128,6 +133,8 @@ impl Session {
             let changed = changed
                 .into_iter()
                 .map(|(contact, before)| (contact, !before.to));
+            // The clients get roster pushes as fast as they read, and probe the contacts whose
+            // presence is new to them.
             self.announce_contacts(changed.collect(), step);
         }
 

@@ -1,5 +1,15 @@
 //! The part of an account in the repair after a cut: see [`crate::site::repair`]. Without sites,
 //! none of this state exists.
+//!
+//! *Sites* are several clusters that serve the same domains, and a *cut* is a network failure
+//! between two of them. A cut loses presence. Afterwards the node sends each account the
+//! steps of a `Repair`:
+//!
+//! - The account *doubts* the clients of the other site. They become unavailable unless their
+//!   presence is repeated in time.
+//! - It *refreshes* the other site: it sends its presence again, and sends each room there
+//!   a *check*. A check is a probe that only a side which disagrees about the occupancy answers.
+//! - It sends the probes that it has skipped during the cut.
 
 mod shown;
 
@@ -309,6 +319,9 @@ impl Session {
 
     /// Records a presence that these clients are about to get. `false`: the presence tells them
     /// nothing, and is dropped.
+    ///
+    /// `filter_and_deliver` calls this if sites are enabled. The presence of a user updates the
+    /// clients that the account shows as available. The presence of a room updates `JoinedRooms`.
     pub(super) fn track_presence(
         &mut self,
         sids: &[SessionId],
@@ -344,7 +357,9 @@ impl Session {
         }
 
         let is_joined = is_available && client.sends_presence_to(&room);
-        // Until this probe, the room can accept messages of the client as a backlog.
+        // A room at another site has removed a client that did not ask to leave. This probe
+        // tells the room that the client knows. Until then, the room can accept its
+        // messages as a backlog.
         if was_joined
             && !is_available
             && step.arrival.is_some()
@@ -375,6 +390,7 @@ impl Session {
             }
         }
 
+        // A room's negative answer to a check means nothing to a client that was not in the room.
         is_available || was_joined || presence.id.as_deref() != Some(CHECK_ID)
     }
 

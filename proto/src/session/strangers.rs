@@ -1,5 +1,9 @@
 //! The shares of strangers in the queues of an account. Strangers cannot exhaust the space for the
 //! user and the contacts.
+//!
+//! A *stranger* is an address that is neither in the roster nor a receiver of directed presence.
+//! An *origin* is the name under which quotas count a sender (`Options::quota_key`). All users of
+//! another server have one origin, because that server can invent users.
 
 use std::collections::BTreeMap;
 
@@ -96,6 +100,9 @@ impl Session {
 
     /// Counts a message that is about to be stored. Returns the write of the new numbers, if
     /// they have changed.
+    ///
+    /// `store_offline` calls this. Below half of the store's limit nothing is counted, and old
+    /// numbers are reset.
     pub(super) fn count_sender(
         &mut self,
         message: &Stanza,

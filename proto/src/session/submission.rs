@@ -4,6 +4,10 @@
 //! An *envelope* brings a message to the session entity of its sender. It has the id and the
 //! children of the message, and is from and to the account. So only a site that can speak for the
 //! account can submit a message.
+//!
+//! A stanza has an *awaited trace* if a request of the API waits for its result. An *idempotency
+//! key* lets the entity recognise and skip a repeated input. The caller may retry a refused message
+//! with the same key, so the account remembers the refusals.
 
 use std::collections::VecDeque;
 
@@ -73,6 +77,8 @@ impl Session {
         let head = stanza.child(SUBMIT, ns::INSPECTION)?;
         let mut message = stanza.clone();
         let to = Jid::stored(head.attr("to")?).ok()?;
+        // The receiver's domain may spell a non-ASCII name differently. Routing
+        // needs that spelling.
         let to = env.options.respelled(&to).unwrap_or(to);
 
         message.set_children(
@@ -129,6 +135,9 @@ impl Session {
 
     /// Sends the message in an envelope, or records a refusal. Returns whether the
     /// stanza was an envelope.
+    ///
+    /// `handle_inbound` calls this for each stanza with an awaited trace: an envelope, or the error
+    /// that the receiver returns for its message.
     pub(super) fn handle_awaited(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) -> bool {
         let refused = |is_added| {
             Change::Feature(FeatureChange::new::<RefusedSubmissions>(&(

@@ -2,6 +2,11 @@
 //!
 //! A subscription stanza and the roster push that belongs to it are sent at once, so that nothing
 //! overtakes them (RFC 6120 §10.1). Neither waits for the store.
+//!
+//! The state transitions are in `subscription.rs`. `persist_contact` commits the new roster item
+//! and the waiting request, pushes the item, and stores both. A *shared* contact comes from a group
+//! that an administrator has defined, and has presence in both directions regardless of
+//! the *personal* state here.
 
 use jid::BareJid;
 
@@ -142,6 +147,8 @@ impl Session {
 
         let mut stanza = stanza.clone().with_to(self.address.clone());
         stanza.from = Some(contact.clone().into());
+        // A request with the token of an invitation (XEP-0379) can be approved without asking the
+        // user. If it is not, it returns here without the token.
         if verb == Verb::Subscribe
             && let Some(token) = self.invitation_in(&stanza)
         {
@@ -166,6 +173,7 @@ impl Session {
                 stanza.set_children([]);
             }
 
+            // The waiting requests have a size limit, with a share for each sender.
             if !self.fits_subscription_request(&contact, step) {
                 let text =
                     "Too many requests wait for the answer of this user. Please try again later.";

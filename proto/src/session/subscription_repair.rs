@@ -5,6 +5,10 @@
 //! with its own state. The account at the site with the later recovery adopts that answer, unless
 //! its own state has changed meanwhile. A branch can only end a subscription in this way, because
 //! it could invent an approval.
+//!
+//! *Sites* are several clusters that serve the same domains, and the *home* of an account is the
+//! site that runs it. A *recovery* restarts a site from older data, and raises its `generation`.
+//! A *branch* is a site other than the primary one. A *cut* is a network failure between sites.
 
 use jid::{BareJid, Jid};
 
@@ -147,6 +151,9 @@ impl Session {
 
     /// Changes the state to `wanted`. The contact gets a cancellation for each part that
     /// the account refuses.
+    ///
+    /// `is_trusted` is false if the contact's home is a branch. Then no subscription is added that
+    /// the user has not requested or approved.
     fn adopt_subscription(
         &mut self,
         contact: &BareJid,

@@ -32,6 +32,9 @@ impl Session {
     /// Reads whether the account is disabled, and ends its sessions if it is. Then confirms the
     /// `change`. After an error of the store, the record of the change remains, and a node
     /// repeats the order.
+    ///
+    /// It is called for the order that follows a change of the account's state, and without a
+    /// `change` for a login to an account that counts as disabled.
     pub(super) fn check_state(&self, change: Option<StateChange>, step: &mut Step<'_, Self>) {
         step.query(
             AccountQuery::state(&self.address),

@@ -84,6 +84,9 @@ impl Session {
 
     /// Takes out the state that a snapshot lacks, and returns a closure that puts it into a session
     /// which was restored from a snapshot. Returns `None` while probes wait for a group.
+    ///
+    /// The entity calls this when it becomes passive, that is, when it keeps only a
+    /// compressed snapshot.
     pub fn take_transient(&mut self) -> Option<impl FnOnce(&mut Self) + use<>> {
         if self.transient.groups.next_timer().is_some() {
             return None;
@@ -101,6 +104,8 @@ impl Session {
     /// Ends a step whose effects start at index `first`: charges broadcasts, delivers local answers
     /// and counts pending queries.
     pub(super) fn finish_step(&mut self, first: usize, step: &mut Step<'_, Self>) {
+        // Offline messages that are still in memory are delivered, and sessions whose queue of
+        // unacknowledged stanzas has overflowed in this step end.
         self.deliver_unwritten(step);
         self.end_overflowing(step);
         self.charge_fanout(&step.out.effects[first..], step);
@@ -113,6 +118,7 @@ impl Session {
             Effect::Persist(_, then) => then.is_none(),
             Effect::Query(..) | Effect::Store(..) | Effect::Ask(..) => false,
         };
+        // Most steps have no effect that the loop below would change.
         if step.out.effects[first..].iter().all(is_plain) {
             return;
         }

@@ -1,5 +1,10 @@
 //! Unacknowledged stanzas of managed clients: their limits, and their delivery when the client does
 //! not return (XEP-0198 §4).
+//!
+//! A *managed* client uses stream management, and has a queue of the stanzas that it has not
+//! acknowledged. The copies of one message for several clients have the same `copy_group`, so the
+//! message is delivered again only if no client has it. A *stranger* is neither a contact nor a
+//! room of the user (`strangers.rs`).
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -68,6 +73,8 @@ impl Session {
             let socket = resource.socket;
             let bytes = stanza.bytes();
             step.socket(socket, ToSocket::Stanza(stanza));
+            // Stanzas that have waited at another site are counted, so that they arrive no faster
+            // than the client reads (`backlog.rs`).
             return self.count_backlog(sid, socket, bytes, step);
         };
 
@@ -76,6 +83,8 @@ impl Session {
             copy_group.queued = true;
             copy_group.number
         });
+        // The id is not 0 while an offline message is being delivered. The acknowledgement then
+        // removes it from the store.
         let offline_id = self.transient.delivery.id;
         self.commit(
             Change::Sent(
@@ -90,6 +99,7 @@ impl Session {
             step,
         );
 
+        // The session ends at the end of this step, in `end_overflowing`.
         if self.is_queue_overflowing(sid, step) && !self.transient.overflowing.contains(&sid) {
             self.transient.overflowing.push(sid);
         }
@@ -225,7 +235,8 @@ impl Session {
             };
 
             let is_result = queued.stanza.facts.contains(Facts::RESULT);
-            // A stored message is still in the store.
+            // No new delivery is needed if another client has the message or still has it queued,
+            // if it is still in the offline store, or if it is the result of an archive query.
             if queued.is_delivered_elsewhere()
                 || queued.offline_id > 0
                 || is_held(queued.copy_group)
@@ -245,6 +256,7 @@ impl Session {
                 stanza
             };
 
+            // An error for a message of the user counts as a chat message here (`bounces.rs`).
             match self.delivery_kind(&stanza, step) {
                 Kind::Message(_) if step.features.withholds(self, &stanza, step) => {}
                 Kind::Message(MessageType::Normal | MessageType::Chat) => {

@@ -27,6 +27,8 @@ pub enum Unloaded {
 
 impl Unloaded {
     /// Decides for a stanza to an account of a hosted domain.
+    ///
+    /// The node calls this before it starts an entity for the stanza.
     pub fn decide(stanza: &Stanza, options: &Options) -> Self {
         let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
             return Self::Load;
@@ -53,6 +55,7 @@ impl Unloaded {
 
         let is_from_account =
             from.node().is_some() && options.domain(from.domain().as_str()).is_some();
+        // With sites, the account may have another home, which only its stored record would show.
         if is_from_account
             && !is_blacklisted(from, to, options)
             && !options.may_be_elsewhere(&to.to_bare())

@@ -3,6 +3,14 @@
 //!
 //! The node of a connection can keep the second copy of its counters, and of the stanzas that end
 //! with the session. Contacts can repeat the presence that was held back for an inactive client.
+//!
+//! Normally a step sends its changes to the backup node in a *frame*, and waits for the
+//! confirmation. `actors/src/entity/socket_copies.rs` uses this module to skip that. It sends
+//! a *copy* to the node of the client's connection instead, and *defers* the changes until the next
+//! frame. After a failover, the new owner adds the copies to its replica.
+//!
+//! A *managed* client uses stream management. An *inactive* client has said that it is not
+//! in use (XEP-0352).
 
 use std::collections::BTreeSet;
 
@@ -51,6 +59,8 @@ impl Session {
         clients: &[Client],
     ) -> Option<Vec<(Client, UnreplicatedOutput)>> {
         let has_copy = |sid: &SessionId| clients.iter().any(|(client, _)| client == sid);
+        // `out.derivable` counts the changes that only hold back presence, which a new owner can
+        // get again by probes.
         let mut derivable = 0..out.derivable;
         let may_wait = out.changes.iter().all(|change| match change {
             Change::Sent(sid, queued) => has_copy(sid) && queued.ends_with_session(),
@@ -112,6 +122,8 @@ impl Session {
             .managed(sid)
             .map_or(0, |(_, managed)| managed.queue.len());
 
+        // The newest `unacked` stanzas are still in the queue. The older deferred ones are
+        // acknowledged, so the replica never needs them.
         let mut acked = unacked..sent;
         let mut bytes = 0;
         deferred.retain(|older| match older {
@@ -152,6 +164,7 @@ impl Session {
             };
 
             if lost.contains(&client.sid) {
+                // The session cannot be resumed any more. The closure below closes it.
                 managed.resume_seconds_max = 0;
             } else if features.is_inactive(client) {
                 client
@@ -209,6 +222,9 @@ impl Session {
     }
 
     /// Whether the next owner's probe would replace this stanza for an inactive client.
+    ///
+    /// The feature that holds back presence asks this. If it is true, the held stanza need
+    /// not be replicated.
     pub fn can_probe_for(&self, sid: SessionId, stanza: &Stanza, step: &Step<'_, Self>) -> bool {
         let is_local_contact = |from: &jid::Jid, env: &Env<'_>| {
             let contact = from.to_bare();

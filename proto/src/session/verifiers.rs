@@ -2,6 +2,10 @@
 //! requests in the name of the server.
 //!
 //! A verifier is replicated with its resource and ends with it. It is never stored.
+//!
+//! A *verifier* is a value that a login leaves with its session, and against which a later
+//! login can be checked. It lets a client resume its session while the external source of its
+//! account is unavailable.
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
@@ -132,6 +136,8 @@ impl Session {
                 _ => continue,
             };
 
+            // A session that still has a connection is only found if the query names it by
+            // its resumption id.
             if matches && (is_named.is_some() || !managed.is_attached()) {
                 return VerifierAnswer::Found(kept.clone());
             } else if matches {

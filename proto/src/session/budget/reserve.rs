@@ -1,5 +1,14 @@
 //! The rate limit for work as it applies to deferred stanzas, and a reserve for clients that join
 //! many rooms at once.
+//!
+//! The *budget for work* is the account's token bucket for requests and presence, in points
+//! (`budget.rs`). The *reserve* is a second bucket that recovers slowly. It pays only for
+//! joins of rooms, queries to rooms, and queries of the archives of others, and only when the
+//! budget is too low.
+//!
+//! A *deferred* stanza waits in its session until flow control admits it (`pacing.rs`). If
+//! the session ends first, the deferred stanzas with a lasting effect are executed at
+//! once, and leave a debt.
 
 use std::time::Duration;
 
@@ -68,6 +77,8 @@ impl Session {
     }
 
     /// The time until the budget or the reserve can pay for a request or a presence.
+    ///
+    /// Flow control uses this to decide whether, and for how long, it defers the stanza.
     pub(in crate::session) fn work_delay(
         &self,
         sid: SessionId,
@@ -90,7 +101,7 @@ impl Session {
             .unwrap_or_default();
 
         match self.is_for_room(stanza, address_kind) {
-            // The charge resets the budget.
+            // `Budget::charge` resets a bucket with such a long wait, so the stanza need not wait.
             _ if delay > WAIT_MAX => Duration::ZERO,
             true => delay.min(spent.wait_time(cost, &reserve_rate(limits), now)),
             false => delay,
@@ -139,6 +150,7 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
         if !fits {
+            // An endless wait makes `throttle_or_refuse` refuse the stanza and count the refusal.
             return self.throttle_or_refuse(sid, "work_per_minute_max", Duration::MAX, step);
         }
 
@@ -149,6 +161,7 @@ impl Session {
             Duration::from_millis(step.now.0),
         ) {
             Duration::ZERO => Ok(()),
+            // With a wait of at most `DEBT_MAX`, the client is only slowed down.
             debt => self.throttle_or_refuse(sid, "work_per_minute_max", debt.min(DEBT_MAX), step),
         }
     }

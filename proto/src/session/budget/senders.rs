@@ -1,5 +1,10 @@
 //! Budgets of other users at an account. The account is not charged for the work that
 //! these users cause.
+//!
+//! All senders with the same `Relation` to the user (contacts, rooms or strangers) share one
+//! `SenderBudget`. Publishers, and contacts who get last items, have one bucket each. *Nodes* are
+//! the account's publish-subscribe nodes (XEP-0163), and *last items* are their newest items, which
+//! a contact gets when it comes online. Work is measured in the points of `budget.rs`.
 
 use std::time::Duration;
 
@@ -62,6 +67,7 @@ impl Session {
             );
 
         if !may {
+            // The step only reports the excess. The entity counts and logs it.
             step.out.budget_excess = Some(self.transient.budget.excess(
                 self.address.clone(),
                 "work_per_minute_max",
@@ -91,6 +97,10 @@ impl Session {
 
     /// Charges a client's answer to the budget of the requester. `None`: the account
     /// pays for this stanza.
+    ///
+    /// `Session::charge` calls this first, because a client must answer every IQ request.
+    /// `may_receive` has counted the requests of rooms and strangers in `unanswered`, and each such
+    /// request pays for one answer.
     pub(super) fn charge_requester(
         &mut self,
         answer: &Stanza,
@@ -150,6 +160,11 @@ impl Session {
     }
 
     /// Whether the budget of the sender allows this stanza to the account now.
+    ///
+    /// `filter_and_deliver` calls this for each inbound stanza, and refuses the stanza after
+    /// `false`. There are three reasons: a stranger would add to the full queue of a disconnected
+    /// client, the answers to such senders have used up their budget, or the copies for the
+    /// account's many clients have.
     pub(in crate::session) fn may_receive(
         &mut self,
         stanza: &Stanza,
@@ -203,6 +218,8 @@ impl Session {
             if self.is_own(from) {
                 is_full && from.is_bare() && is_form()
             } else {
+                // Senders whom the user blocks must not use up the budget that they
+                // share with others.
                 !self.hides_presence(&from.to_bare(), step)
             }
         };

@@ -1,5 +1,9 @@
 //! Tells a client about changed shared contacts, as fast as it reads. A new member of a large group
 //! gets thousands of them.
+//!
+//! A *shared contact* is in the roster because both users are in a group that an administrator has
+//! defined. The contacts that a client does not know yet wait in its `DeferredWork`. The
+//! client's *window* limits how many of its probes and other requests are unanswered at once.
 
 use jid::BareJid;
 
@@ -9,8 +13,10 @@ use super::window::{Expected, WINDOW, Window};
 use crate::machine::{SessionId, Step};
 
 impl Session {
-    /// Pushes the roster items of these contacts to the clients. If the flag of a contact is `true`,
-    /// available clients also probe that contact.
+    /// Pushes the roster items of these contacts to the clients. If the flag of a contact is
+    /// `true`, available clients also probe that contact.
+    ///
+    /// It is called when the shared groups or the delivery rules have changed.
     pub(in crate::session) fn announce_contacts(
         &mut self,
         contacts: Vec<(BareJid, bool)>,
@@ -59,6 +65,8 @@ impl Session {
 
             self.change_deferred(sid, &DeferredChange::Announced(next.len()), step);
             for ((contact, _), remaining) in next.iter().zip((0..len).rev()) {
+                // `remaining` gives the push a provisional roster version while more
+                // pushes must follow.
                 self.push_to_client(sid, contact, remaining, step);
             }
 
@@ -94,6 +102,7 @@ impl Session {
             window.expect(contact.clone(), Expected::Presence, step);
         }
 
+        // `marked` lets the probe wait at a contact whose node does not know the new group yet.
         self.send_probe(sid, self.marked(probe), contacts, step);
     }
 }

@@ -1,5 +1,9 @@
 //! The work that waits for a client. It is replicated, because the client's
 //! stanzas count as handled.
+//!
+//! Flow control (`pacing.rs`) defers joins, archive queries and probes while a client has too many
+//! in progress, and other requests while its account is far over its rate limit. *Points* are the
+//! unit of that limit.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -126,6 +130,9 @@ impl DeferredWork {
     }
 
     /// Whether a request or a presence must wait behind the deferred stanzas.
+    ///
+    /// `is_bulk` means that the stanza is a join or an archive query. These keep their
+    /// order among each other.
     pub(super) fn precedes(&self, stanza: &Stanza, is_bulk: bool) -> bool {
         // Unavailable presence also leaves all rooms (RFC 6121 §4.6.3).
         let leaves =
@@ -145,6 +152,9 @@ impl DeferredWork {
     }
 
     /// The index of the first stanza to a room, if a join of that room waits.
+    ///
+    /// A message is never deferred. So `flush_deferred_join` uses this to handle the join, and the
+    /// stanzas before it, ahead of a message to that room.
     pub(super) fn first_up_to_join(&self, to: &Jid) -> Option<usize> {
         let mut first = None;
         for (index, deferred) in self.stanzas.iter().enumerate() {

@@ -1,5 +1,8 @@
 //! Probes of a client to its contacts (RFC 6121 §4.3.1). The contacts of a large roster get
 //! a probe in windows.
+//!
+//! A client's *window* limits its unanswered requests to `WINDOW` probes. With a larger roster, the
+//! probe waits in the client's `DeferredWork`, which remembers the last contact that got it.
 
 use std::collections::BTreeSet;
 
@@ -39,6 +42,7 @@ impl Session {
         mut contacts: Vec<BareJid>,
         step: &mut Step<'_, Self>,
     ) {
+        // A contact at a site whose link is down is skipped, and is probed when the link returns.
         if step.options.sites.is_enabled() {
             contacts.retain(|contact| !self.skips_probe(sid, contact, step));
         }
@@ -47,6 +51,7 @@ impl Session {
             .into_iter()
             .partition(|contact| is_hosted(contact, step));
 
+        // The payload of a probe asks for last items, and only this server understands it.
         let mut plain = Stanza::presence(PresenceType::Probe);
         plain.from.clone_from(&probe.from);
         for (stanza, to) in [(plain, others), (probe, hosted)]
@@ -120,8 +125,8 @@ impl Session {
         contacts.take(count).cloned().collect()
     }
 
-    /// Sends the next probes when half of the window is free. The answers would end the session of
-    /// a disconnected client.
+    /// Sends the next probes when half of the window is free. A disconnected client sends none,
+    /// because the answers would overflow its queue and end its session.
     pub(super) fn release_probes(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         while let Some(client) = self.resource(sid).filter(|client| client.is_attached())
             && let Some(next) = self

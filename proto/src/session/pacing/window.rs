@@ -1,4 +1,9 @@
 //! The requests of each client whose answers have not arrived. Windows are not replicated.
+//!
+//! Flow control (`pacing.rs`) lets a client begin another probe, join or archive query only
+//! while its *window* has room. Each open request takes a part of the window, its *load*, which
+//! grows with the number of stanzas that it can cause. A request leaves the window with its
+//! answer, or after a timeout.
 
 use std::time::Duration;
 
@@ -155,6 +160,9 @@ impl Windows {
     }
 
     /// Notes a stanza for a client, which can complete a request.
+    ///
+    /// `Session::deliver` calls this for every stanza. The timer then releases the
+    /// next deferred work.
     pub(in crate::session) fn note(&mut self, sid: SessionId, stanza: &Stanza, now: ClusterTime) {
         let Some(window) = self.0.iter_mut().find(|window| window.sid == sid) else {
             return;

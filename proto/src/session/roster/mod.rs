@@ -1,4 +1,8 @@
 //! The roster (RFC 6121 §2): its contacts and its version.
+//!
+//! A *personal* item is one that the account stores. A *shared* contact comes from a group that an
+//! administrator has defined, and always has the subscription `both` (`shared.rs`). Clients see
+//! both kinds merged.
 
 mod persist;
 mod query;

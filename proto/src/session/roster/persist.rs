@@ -45,6 +45,8 @@ impl Session {
             return then(self, Ok(()), step);
         };
 
+        // If this owner dies before it answers, the next owner reverts the change and runs
+        // the request again.
         step.on_repetition(|| Undo::Contact(contact.clone(), Box::new([old.clone(), new.clone()])));
         step.store(writes, move |session, reply, step| {
             let Err(error) = reply else {
@@ -82,6 +84,8 @@ impl Session {
 
         if old_item != new_item {
             writes.push(ROSTER.set_or_remove(&self.address, contact, new_item.as_ref()));
+            // An index records which rosters contain a local account, so that its
+            // removal can notify them.
             if old_item.is_some() != new_item.is_some()
                 && references::is_local(contact, step.options)
             {
@@ -96,6 +100,8 @@ impl Session {
             let before = self.roster.item(contact).map(Cow::into_owned);
             self.commit(Change::Item(contact.clone(), new_item.clone()), step);
             self.notify_features(None, &Event::Subscription(contact, before.as_ref()), step);
+            // When a request runs again after a failover, the former owner has
+            // sent the push already.
             if !step.is_repeating() {
                 self.push_roster_item(contact, step);
             }

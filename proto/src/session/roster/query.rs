@@ -1,4 +1,8 @@
 //! The roster's own protocol (RFC 6121 §2): gets, sets, removals and pushes.
+//!
+//! A *personal* item is one that the account stores. A *shared* contact comes from a group that an
+//! administrator has defined (`shared.rs`). After a failover, the new owner runs an unanswered set
+//! again, and `step.is_repeating()` is then true.
 
 use std::collections::BTreeSet;
 
@@ -51,6 +55,8 @@ impl Session {
             return self.roster_get(sid, iq, &query, step);
         }
 
+        // The set runs again after a failover, but a later change has replaced its effect. It is
+        // only answered, after the earlier writes.
         if step.is_superseded() {
             let result = iq.result(None);
             return step.persist_then(vec![], move |_, step| step.route(result));
@@ -70,6 +76,7 @@ impl Session {
                 content: Some((name, groups)),
             }) => {
                 let bytes_before = self.roster.personal(&contact).map(Item::bytes);
+                // The name and the groups that come from a shared group are not stored.
                 let mut item = self.roster.personal_part(&contact, name, groups);
                 let is_full = match bytes_before {
                     None => self.is_roster_full(step),

@@ -1,5 +1,10 @@
 //! The clients of other sites that an account shows as available. A cut can drop their
 //! unavailable presence.
+//!
+//! A *cut* is a network failure between two sites, and the *home* of an account is the site that
+//! runs it. The repair after a cut *doubts* the recorded clients of the other site. A new presence
+//! of such a client removes the doubt. Otherwise the user's clients get unavailable presence for it
+//! after `DOUBT_MILLIS`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -86,6 +91,8 @@ impl Session {
     }
 
     /// Records the presence of an account or a client, if it has another home.
+    ///
+    /// It is called for each presence of a user that the account's clients are about to get.
     pub(super) fn track_client(
         &mut self,
         from: &Jid,
