@@ -447,8 +447,8 @@ impl Session {
     /// Delivers a stanza to a client of the account, through [`Filter::ToClient`].
     pub fn deliver(&mut self, sid: SessionId, mut stanza: Stanza, step: &mut Step<'_, Self>) {
         // After a failover, `out.delivered` names the clients that got this input from the former
-        // owner. They do not get it twice. An `id` other than 0 marks an offline message, which
-        // is not that input.
+        // owner. They do not get a second copy of a stanza that only their session needs. An `id`
+        // other than 0 marks an offline message, which is not that input.
         if step.out.delivered.contains(&sid)
             && self.transient.delivery.id == 0
             && ends_with_session(&stanza)

@@ -215,10 +215,10 @@ impl Session {
         match managed.newly_acked(h) {
             Ok(0) => {}
             Ok(count) => {
-                // The entity uses these two values to decide whether the backup node needs the
-                // acknowledgement at once. It does if a deadline of a feature can depend on
-                // it, for example that of a push notification. `is_unrecorded` means that
-                // there is no replica.
+                // If there is a replica, the entity must know whether the backup node needs this
+                // acknowledgement at once. It does if a deadline of a feature can depend on it, for
+                // example that of a push notification. The bytes count towards the changes that the
+                // backup node lacks.
                 if !step.out.is_unrecorded {
                     step.out.acked_bytes = managed
                         .queue
