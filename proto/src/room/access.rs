@@ -1,5 +1,9 @@
 //! Decides who can read the content of a room: subject, archive, occupants and lists (XEP-0045 §14,
 //! "Information Leaks").
+//!
+//! A `Requester` is an account together with the credential of its session. Only some
+//! credentials carry the administrative roles of the account, so two sessions of one user can
+//! have different rights.
 
 use super::Room;
 use super::affiliations::Affiliation;
@@ -44,7 +48,8 @@ impl Room {
         }
     }
 
-    /// [`Room::shows_content`] for a user with this affiliation.
+    /// Like `shows_content`, for a user with this affiliation. The operator's delivery rules can
+    /// also exclude a user who is outside the room (`decide_admission`).
     pub(super) fn admits(&self, affiliation: Affiliation, user: &Requester, env: &Env<'_>) -> bool {
         affiliation >= self.reader_affiliation_min() && !self.decide_admission(user, env).stops()
             || self.is_inside(user, env)
@@ -55,8 +60,8 @@ impl Room {
         self.admits(self.reader_affiliation(user, env), user, env)
     }
 
-    /// Audits each join and each request of an administrator whose own affiliation does
-    /// not permit reading.
+    /// Writes an audit record if an administrator of the service joins or queries a room that the
+    /// administrator's own affiliation would not allow reading.
     pub fn audit_role(&self, stanza: &Stanza, env: &Env<'_>) {
         let is_request = stanza.is_request() && stanza.to.as_ref().is_some_and(|to| to.is_bare());
         let from = stanza

@@ -1,5 +1,12 @@
 //! Lists of affiliations and roles, and changes to them (XEP-0045 §8.2–8.5, §9, §10.3–10.8). Either
 //! all items of a request take effect or none.
+//!
+//! A request is parsed into `Item`s and checked (`administer`). A persistent room then writes the
+//! new affiliations to the store. Only after that write does the room apply the items and tell the
+//! occupants (`apply_items`).
+//!
+//! A *version* is a hash of the affiliation lists, by which clients keep their copies current
+//! (XEP-0463, `versions.rs`).
 
 use std::collections::BTreeSet;
 
@@ -206,6 +213,8 @@ impl Room {
                 .iter()
                 .try_for_each(|item| self.check_permission(item, &iq, user, step))?;
             self.keeps_an_owner(&items)?;
+            // `fits` checks the limit on the number of affiliations. `charge_changes` applies the
+            // rate limit for the broadcasts that the items cause.
             self.fits(&items, step)?;
             self.charge_changes(self.changed_by(&items), user, step)?;
             Ok(items)
@@ -352,6 +361,8 @@ impl Room {
                 self.invite_new_member(user, iq, step);
             }
 
+            // If the administration API grants the affiliation, the member also gets a nickname,
+            // under which it can write without entering (`members.rs`).
             let managed = item
                 .user()
                 .filter(|_| step.options.is_node_request(iq))
@@ -423,6 +434,8 @@ impl Room {
             .or(old)
             .filter(|nick| !nick.is_empty() && *affiliation != Affiliation::Outcast);
 
+        // `granted_by` names the user who first made this user a member. A later change by somebody
+        // else does not replace it.
         let by = changer(iq, env);
         let granted_by = match self
             .affiliations
@@ -595,8 +608,8 @@ impl Room {
         self.set_affiliation_and_role(occupant, now, role, notice, step)
     }
 
-    /// Changes affiliation and role of an occupant, and tells it. Without a role the
-    /// occupant is removed.
+    /// Changes affiliation and role of an occupant, and tells that occupant. Without a role the
+    /// occupant is removed. The caller passes the result to `announce`, which tells the others.
     pub(super) fn set_affiliation_and_role(
         &mut self,
         mut occupant: Occupant,

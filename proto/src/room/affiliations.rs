@@ -1,5 +1,8 @@
 //! Affiliations and roles (XEP-0045 §5). A user keeps an affiliation; an occupant has a
 //! role until it leaves.
+//!
+//! A user can also be a member without an entry in the room, because a shared group that the
+//! operator manages *grants* the room to its members (`is_granted`, `shared_groups.rs`).
 
 use std::collections::BTreeMap;
 
@@ -152,8 +155,9 @@ impl Room {
         }
     }
 
-    /// The affiliation that an occupant must have. Its clients share it, so the weakest
-    /// credential decides.
+    /// The affiliation that an occupant must have. All its clients share one affiliation, but
+    /// only some may have logged in with a credential that has administrative rights. The
+    /// lowest result counts.
     pub(super) fn occupant_affiliation(&self, occupant: &Occupant, env: &Env<'_>) -> Affiliation {
         let all = occupant
             .sessions
@@ -164,6 +168,8 @@ impl Room {
 
     /// The affiliation of an account without its administrative roles.
     pub(crate) fn own_affiliation(&self, user: &BareJid) -> Affiliation {
+        // An entry that the user made by registering is considered last, so that it cannot override
+        // a ban of the user's domain.
         let own = self.affiliations.get(user);
         if let Some(entry) = own.filter(|entry| !entry.self_registered) {
             return entry.affiliation;
@@ -178,8 +184,9 @@ impl Room {
         }
     }
 
-    /// The other user, or the other domain, that has made a user a member. See
-    /// [`crate::author::add_inviter`].
+    /// Who has made this user a member: another user, or the room's domain if the API or an import
+    /// has. Returns `None` for a member of a shared group, and if the user or the user's own
+    /// domain has done it.
     pub fn inviter_of(&self, member: &BareJid, env: &Env<'_>) -> Option<BareJid> {
         match self
             .affiliations
@@ -198,6 +205,8 @@ impl Room {
     }
 
     /// The address of a member who is not in the room, found by address or registered nickname.
+    ///
+    /// The feature for mentions uses it to notify such a member.
     pub fn absent_member(&self, name: &str) -> Option<BareJid> {
         let jid = Jid::new(name).ok()?;
         let user = match jid.resource() {
@@ -219,7 +228,9 @@ impl Room {
             || env.options.is_host_address(user)
     }
 
-    /// Whether the nickname is reserved for another user.
+    /// Whether the nickname is reserved for another user. A registration reserves a nickname, and
+    /// so does the room for members and bots of the API (`keepers_of`). Otherwise the user names of
+    /// the members of shared groups can be reserved.
     pub(super) fn is_reserved(&self, nick: &Nickname, user: &BareJid) -> bool {
         let mut holders = self
             .reserved_for(nick)
@@ -246,6 +257,7 @@ impl Room {
             self.reserved.add(nick, &user);
         }
 
+        // The cached hash, from which the version of the lists is computed, is now outdated.
         self.affiliations_hash.take();
         let old = match entry {
             Some(entry) => self.affiliations.insert(user.clone(), entry),

@@ -47,8 +47,9 @@ pub(super) fn hide_sender(stanza: &mut Stanza, user: &BareJid, alias: &Jid) {
     }
 }
 
-/// The same for the answer to an IQ. An error keeps only its condition, and features reduce the
-/// payloads that they know.
+/// Hides the real address of `user` in the answer to an IQ that the room relays between occupants.
+/// An error keeps only its condition. A feature can register a function that reduces a payload to
+/// its anonymous parts; any other payload goes through `hide_sender`.
 pub(super) fn hide_answerer(answer: &mut Stanza, user: &BareJid, alias: &Jid, env: &Env<'_>) {
     let reduce = |child: &Element| {
         Some((env

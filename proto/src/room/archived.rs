@@ -89,6 +89,9 @@ impl Room {
         archived
     }
 
+    /// Prepares one result of an archive query. The message is emptied if the operator's delivery
+    /// rules separate the reader from its author.
+    ///
     /// Removes the real author from an archived message unless the sender of `iq` may see it.
     /// Moderators always may. Other users may if the room was not anonymous when the message was
     /// written, and is not anonymous now.
@@ -135,8 +138,9 @@ impl Room {
         self.history.iter()
     }
 
-    /// Continues with archived messages. If the page begins among the recent messages, it has only
-    /// those and comes at once. So only an empty page shows the end of the archive.
+    /// Reads a page of the archive and passes it to `then`. If the page begins among the recent
+    /// messages in memory, it has only those, and `then` runs at once. So a short page does not
+    /// mean the end of the archive; only an empty page does.
     pub fn read_archive<F>(&mut self, page: Page, step: &mut Step<'_, Self>, then: F)
     where
         F: FnOnce(&mut Self, Result<Entries, StanzaError>, &mut Step<'_, Self>) + Send + 'static,
@@ -155,7 +159,8 @@ impl Room {
             return then(self, Ok(entries), step);
         }
 
-        // The secret key distinguishes this room from a later room with the same address.
+        // The room can be destroyed and created again while the store answers. `digest` depends on
+        // the room's secret key, so it differs for such a later room.
         let identity = self.digest(b"");
         step.query(
             HISTORY.raw().page(&self.address, page),
@@ -170,8 +175,9 @@ impl Room {
         );
     }
 
-    /// Replaces messages in the history and in the archive. If one of them has set the subject, the
-    /// room has no subject afterwards. A legal hold keeps the messages.
+    /// Replaces messages in the history and in the archive, as retraction does with tombstones. If
+    /// one of them has set the subject, the room has no subject afterwards. Under a legal hold
+    /// (`is_held`) the operator forbids deletion, so the stored messages stay unchanged.
     pub fn replace(&mut self, messages: Vec<(u64, Stanza)>, step: &mut Step<'_, Self>) {
         let is_held = step.options.is_held(&self.address);
         if self.config.persistent && !messages.is_empty() && !is_held {

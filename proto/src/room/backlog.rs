@@ -1,5 +1,6 @@
-//! The pace at which a room takes the backlog of another site. A room does not know the queues of
-//! its occupants, so it uses a rate that clients can read.
+//! The pace at which a room takes the *backlog* of another site: the stanzas that have waited
+//! there, for example while the link between the sites was down. A room does not know the queues of
+//! its occupants, so it uses a fixed rate that clients can read.
 
 use std::time::Duration;
 
@@ -18,12 +19,15 @@ const STANZAS: Rate = Rate {
 struct BacklogBudget(TokenBucket);
 
 impl Room {
-    /// Charges one entry of a backlog. Returns the time for which its confirmation waits.
+    /// Charges one stanza of a backlog, and returns how long the entity delays its confirmation to
+    /// the other site. The delay slows that site down.
     pub fn backlog_pause(&mut self, env: &Env<'_>) -> Duration {
         let BacklogBudget(bucket) = self.transient.value();
         let now = Duration::from_millis(env.now.0);
 
         let pause = bucket.wait_time(1, &STANZAS, now);
+        // After `OVERDUE_AFTER` the inbox for the other site stops waiting for an entry. A longer
+        // pause would have no effect, so the debt does not grow further.
         if pause < OVERDUE_AFTER {
             bucket.charge(1, &STANZAS, now);
         }

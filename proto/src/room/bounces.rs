@@ -1,4 +1,11 @@
 //! Decides whether an error says that an occupant is gone (XEP-0045 §18.1.2, "Ghost Users").
+//!
+//! The room removes a client whose server answers with such an error. But a present client can
+//! refuse a private message with the same error. So the room remembers its recent private messages
+//! to other domains, and ignores errors that can be answers to them.
+//!
+//! That list is not replicated. After a failover, the new owner node therefore assumes for
+//! `ANSWER_TIMEOUT` that any such error can be an answer.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -50,7 +57,8 @@ impl Room {
         let mut conditions = error.children().filter(|child| child.ns() == ns::STANZAS);
         let user = from.to_bare();
         match conditions.find_map(|child| Condition::parse(child.name())) {
-            // The link to another site has failed. A cut removes no occupant.
+            // The link to another site of this service has failed. The client is probably still
+            // there, and the repair after the reconnection checks that (`site_repair.rs`).
             Some(Condition::RemoteServerTimeout)
                 if env.options.sites.is_enabled() && !env.options.is_foreign(&user) =>
             {

@@ -1,5 +1,9 @@
 //! Presence that the room sends to its occupants, with affiliation, role and status codes
 //! (XEP-0045 §7.2.2).
+//!
+//! In a very large room, later occupants are *hidden*: they get only their own presence, and nobody
+//! else gets it (`hidden.rs`). All others are *visible*. Independently, the configuration can
+//! exclude whole roles from broadcasts (`Config::broadcasts`).
 
 use jid::{BareJid, FullJid, Jid};
 use minidom::Element;
@@ -234,6 +238,7 @@ impl Room {
         let mut stanza = presence.clone();
         stanza.id = if own { notice.id.clone() } else { None };
         stanza.from = Some(occupant.jid.clone().into());
+        // Adds the occupant id (XEP-0421). Features then add their own elements.
         self.add_author(&occupant.user, &mut stanza, env);
         for build in env.features.room().presence.iter() {
             build(self, occupant, &mut stanza);
@@ -303,7 +308,8 @@ pub fn deliver(stanza: Stanza, mut to: Vec<Jid>, step: &mut Step<'_, Room>) {
     }
 }
 
-/// Adds the number of the traced message to all its effects, also to those of earlier messages.
+/// Marks the stanzas in `effects` with the trace of the stanza that caused them, so that message
+/// tracing can follow it through the room.
 pub(super) fn traced(trace: Trace, effects: &mut [Effect<Room>]) {
     for effect in effects {
         match effect {

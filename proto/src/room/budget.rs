@@ -1,5 +1,13 @@
 //! Limits the cost that one user causes for the others in a room. Presences and messages go to all
 //! occupants, so their cost grows with the room.
+//!
+//! A *budget* is a set of token buckets. Each user has one. All members also share a *common*
+//! budget, and all other users (*strangers*) share a second one, so strangers cannot exhaust
+//! that of the members.
+//!
+//! The *origin* of a user (`quota_key`) is the account for a local user, and the parent domain
+//! for a user of another server. A refusal sets `budget_excess`, by which the entity reports
+//! the exceeded limit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -98,7 +106,9 @@ struct UserBudget {
 }
 
 impl Budget {
-    /// Takes the common budgets, if those of all users have recovered.
+    /// Takes the common budgets out of a room that is about to be compressed while it is
+    /// quiet. Returns `None` if the budget of any user is not full again, because dropping it
+    /// would forgive a debt.
     pub(super) fn take_if_recovered(&mut self, now: ClusterTime) -> Option<Self> {
         let is_recovered = self
             .users
@@ -165,8 +175,11 @@ impl Budget {
         self.named(key, env)
     }
 
-    /// The budget for a stanza of a user, and the time at which it is charged. The backlog of
-    /// another site has its own budget, which runs on the times at which its stanzas were written.
+    /// The budget for a stanza of a user, and the time at which it is charged.
+    ///
+    /// Stanzas that have waited at another site (a *backlog*) arrive much faster than the
+    /// user wrote them. They use a separate budget, which is charged at the times when
+    /// they were written.
     fn of_sender(&mut self, user: &BareJid, env: &Env<'_>) -> Option<(&mut UserBudget, Duration)> {
         match env.backlog_time() {
             Some(at) => Some((
@@ -239,6 +252,7 @@ impl Room {
                 bucket.wait_time(1, rate, now).is_zero()
             }
         };
+        // Guests can invent addresses, so all local guests share the budget with the empty name.
         let group = if is_guest && !step.options.is_foreign(user) {
             ""
         } else {
@@ -279,6 +293,8 @@ impl Room {
     ) -> Result<(), StanzaError> {
         let user = from.to_bare();
         let now = Duration::from_millis(step.now.0);
+        // The cost is the number of connections that get the presence. The common budget pays it
+        // only if the user's own free presences are used up.
         let cost = self
             .occupants
             .session_count()
@@ -368,7 +384,8 @@ impl Room {
         self.charge_changes(people, user, step)
     }
 
-    /// The number of broadcasts that these items cause, without removals.
+    /// The number of broadcasts that these items cause, without removals. A change of an absent
+    /// user is only broadcast if the request has at most `CHANGES_MAX` items.
     pub(super) fn changed_by(&self, items: &[Item]) -> usize {
         let are_absent_told = items.len() <= CHANGES_MAX;
         let changed = |item: &Item| match item {
@@ -447,6 +464,8 @@ impl Room {
         message: &Stanza,
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
+        // The receivers also include absent members whose devices the room notifies
+        // (`notified_count`).
         let bytes = message.content_bytes()
             * self
                 .occupants
@@ -472,6 +491,7 @@ impl Room {
             tokens,
             period: SENT_PERIOD,
         };
+        // A backlog arrives in a burst, so it does not use the common budget.
         let is_large = message.content_bytes() > LARGE_BYTES && step.backlog_time().is_none();
 
         if share.is_some_and(|(share, at)| share.sent.take(bytes as u64, &rate(tokens / 2), at))

@@ -1,4 +1,5 @@
-//! Creation and inspection of rooms by administrators.
+//! Creation and inspection of rooms by administrators. The server sends these requests from its own
+//! address, on behalf of the administration API.
 
 use serde_json::{Value, json};
 
@@ -13,6 +14,8 @@ use crate::xml::el;
 impl Room {
     /// Makes a persistent room that is open at once. The request has its name and its first owner.
     pub(super) fn create_by_admin(&mut self, iq: Stanza, step: &mut Step<'_, Self>) {
+        // After a failover, the new owner node runs an unanswered request again. The locked room
+        // that the first run created is then no conflict.
         let is_begun = self.locked && step.is_repeating();
         if self.exists && !is_begun || self.writing.is_busy() {
             return step.refuse(&iq, Condition::Conflict.text("This room exists already."));
@@ -39,6 +42,8 @@ impl Room {
             return step.refuse(&iq, too_long("name"));
         }
 
+        // The room stays locked, and so invisible to users, until the store has it.
+        // `reconfigure` unlocks it.
         if !is_begun {
             self.commit(
                 Change::Created {
@@ -67,6 +72,8 @@ impl Room {
             step,
             move |room, iq, step| {
                 room.reconfigure(config, None, step);
+                // The room owner gets a nickname for writing through the API. A failure does not
+                // undo the creation.
                 if let Some(owner) = &owner {
                     drop(room.assign_nick(owner, step));
                 }

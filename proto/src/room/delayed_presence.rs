@@ -1,5 +1,9 @@
 //! Presence of occupants that exceeds the rate limit of the room. The newest presence of each
 //! connection waits, so all occupants learn its final state.
+//!
+//! The room cannot refuse such a presence, because a client takes an error as a sign that it has
+//! left the room. `Room::update` delays it instead, and the room's timer calls
+//! `retry_delayed_presence`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -59,8 +63,9 @@ impl State for DelayedPresence {
 }
 
 impl Room {
-    /// Keeps a presence until the budget allows it. It replaces an older one, but keeps its
-    /// request to enter again.
+    /// Keeps a presence until the rate limit allows it. It replaces an older one of the connection.
+    /// If the older one had the `<x/>` of a join, that element is kept, because the client still
+    /// waits for the occupant list and the history.
     pub(super) fn delay_presence(
         &mut self,
         from: &FullJid,
@@ -73,6 +78,8 @@ impl Room {
             .or_else(|| self.delayed_presence(from)?.child("x", ns::MUC));
 
         let mut stanza = stanza.clone();
+        // Waiting presences are replicated state, so large content is dropped. The content of a
+        // hidden occupant (`hidden.rs`) is never shown anyway.
         let is_hidden = self
             .occupants
             .by_session(from)
@@ -126,6 +133,7 @@ impl Room {
             step,
         );
 
+        // Each presence goes to all visible occupants, so one step sends only a limited number.
         let mut allowed = self.changes_per_step();
         for from in senders {
             if self.occupants.by_session(&from).is_none() {

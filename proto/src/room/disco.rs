@@ -59,6 +59,8 @@ impl Room {
             .children_of(features.into_iter().map(feature))
             .children_of(is_described.then(|| {
                 self.details(
+                    // The operator's delivery rules can hide the subject from a user whom they
+                    // separate from its author.
                     self.shows_content(user, env) && !self.hides_subject(user, env),
                     env,
                 )

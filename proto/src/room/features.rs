@@ -1,4 +1,8 @@
-//! The state and the events of features in a room. A persistent room stores the state.
+//! The state and the events of features in a room.
+//!
+//! A *feature* is an optional extension, such as retraction, that registers hooks. It can keep a
+//! `State` in the room. `change_state` only replicates a change, `persist_state` also writes it to
+//! the store if the room is persistent, and `save_state` waits for that write.
 
 use jid::BareJid;
 
@@ -28,6 +32,8 @@ impl Room {
             .as_ref()
             .map_or(Affiliation::None, |entry| entry.affiliation);
 
+        // An administrator of the service could gain access to a private room by changing its
+        // lists. So the change is audited if only the administrative role permits it.
         if let Some(by) = by.filter(|by| self.own_affiliation(by) < Affiliation::Admin)
             && self.config.members_only
             && step
@@ -42,8 +48,10 @@ impl Room {
             );
         }
 
+        // Writes the event for external receivers, such as webhooks.
         crate::events::rooms::on_affiliation(self, user, affiliation, by, step);
         self.commit(Change::Affiliation(user.clone(), entry), step);
+        // Only members keep the nicknames under which they write through the API.
         if self.own_affiliation(user) < Affiliation::Member {
             self.release_nicks(user, step);
         }
@@ -51,7 +59,8 @@ impl Room {
         self.notify_features(&RoomEvent::AffiliationChanged(user), step);
     }
 
-    /// The element that identifies a user, as XML: see [`crate::hooks::Hooks::room_author`].
+    /// The element that identifies a user in this room (the occupant id of XEP-0421), as XML. A
+    /// feature supplies it through `Hooks::room_author`.
     pub(super) fn author(&self, user: &BareJid, env: &Env<'_>) -> Option<String> {
         env.features
             .room()

@@ -34,6 +34,8 @@ impl Room {
 
     /// Makes a hidden occupant visible, if the room has shrunk or the occupant has
     /// become a moderator.
+    ///
+    /// The room calls it when the occupant sends presence, or enters with another client.
     pub(super) fn reveal(&mut self, nick: &str, step: &mut Step<'_, Self>) {
         let hidden = self
             .occupants

@@ -1,5 +1,12 @@
 //! The recent messages of a room, and the part that a new occupant gets
 //! (XEP-0045 §7.2.13, §7.2.14).
+//!
+//! The *history* is the few newest messages, which the room keeps in memory and replicates. A
+//! persistent room also appends each message to its *archive*, a log in the store, and loads the
+//! history from the end of that log.
+//!
+//! The id of a message encodes its time. If the id does not tell the real date, as after an import
+//! or with a wrong clock, the entry also contains that date.
 
 use std::collections::VecDeque;
 
@@ -56,7 +63,7 @@ impl HistoryEntry {
         remove_author(&mut stanza);
 
         if self.at != archive::time_of(self.id) {
-            // The date inside the entry is not for clients.
+            // The entry contains its real date, which clients must not get. `identify` removes it.
             let mut message = stanza.to_element();
             imported::identify(self.id, Some(&mut message), room.as_str());
             stanza.set_children(message.children());
@@ -286,8 +293,9 @@ impl Room {
         self.trim(step);
     }
 
-    /// The length of the history that a room owner has chosen. Without a setting, a length other
-    /// than the initial one is a choice.
+    /// The length of the history that a room owner has chosen; `None` if the room follows the
+    /// default of the service. If the room has no setting for it, a length other than the initial
+    /// one counts as a choice.
     pub(super) fn history_choice(&self) -> Option<usize> {
         match self.setting(HISTORY_FIELD) {
             Some(number) => number.parse().ok(),
@@ -295,7 +303,9 @@ impl Room {
         }
     }
 
-    /// Applies a changed default or limit of the service to the length of the history.
+    /// Applies a changed default or limit of the service to the length of the history. The room
+    /// calls it before each input. It does nothing while another change is being stored, or if the
+    /// stored room is damaged.
     pub(super) fn follow_history_limit(&mut self, step: &mut Step<'_, Self>) {
         let choice = self.history_choice();
         let history_max = choice
@@ -376,6 +386,7 @@ impl Room {
             self.history
                 .select(&self.address, wanted, self.config.history_max, is_anonymous)
         {
+            // The operator's delivery rules can separate the new occupant from the author.
             if !self.hides_message(|| entry.stanza.child("x", ns::MUC_USER), session, step) {
                 step.route(
                     entry

@@ -1,4 +1,5 @@
-//! The stored form of a room that comes from another server.
+//! The stored form of a room that comes from another server. The import tool builds an
+//! `ImportedRoom` and asks it for the writes to the store. No entity runs meanwhile.
 
 use jid::{BareJid, Jid};
 
@@ -85,7 +86,8 @@ impl ImportedRoom {
             .feature_write(RoomKey::NAME, self.0.features.json(RoomKey::NAME))
     }
 
-    /// The writes that count the room for an owner. Rooms of administrators do not count.
+    /// The writes that count the room against the room owner's limit of persistent rooms
+    /// (`quota.rs`). Rooms of administrators do not count.
     pub fn quota_writes(&mut self, owner: &BareJid, options: &Options) -> Vec<Write> {
         if options.is_administrator(owner, self.0.address.domain().as_str()) {
             return vec![];

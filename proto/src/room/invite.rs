@@ -1,5 +1,8 @@
 //! Invitations through the room, and their refusals (XEP-0045 §7.8.2). The room does not see direct
 //! invitations (XEP-0249).
+//!
+//! The room remembers the open invitations, so that it can forward a refusal to the inviter. They
+//! are part of the room's stored document, which `persist_document` writes.
 
 use std::collections::VecDeque;
 
@@ -159,6 +162,8 @@ impl Room {
         let strangers = invitees.iter().map(|(to, _)| to.to_bare());
         let strangers = strangers.filter(|user| self.own_affiliation(user) == Affiliation::None);
         let strangers: Vec<_> = strangers.filter(|_| self.config.members_only).collect();
+        // New members change the affiliations, so the request waits while another
+        // change is being stored.
         if !strangers.is_empty() && self.writing.is_busy() {
             return self.defer_request(stanza, step);
         }
@@ -182,6 +187,8 @@ impl Room {
 
         self.store_then(writes, stanza, step, move |room, stanza, step| {
             for user in strangers {
+                // Occupants learn of the new member, with the version of the lists before the
+                // change (XEP-0463).
                 let version = room.version_if_wanted();
                 room.set_affiliation(&user, Some(entry.clone()), entry.granted_by.as_ref(), step);
                 room.broadcast_absent_affiliation(&user, Affiliation::None, version, step);
@@ -227,6 +234,9 @@ impl Room {
             .with(&x);
         message.id = id;
 
+        // These internal elements name the inviter to the invitee's account, so that its
+        // block list applies. Clients never see them. `add_once` is for an address that the
+        // invitee must not learn.
         if shown != *from {
             author::add(&mut message, &shown);
         }
@@ -236,6 +246,8 @@ impl Room {
             author::add_once(&mut message, from, &to, step.options)
         }
 
+        // `note_private` ensures that an error in reply does not remove the invitee from the room.
+        // `send_for` routes the message unless a delivery rule forbids it.
         self.note_private(&to.to_bare(), &message, step);
         events::rooms::on_invitation(self, &message, from, step);
         self.send_for(from, message, step);
@@ -282,10 +294,13 @@ impl Room {
             .with_to(inviter.clone())
             .with(&el("x", ns::MUC_USER).child(decline));
         message.id = stanza.id.clone();
+        // An internal element names the real sender, so that the inviter's block list applies.
         if let Some(from) = &stanza.from {
             author::add(&mut message, from);
         }
 
+        // As in `send_invitation`: an error in reply must not remove the inviter from the room, and
+        // the delivery rules apply.
         self.note_private(&inviter, &message, step);
         events::rooms::on_invitation(self, &message, &invitee, step);
         self.send_for(&invitee, message, step);

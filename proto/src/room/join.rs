@@ -1,4 +1,12 @@
 //! Entering, presence and changes of nickname (XEP-0045 §7.2, §7.6, §7.7).
+//!
+//! An occupant can have several clients under one nickname. In a very large room, later occupants
+//! are *hidden* and exchange no presence with others (`hidden.rs`). `charge_presence` applies the
+//! room's rate limit (`budget.rs`).
+//!
+//! Some steps only matter with several sites. After the link between two sites was down, a room and
+//! the accounts of its occupants send each other *checks*: probes that find out whether both still
+//! agree that a client is in the room (`site_repair.rs`).
 
 use jid::nickname::Nickname;
 use jid::{BareJid, FullJid};
@@ -47,6 +55,9 @@ impl Room {
             return self.presence_of_account(kind, &stanza, step);
         };
 
+        // The room remembers clients of other sites that it lost in a restart, and their presence
+        // updates that record (`lost_sessions.rs`). A replay is a stanza that another site sends
+        // again after this site was recovered. It must not make anybody an occupant.
         if step.options.sites.is_enabled() && !self.has_client(&from) {
             self.track_lost(&from, kind, &stanza, step);
             if step.is_replay() {
@@ -56,6 +67,7 @@ impl Room {
 
         match kind {
             PresenceType::Available => self.available(&from, stanza, step),
+            // The client's account has answered a check: it does not know this client in the room.
             PresenceType::Unavailable if stanza.id.as_deref() == Some(CHECK_ID) => {
                 self.remove_after_check(&from, step);
             }
@@ -83,6 +95,7 @@ impl Room {
                 let text = "A room has no presence of its own. Enter it instead.";
                 step.refuse(stanza, Condition::NotAllowed.text(text));
             }
+            // An account sends this to its rooms when it is removed.
             PresenceType::Unsubscribed => self.forget_account(stanza, step),
             _ => {}
         }
@@ -103,6 +116,8 @@ impl Room {
                 self.enter(from, jid, &stanza, step)
             }
             None => {
+                // The join creates the room, so the store must first count the rooms of the domain.
+                // The room can exist by the time of the answer.
                 let from = from.clone();
                 self.with_domain_quota(stanza, step, move |room, stanza, step| {
                     if room.exists {
@@ -149,6 +164,8 @@ impl Room {
             return step.refuse(stanza, error);
         }
 
+        // A client of another site may still assume an earlier stay that the room has lost. It is
+        // told first that this stay has ended.
         end_lost_occupancy(&jid, from, step);
         self.cancel_delayed_presence(from, step);
 
@@ -176,6 +193,8 @@ impl Room {
             };
             self.set_affiliation(&user, Some(owner), Some(&user), step);
 
+            // Starts the timer that unlocks the room if the creator never asks for the form.
+            // Meanwhile the store tells whether the creator may have another persistent room.
             self.await_configuration(step);
             self.look_up_quota(&user, step);
             notice.own_codes.push(201);
@@ -194,8 +213,9 @@ impl Room {
             .map_or(self.hides(role, step), |it| it.is_hidden);
         let presence = self.shown_to_others(from, stanza, is_hidden, step);
 
-        // A weaker credential lowers the affiliation of a shared nickname, which all
-        // occupants must learn.
+        // `before` is the presence that the others already know for this nickname. It does not
+        // count if the new client has fewer administrative rights. That lowers the shared
+        // affiliation, which all occupants must learn.
         let before = self
             .occupants
             .by_nickname(nick)
@@ -242,6 +262,7 @@ impl Room {
             );
         }
 
+        // Sends the affiliation lists, if the client asks for them (XEP-0463).
         notice.versions = self.send_affiliations(x.as_ref(), &occupant, from, step);
         self.send_join_sequence(
             &occupant,
@@ -251,6 +272,7 @@ impl Room {
             step,
         );
 
+        // If the API manages this member, the nickname stays reserved after the member leaves.
         self.keep_chosen_nick(&occupant, step);
         self.notify_features(&RoomEvent::Joined(&occupant), step);
     }
@@ -289,6 +311,8 @@ impl Room {
             .filter(|_| !is_hidden)
             .unwrap_or_else(none);
 
+        // The stored subject names its real author in an internal element, which
+        // only the room reads.
         message.remove(Facts::AUTHOR, |child| child.has_ns(ns::AUTHOR));
         if !self.sees_jids(Role::None) {
             hide_stamps(&mut message);
@@ -354,6 +378,8 @@ impl Room {
             }
         }
 
+        // The operator's delivery rules can forbid the room to this user, or separate the user from
+        // an occupant. The refusal is counted, and recorded as an event.
         let admission = self.decide_admission(&user, step);
         if admission.stops() {
             let join = Stanza::presence(PresenceType::Available).with(&el("x", ns::MUC));
@@ -460,6 +486,8 @@ impl Room {
             );
         }
 
+        // The client gets the whole occupant list now, so a list from before a restart of the room
+        // no longer matters (`site_repair.rs`).
         self.set_restored(from, false, step);
         let x = stanza.child("x", ns::MUC);
         let versions = self.send_affiliations(x.as_ref(), &occupant, from, step);
@@ -478,8 +506,11 @@ impl Room {
         );
     }
 
-    /// The presence of a client as the room stores it, with the element that identifies the user.
-    /// The element is computed once and not for each new occupant.
+    /// The presence of a client as the room stores it, with the occupant id (XEP-0421). The id is
+    /// computed once here, and not for each new occupant.
+    ///
+    /// The content is dropped for a hidden occupant, and when the room already holds too many or
+    /// too large presences.
     fn shown_to_others(
         &self,
         from: &FullJid,
@@ -559,6 +590,8 @@ impl Room {
             return;
         };
 
+        // Updates what the store has under the nickname: the nicknames of a member that the API
+        // manages, and the sessions that stay in the room through a restart.
         self.keep_chosen_nick(&new, step);
         for session in new.sessions.iter() {
             self.update_kept_session(&session.jid, step);

@@ -3,6 +3,9 @@
 //! The account of such a session stores its side too, and takes the stanzas of the room when the
 //! client is gone. The room restores the sessions when it is loaded, so a restart causes no
 //! joins and no presence.
+//!
+//! Such a session is *kept*. Its account asks for that with a `<keep/>` request, and the room
+//! stores one field for each session.
 
 use std::collections::BTreeMap;
 
@@ -146,6 +149,8 @@ impl Room {
 
     /// Puts the kept sessions back into a room that was just loaded. Each gets the default role
     /// of its affiliation.
+    ///
+    /// `handle_stanza` calls it before each stanza, so it does nothing if the room has occupants.
     pub(super) fn restore_kept_sessions(&mut self, step: &mut Step<'_, Self>) {
         if !self.occupants.is_empty() {
             return;
@@ -175,6 +180,9 @@ impl Room {
             };
 
             self.notify_features(&RoomEvent::Joining(&user, &join), step);
+            // A client at another site has not noticed the restart, so its occupant list can be
+            // outdated. The mark lets the next check between the sites remove it
+            // (`site_repair.rs`).
             self.set_restored(&jid, !step.options.is_here(&jid), step);
 
             let role = affiliation.default_role(&self.config);

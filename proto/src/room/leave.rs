@@ -1,4 +1,7 @@
 //! Occupants who leave or whose client is gone (XEP-0045 §7.14, §11.1, §18.1.2).
+//!
+//! The status code 332 tells clients that the service removes them, and 333 that an error does.
+//! `announce` tells the remaining occupants, and spreads many changes over several steps.
 
 use jid::{FullJid, Jid};
 
@@ -52,8 +55,8 @@ impl Room {
         }
     }
 
-    /// The sessions of these accounts ended with their node. Kept sessions stay, because
-    /// the store has them.
+    /// Removes the sessions of accounts whose state was lost with their node. Sessions that the
+    /// store keeps through a restart stay (`kept_sessions.rs`).
     pub(super) fn remove_lost_users(&mut self, lost: &LostAddresses, step: &mut Step<'_, Self>) {
         let sessions = self
             .occupants
@@ -86,6 +89,8 @@ impl Room {
             gone.extend(occupant.sessions.iter().map(|session| session.jid.clone()));
         }
 
+        // Messages of clients at other sites can still be on their way. The room remembers these
+        // clients, so that it accepts those messages after the reload (`lost_sessions.rs`).
         for session in gone.iter().filter(|_| !is_inactive) {
             self.mark_lost(session, step);
         }
@@ -162,6 +167,8 @@ impl Room {
             return;
         };
 
+        // The others saw the presence of the connection that has left. They now get that
+        // of a remaining one.
         if occupant.shown().jid == *session {
             self.send_presence(
                 &rest,
@@ -189,10 +196,12 @@ impl Room {
         step: &mut Step<'_, Self>,
     ) {
         self.commit(Change::Left(session.clone()), step);
+        // The delivery rules need not compare new occupants with this user any more.
         if !step.options.rules.is_empty() && !self.has_user(&occupant.user) {
             self.granted.users.remove(&occupant.user);
         }
 
+        // Forgets that the session stays through a restart, or was restored after one.
         self.update_kept_session(session, step);
         self.set_restored(session, false, step);
         self.notify_features(&RoomEvent::Left(&occupant.user), step);

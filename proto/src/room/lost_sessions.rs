@@ -5,6 +5,10 @@
 //! sessions are *lost*: they are no occupants, but their clients do not know that yet. A record
 //! ends when the client leaves, enters again or learns of its removal. Those stanzas follow the
 //! backlog of the client.
+//!
+//! The *backlog* is the stanzas that have waited at the other site, for example while this site was
+//! down. A *replay* is a stanza that the other site sends again after this site was recovered,
+//! although this site had handled it before.
 
 use std::collections::BTreeMap;
 
@@ -95,7 +99,9 @@ impl Room {
         })
     }
 
-    /// Whether the room stores this session. After a move, the record of a local session can exist.
+    /// Whether the room stores this session. A persistent room stores the sessions of accounts at
+    /// other sites. If the account or the room has moved between sites, a session of this site can
+    /// have a record too.
     fn stores_session(&self, jid: &FullJid, env: &Env<'_>) -> bool {
         self.config.persistent
             && is_local(&jid.to_bare(), env.options)
@@ -119,7 +125,8 @@ impl Room {
         }
     }
 
-    /// Applies a change at a site, and stores the sessions that it affects.
+    /// Applies a change, and stores the sessions that it affects. `commit` calls it instead of
+    /// `apply` if the service has several sites.
     pub(super) fn apply_at_site(&mut self, change: Change, step: &mut Step<'_, Self>) {
         let was_empty = self.occupants.is_empty();
         let sessions = match &change {
@@ -188,8 +195,11 @@ impl Room {
         }
     }
 
-    /// Follows the presence of a client that is no occupant. A replayed request to enter only
-    /// adds a lost session.
+    /// Updates the lost sessions for a presence of a client that is no occupant. The record ends if
+    /// the client leaves, or if its account reports that it knows of its removal (`REMOVED_ID`).
+    ///
+    /// A replayed join does not enter the room. It only adds a lost session, so that the replayed
+    /// messages which follow it are accepted.
     pub(super) fn track_lost(
         &mut self,
         from: &FullJid,
@@ -284,14 +294,17 @@ impl Room {
         let entered = Change::Entered(occupant);
         let left = Change::Left(jid.clone());
 
+        // `record` and `apply` replace `commit` here, which would emit events and end the record
+        // of the lost session.
         step.record(&entered);
         self.apply(entered);
         self.message(kind, stanza, step);
         step.record(&left);
         self.apply(left);
 
-        // The room may have reflected the message before a recovery, although its site has not
-        // confirmed the entry.
+        // A message from before the last recovery of this site may have been reflected
+        // already, although the site had not confirmed it. So its sender gets no second
+        // reflection, only an error.
         if step.arrival.map(|arrival| arrival.written_at) < step.options.sites.recovered_at() {
             step.retain_receivers(first, |sent, to| sent.is_answer() || jid != *to);
         }

@@ -1,5 +1,9 @@
 //! The members and bots that the API manages. They write without entering the room, and
 //! keep their nicknames.
+//!
+//! A member whom the administration API has added gets a nickname at once (`assign_nick`). The
+//! room *keeps* that nickname and later ones: no other user can take them, also while the member is
+//! absent. A *bot* is a nickname under which the server itself writes.
 
 use std::collections::BTreeMap;
 
@@ -165,6 +169,8 @@ impl Room {
             .features
             .get::<KeptNicks>()
             .map_or(0, |kept| kept.by_user.len());
+        // The table of nicknames is full. It can still contain a former member of a shared group,
+        // whose entry makes space.
         if count > step.options.limits.room_affiliations_max && self.kept_nicks(user).is_none() {
             let former = self
                 .all_kept_nicks()
@@ -214,6 +220,8 @@ impl Room {
         let from = message.from.as_ref().ok_or_else(not_inside)?;
         let user = Requester::of(from);
 
+        // `notified_count` is above 0 if the room sends notifications of messages
+        // to absent members.
         let is_of_app =
             from.is_bare() || self.kept_nicks(&user).is_some() && self.notified_count(step) > 0;
         if !is_of_app || !self.shows_content(&user, step) {

@@ -1,5 +1,9 @@
 //! Messages to all occupants, private messages, and changes of the subject
 //! (XEP-0045 §7.4, §7.5, §8.1).
+//!
+//! The *reflection* of a message is the copy that the room sends to its occupants. `events::rooms`
+//! writes events for external receivers, such as webhooks. A *journal* is a receiver that must miss
+//! no event, so a message is refused while the journal's queue is full.
 
 use jid::{FullJid, Jid};
 use minidom::Element;
@@ -89,6 +93,7 @@ impl Room {
         let receiver = self
             .sender(bounce)
             .filter(|occupant| is_private && occupant.sessions.len() == 1)?;
+        // The bounce still has the internal element in which `private_message` named the sender.
         let author = Jid::stored(bounce.child("author", ns::AUTHOR)?.attr("jid")?).ok()?;
 
         let mut message = Stanza::message(MessageType::Chat)
@@ -120,8 +125,12 @@ impl Room {
             None => return self.groupchat_from_outside(stanza, step),
         };
 
-        // The nickname of an absent member or of a bot is known only now.
+        // The accounts that get this message can write journal events about their copies. The room
+        // refuses the message if one of those queues is full. The check needs the sender's
+        // nickname, which is known only now for an absent member or a bot.
         if events::rooms::copies_state(self, &stanza, &from, step) >= QueueState::Full {
+            // The empty change replicates the message's idempotency key. Otherwise a new owner node
+            // could accept a repetition of the refused message once the queue has space.
             self.commit(Change::InputRecorded, step);
             return step.refuse(&stanza, events::journal::refusal());
         }
@@ -170,7 +179,8 @@ impl Room {
             self.add_to_history(&said, id, step);
             events::rooms::on_message(self, &said, is_kept.then_some(id), None, step);
 
-            // The delivery rules can hide the subject from later occupants.
+            // The stored subject names its real author, because the operator's delivery rules can
+            // hide it from later occupants who are separated from that author.
             if let Some(it) = self.sender(&original) {
                 author::add(&mut said, &it.user);
             }
@@ -212,6 +222,8 @@ impl Room {
             return Ok(room.into());
         };
 
+        // The nicknames of bots are reserved under the room's own address, so that no user
+        // can take one later.
         let jid = room.with_resource_str(&nick.text())?;
         self.nick_is_free(&nickname(&jid)?, &room)?;
         self.keep_nick(&room, jid.resource().as_str(), step);
@@ -308,6 +320,8 @@ impl Room {
         let mut private = self.reflection(stanza.clone());
         private.from = Some(sender.jid.clone().into());
         private.push(&el("x", ns::MUC_USER));
+        // An internal element names the real sender to the receiver's account, so that its block
+        // list applies. `add_once` is for a receiver who must not learn the address.
         if let Some(from) = stanza.from.as_ref().filter(|_| target.user != sender.user) {
             if self.sees_jids(target.role) {
                 author::add(&mut private, from)
@@ -321,6 +335,7 @@ impl Room {
         let receivers = target.receivers().collect();
         events::rooms::on_message(self, &private, None, Some(&user), step);
         deliver(private, receivers, step);
+        // An error in reply to this message must not remove the receiver from the room.
         self.note_private(&user, &stanza, step);
     }
 }

@@ -1,4 +1,16 @@
 //! A room (XEP-0045): occupants, configuration, affiliations and recent messages.
+//!
+//! `Room` is the state machine of one room address. `handle` takes an input, and `handle_stanza`
+//! passes a stanza to the module for its kind. Replicated state changes through `commit`, which
+//! records a `Change` for the backup node and applies it.
+//!
+//! A *persistent* room is also in the store, and a *temporary* room ends with its last
+//! occupant. A new room is *locked* until its creator has configured it. While the store writes
+//! a change of the configuration or the affiliations, the room is *busy*, and further such
+//! requests wait (`persist.rs`).
+//!
+//! A *journal* is an external receiver of events that must miss none. The room numbers its events
+//! for each journal, and stores the *head*, which identifies the newest one.
 
 mod access;
 pub mod admin;
@@ -258,6 +270,7 @@ impl Machine for Room {
             journal::restore(&mut self.features, self.address.as_str(), it)
         });
 
+        // A room with an unreadable stored value refuses everything except its destruction.
         stored.and(heads).inspect_err(|_| self.close_damaged())
     }
 
@@ -266,6 +279,7 @@ impl Machine for Room {
     }
 
     fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
+        // Shared groups and the operator's settings can have changed since the last input.
         self.notice_groups(step);
         self.follow_history_limit(step);
 
@@ -274,6 +288,8 @@ impl Machine for Room {
             Input::Stanza(stanza) => {
                 let first = step.out.effects.len();
                 self.handle_stanza(stanza, step);
+                // Another site repeats this stanza after a recovery of this site. Its answers, and
+                // its messages to addresses outside this site, must not be sent twice.
                 if step.is_replay() {
                     step.discard_repeated(first);
                 }
@@ -289,11 +305,14 @@ impl Machine for Room {
     }
 
     fn commit(&mut self, change: Change, step: &mut Step<'_, Self>) {
+        // Updates the index by which the removal of an account finds this room.
         self.index_references(&change, step);
+        // `follow_rules` checks the new occupant against the delivery rules later.
         if let Change::Entered(occupant) = &change {
             self.granted.users.add(&occupant.user);
         }
 
+        // `receivers` are the external receivers of events, such as webhooks.
         if !step.options.receivers.is_empty() {
             for (kind, details) in events::rooms::of_change(&change, &self.occupants) {
                 events::rooms::emit(self, kind, |_| true, |_| details, step);
@@ -301,6 +320,7 @@ impl Machine for Room {
         }
 
         step.record(&change);
+        // With several sites, the room also stores which clients of other sites are in it.
         if step.options.sites.is_enabled() {
             self.apply_at_site(change, step)
         } else {
@@ -348,7 +368,11 @@ impl Machine for Room {
     }
 
     fn on_takeover(&mut self, writes: usize, step: &mut Step<'_, Self>) {
+        // This node has become the owner after a failover. It lacks the list of recent private
+        // messages, which `bounces.rs` needs.
         self.note_takeover(step);
+        // The unfinished writes that this node repeats can contain older journal heads, so the
+        // current heads are written after them. The empty change makes this step replicated.
         if let Some(heads) = journal::after_takeover(&self.address, &self.features, writes) {
             self.commit(Change::InputRecorded, step);
             step.persist(heads);
@@ -388,6 +412,7 @@ impl Machine for Room {
             self.open_with_defaults(step);
         }
 
+        // Sends the broadcasts and presences that had to wait because of rate limits.
         self.announce_more(step);
         self.retry_delayed_presence(step);
         self.budget
@@ -409,7 +434,10 @@ impl Room {
             return step.refuse(&stanza, Condition::InternalServerError);
         }
 
-        // A temporary room stores no messages.
+        // Messages are refused while the queue of writes to the store, or that of a journal, is
+        // full. A temporary room stores no messages, so it refuses later. `InputRecorded`
+        // replicates the idempotency key, so that a new owner node does not accept a repetition of
+        // the refused stanza.
         if write_queue::refuses(step.queue, &stanza)
             && (self.config.persistent || step.queue == QueueState::Overfull)
         {
@@ -435,12 +463,16 @@ impl Room {
             }
         }
 
+        // A room that a shared group grants to its members is created on first use.
         self.create_if_granted(&stanza, step);
         if self.exists {
+            // These do nothing unless the room lacks its secret key, or is empty and
+            // has stored sessions.
             self.create_key(step);
             self.restore_kept_sessions(step);
         }
 
+        // Removes the occupants that the operator's delivery rules no longer permit.
         self.follow_rules(step);
         let verdict = step.features.room_filter(
             RoomFilter::Incoming,
@@ -457,6 +489,7 @@ impl Room {
         let before = step.out.effects.len();
         match stanza.kind {
             Kind::Presence(kind) => self.presence(kind, stanza, step),
+            // `arrival` is set for a stanza from another site.
             Kind::Message(kind) if step.arrival.is_some() => {
                 self.message_of_site(kind, stanza, step)
             }
@@ -465,6 +498,8 @@ impl Room {
                 self.relay(kind, stanza, step);
             }
             Kind::Iq(kind) if stanza.is_request() => {
+                // `serve` ties the step to the request, so that a new owner node can repeat an
+                // unanswered request.
                 step.serve(step.running(&stanza), |step| self.iq(kind, stanza, step));
             }
             Kind::Iq(_) => {}
@@ -482,6 +517,7 @@ impl Room {
             .as_ref()
             .map(|payload| (&*payload.ns, &*payload.name));
 
+        // The administration API creates a room with this request.
         if (kind, payload) == (IqType::Set, Some((ns::INSPECTION, "room")))
             && step.options.is_host_address(from)
         {
@@ -536,8 +572,10 @@ impl Room {
         self.occupants.session_count() + self.affiliations.len() + self.history.iter().count()
     }
 
-    /// Takes out the state that a snapshot lacks, and returns a closure that puts it into a room which
-    /// was restored from a snapshot. Returns `None` while the budget of a user has not recovered.
+    /// Takes out the state that a snapshot lacks, before the entity compresses a quiet room.
+    /// Returns a closure that puts that state back into the room after it is restored from the
+    /// snapshot. Returns `None`, so that the room stays active, while the rate limit of a user
+    /// has not recovered.
     pub fn take_transient(&mut self, now: ClusterTime) -> Option<impl FnOnce(&mut Self) + use<>> {
         use std::mem::take;
         let budget = self.budget.take_if_recovered(now)?;
@@ -625,6 +663,7 @@ impl Room {
         self.reserved = NickIndex::default();
         self.occupants = Occupants::default();
         self.history = History::default();
+        // The heads of the journals outlive the room.
         self.features = events::surviving(&self.features);
         self.transient = Transient::default();
         self.opens_at = None;

@@ -1,4 +1,5 @@
-//! Checks the data of a room that another site has sent. A room may send only in its own name.
+//! Checks the data that another site sends when a room moves to this site. The data is not trusted:
+//! a forged subject or history would let the room send stanzas in the name of another address.
 
 use jid::BareJid;
 

@@ -1,4 +1,8 @@
 //! The occupants of a room by nickname, each with its sessions (XEP-0045 §7.2.8).
+//!
+//! A *session*, or connection, is one client of an occupant. An occupant who entered a very large
+//! room is *hidden* and exchanges no presence with others (`hidden.rs`). Hidden occupants have
+//! their own map, so that a broadcast of presence does not visit them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,6 +49,8 @@ impl Totals {
 
     /// Adds the sizes of an occupant to the totals, or subtracts them, as `operation` says.
     fn update(&mut self, occupant: &Occupant, operation: fn(usize, usize) -> usize) {
+        // An estimate of the bytes in a snapshot, which has the nickname and the real JID twice: in
+        // the occupant and in the maps. The limits of the room use these totals.
         let shared =
             occupant.jid.as_str().len() + occupant.user.as_str().len() + 2 * occupant.nick().len();
         let bytes = occupant

@@ -1,4 +1,9 @@
 //! Configuration and destruction of a room (XEP-0045 §10.1, §10.2, §10.9).
+//!
+//! A persistent room writes each change to the store first, and applies it afterwards
+//! (`store_then`). A new room is *locked* until its first configuration (`unlock.rs`).
+//! `Settings` are the form fields that features add. The *listing* is the room's entry in the
+//! list of rooms of its domain.
 
 use std::collections::BTreeSet;
 
@@ -129,6 +134,7 @@ impl Room {
             Err(error) => return step.refuse(&iq, error),
         };
 
+        // A room that becomes temporary loses its archive, which a legal hold forbids.
         if self.config.persistent && !config.persistent && step.options.is_held(&self.address) {
             return step.refuse(&iq, Condition::Conflict.text(HELD));
         }
@@ -158,6 +164,8 @@ impl Room {
         mut items: Vec<Item>,
         step: &mut Step<'_, Self>,
     ) {
+        // Users who became members by registering lose that membership if the room
+        // becomes restricted.
         items.extend(self.revocations(&config, &items));
         let mut writes = self.config_writes(&config, step);
         if config.persistent {
@@ -242,7 +250,8 @@ impl Room {
         }
     }
 
-    /// Applies the new configuration.
+    /// Applies a new configuration, unlocks the room, and tells the occupants. For a persistent
+    /// room the caller has written the configuration to the store.
     pub(super) fn reconfigure(
         &mut self,
         config: Config,
@@ -259,6 +268,7 @@ impl Room {
         }
 
         self.notify_features(&RoomEvent::Configured(&old), step);
+        // A shorter history can have dropped messages, which the store may have to delete too.
         self.trim(step);
 
         let is_listing_unchanged =

@@ -1,5 +1,9 @@
 //! Broadcasts changes of occupants. Each change goes to all occupants, so a change of all costs the
 //! square of their number. The room broadcasts the first changes at once, and the rest in steps.
+//!
+//! Callers pass their changes to `announce`, and the room's timer calls `announce_more` for the
+//! rest. The queue is replicated state, so a failover does not lose it. *Hidden* occupants of a
+//! very large room take no part in presence (`hidden.rs`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

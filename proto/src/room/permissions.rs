@@ -1,4 +1,8 @@
 //! Permissions to change affiliations and roles (XEP-0045 §8.2–8.5, §9, §10.3–10.8).
+//!
+//! `administer` checks all items of a request here before it applies any. `affiliation` treats an
+//! administrator of the service as a room owner, and `own_affiliation` does not. `is_granted` means
+//! that a shared group makes the user a member.
 
 use std::collections::BTreeSet;
 
@@ -175,6 +179,8 @@ impl Room {
             Item::Role { .. } => false,
         };
 
+        // Users who have registered themselves do not count here. They have their own limit
+        // (`fits_registration`).
         let count = self.granted_len() + items.iter().filter(new).count();
         if count > env.options.limits.room_affiliations_max && items.iter().any(|item| new(&item)) {
             return Err(lists_full());

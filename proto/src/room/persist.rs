@@ -1,5 +1,15 @@
 //! The stored part of a room, and requests that wait for the store. The room confirms a change only
 //! after the store has written it.
+//!
+//! The *document* of a room holds its configuration, subject and open invitations. Affiliations,
+//! messages and the state of features have their own tables. The *listing* is the room's entry in
+//! the list of rooms of its domain.
+//!
+//! While `store_then` or `query_before_change` waits for the store, the room is *busy*. It still
+//! handles messages and presence, but further changes wait in `defer_request`.
+//!
+//! `step.running` and `step.serve` tie the work to its request, so that a new owner node can repeat
+//! the request after a failover. `traced` lets message tracing follow the request across the wait.
 
 use std::collections::VecDeque;
 
@@ -137,7 +147,8 @@ impl PendingStoreRequests {
         self.pending == 0 && self.waiting.is_empty()
     }
 
-    /// A replica can be a clone of a room that waited for the store.
+    /// Forgets the pending requests before a new owner node repeats them. Its replica can be a
+    /// clone of a room that waited for the store, and those answers never arrive here.
     pub(super) fn forget_requests(&mut self) {
         self.pending = 0;
         self.busy = false;
@@ -179,6 +190,7 @@ impl Room {
         let [document, affiliations, history, states, listing] = answers(replies)?;
         let owner = self.address.as_str();
         let Some(document) = ROOM.decode(owner, document).transpose() else {
+            // A listing without a document belongs to a temporary room that ended with its node.
             self.writing.has_stale_listing = listing.into_document()?.is_some();
             return Ok(());
         };
@@ -208,7 +220,9 @@ impl Room {
         Ok(())
     }
 
-    /// Closes a room with a damaged value. The configuration also closes its replicas.
+    /// Closes a room after loading has found an unreadable value. The room then accepts only its
+    /// destruction by an administrator. `is_damaged` is not replicated, so the room also becomes
+    /// members-only without members, which keeps it closed on a backup node.
     pub(super) fn close_damaged(&mut self) {
         self.exists = true;
         self.writing.is_damaged = true;
@@ -333,6 +347,7 @@ impl Room {
 
     /// Holds a request until the current change is stored.
     pub(super) fn defer_request(&mut self, request: Stanza, step: &mut Step<'_, Self>) {
+        // Users who are neither members nor administrators can fill only half of the queue.
         let is_stranger = request
             .from
             .as_ref()
@@ -347,6 +362,7 @@ impl Room {
         }
 
         step.serve(step.running(&request), |step| {
+            // The request is replicated, so that it survives a failover while it waits.
             step.keep_request();
             self.writing.waiting.push_back((request, step.suspend()));
         });
@@ -432,7 +448,7 @@ impl Room {
         ]
     }
 
-    /// The writes that store the whole room.
+    /// The writes that store the whole room, when it becomes persistent.
     pub(super) fn writes_for_whole_room(&self, config: &Config) -> Vec<Write> {
         let mut writes = vec![self.document(config), self.listing(config)];
         writes.extend(self.quota_write());
@@ -443,6 +459,7 @@ impl Room {
         );
         writes.extend(self.history_writes());
 
+        // These three states are stored with one field for each entry, and not as one JSON text.
         let states = self.features.to_json().filter(|(name, _)| {
             ![KeptSessions::NAME, LostSessions::NAME, KeptNicks::NAME].contains(name)
         });
@@ -477,6 +494,7 @@ impl Room {
             self.unlisting(),
         ]);
         writes.extend(self.quota_release_write());
+        // With several sites, this lets the site release the room's name.
         writes.extend(env.options.name_check(&self.address, env.date));
         writes.extend(
             self.affiliations

@@ -100,7 +100,9 @@ impl Room {
     }
 
     /// Continues when it is known that the account can have another persistent room. Otherwise the
-    /// request is refused.
+    ///
+    /// The room then remembers for which account it counts. Administrators of the service have no
+    /// limit. request is refused.
     pub(super) fn with_quota(
         &mut self,
         user: &Requester,
@@ -131,6 +133,8 @@ impl Room {
 
     /// Finds out whether a new room can become persistent when it opens with the
     /// defaults of the service.
+    ///
+    /// The creator's join calls it, and does not wait for the answer.
     pub(super) fn look_up_quota(&mut self, creator: &Requester, step: &mut Step<'_, Self>) {
         if !step.options.rooms.persistent || self.is_service_admin(creator, step) {
             return;

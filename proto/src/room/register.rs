@@ -1,5 +1,8 @@
 //! Registration with a room (XEP-0045 §7.10): the user becomes a member and the
 //! nickname is reserved.
+//!
+//! Such a membership is *self-registered*. It gives no lasting right: it ends when the room
+//! becomes *restricted*, which means members-only, moderated or protected by a password.
 
 use std::collections::BTreeSet;
 
@@ -64,6 +67,7 @@ impl Room {
             .registration(&iq, user, step)
             .map(|item| vec![item])
             .and_then(|items| {
+                // The change is broadcast, so the room's rate limit applies.
                 self.charge_changes(self.changed_by(&items), user, step)?;
                 Ok(items)
             });

@@ -54,6 +54,8 @@ impl Room {
         }
 
         let mut id = iq.id.as_deref().unwrap_or_default().to_owned();
+        // A feature can declare that the account answers a payload, such as a vCard,
+        // instead of a client.
         let rule = iq
             .payload
             .as_ref()
@@ -76,7 +78,9 @@ impl Room {
         if !self.sees_jids(target.role) {
             hide_sender(&mut iq, &sender.user, &sender.jid);
         } else if let Some(from) = iq.from.clone() {
-            // A request has one child when the account handles it (RFC 6120 §8.2.3).
+            // An internal element names the real sender, so that the receiver's block list applies.
+            // The account removes it on arrival, because a request must have one child
+            // (RFC 6120 §8.2.3).
             author::add_once(&mut iq, &from, &to, step.options);
         }
 

@@ -1,5 +1,9 @@
 //! Removed accounts. A later account with the same address inherits no right in the room,
 //! but a ban remains.
+//!
+//! The store has an index of *references*: the rooms in which an account has a right. The removal
+//! of the account sends each of these rooms a notice, and the room confirms it in that index.
+//! Affiliations with a persistent room are found through `MEMBERSHIPS` instead.
 
 use jid::BareJid;
 
@@ -12,7 +16,8 @@ use crate::stanza::Stanza;
 use crate::store::Write;
 
 impl Room {
-    /// Handles the notice that its sender was removed.
+    /// Removes everything that the room has about a removed account, except a ban. `notice` is the
+    /// `unsubscribed` presence that the removal sends from the account's bare JID.
     pub(super) fn forget_account(&mut self, notice: &Stanza, step: &mut Step<'_, Self>) {
         let Some(user) = notice.from.as_ref().map(jid::Jid::to_bare) else {
             return;
@@ -52,6 +57,7 @@ impl Room {
         self.close_invitations_of(&user, step);
 
         if references::is_local(&user, step.options) {
+            // The room no longer counts against the account's limit of persistent rooms.
             self.stop_counting_for(&user, step);
             step.persist(vec![references::confirmation(&user, &self.address)]);
         }

@@ -1,6 +1,10 @@
 //! The [delivery rules](crate::rules) in a room. Users whom a rule separates are never occupants at
 //! the same time, so a message needs no decision for each receiver. Neither of them reads the
 //! history of the other.
+//!
+//! Delivery rules are the operator's lists of who may exchange stanzas with whom. Users whom all
+//! rules treat alike form a *class*, so a join is compared with one user of each class.
+//! The *generation* is a number that changes when the rules or the shared groups change.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,9 +85,12 @@ impl Room {
         to_room.and(others.map(|other| self.decide_meeting(user, other, env)))
     }
 
-    /// Sends a message that the room has made for a user. An external domain has no journal
-    /// records, so the room stops a forbidden message itself. The record names the user as the
-    /// sender, and counts against that user's share.
+    /// Sends a message that the room has made for a user, such as an invitation, unless a
+    /// delivery rule forbids it.
+    ///
+    /// The entity for another server's domain cannot record a refusal in a journal, so the room
+    /// stops the message itself. The record names the user as the sender, and counts against that
+    /// user's share of such records.
     pub fn send_for(&mut self, user: &Jid, message: Stanza, step: &mut Step<'_, Self>) {
         let decision = of_service(&message, step);
         if !decision.stops() {
@@ -100,6 +107,9 @@ impl Room {
 
     /// Removes the occupants that the rules do not permit. Of two separated users, the one whose
     /// class has not changed stays. If that does not decide, the higher affiliation stays.
+    ///
+    /// The room calls it before each stanza, and after a change of the groups. It checks only new
+    /// occupants, unless the generation has changed.
     pub(super) fn follow_rules(&mut self, step: &mut Step<'_, Self>) {
         let options = step.options;
         let generation = if options.rules.is_empty() {

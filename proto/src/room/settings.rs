@@ -74,6 +74,8 @@ impl Room {
     ) -> Result<Option<Settings>, StanzaError> {
         let old = self.features.get::<Settings>().cloned().unwrap_or_default();
         let mut new = old.clone();
+        // The chosen length of the history is kept here too, because the length in `Config` is
+        // capped by the limit of the service.
         new.0.extend(
             Config::history_max_in(form)?.map(|max| (HISTORY_FIELD.to_owned(), max.to_string())),
         );
@@ -91,6 +93,7 @@ impl Room {
 
             let is_offered =
                 field.options.is_empty() || field.options.iter().any(|(it, _)| it == value);
+            // Two settings are stored inside the configuration (`stored_names.rs`).
             let values = if IN_CONFIG.contains(&var.as_str()) {
                 &mut config.settings.0
             } else {

@@ -1,5 +1,13 @@
-//! Memberships that shared groups grant. They are not stored with the room, and any affiliation of
-//! the room itself goes first.
+//! Memberships that shared groups grant.
+//!
+//! A *shared group* is a list of users that the operator manages. A group can *grant* a room,
+//! which makes all its users members of that room. These memberships are not stored with the
+//! room: it reads them from its node's copy of the groups. An affiliation in the room's own
+//! lists takes precedence.
+//!
+//! With the setting `archive.inbox`, a private room also notifies its absent members of
+//! messages. A *version* is a hash of the affiliation lists, by which clients keep their copies
+//! current (`versions.rs`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -154,7 +162,8 @@ impl Room {
         .collect()
     }
 
-    /// Reads changed groups at the beginning of a step. Occupants are told in a timer.
+    /// Reads the groups if they have changed. The room calls it before each input and timer. New
+    /// rights apply at once, and a timer then runs `follow_groups` to tell the occupants.
     pub(super) fn notice_groups(&mut self, step: &mut Step<'_, Self>) {
         self.granted.listed_max = step.options.limits.room_affiliations_max;
         self.granted.names = step
@@ -187,6 +196,8 @@ impl Room {
     /// Gives all occupants the affiliations that they have now, and announces new and former
     /// members who are absent.
     pub(super) fn follow_groups(&mut self, step: &mut Step<'_, Self>) {
+        // `end_registrations` cannot run while another change is being stored, so the
+        // timer tries again.
         self.granted.due = self
             .writing
             .is_busy()
@@ -197,6 +208,7 @@ impl Room {
             .take()
             .unwrap_or_else(|| (self.granted.lists.clone(), None));
 
+        // The operator's delivery rules can name groups, so they are checked again.
         self.follow_rules(step);
         self.end_registrations(step);
 
@@ -277,7 +289,8 @@ impl Room {
             return;
         }
 
-        // The groups of a suspended domain return.
+        // The groups of a suspended domain are missing only until it is active again, so its users
+        // keep their registrations.
         let is_active = |user: &&BareJid| {
             step.options
                 .unavailability(user.domain().as_str())
@@ -319,6 +332,7 @@ impl Room {
             .from
             .as_ref()
             .is_some_and(|from| !env.options.is_host_address(from));
+        // A message of the API has a trace for whose result the API waits.
         let is_of_api =
             stanza.kind == Kind::Message(MessageType::Groupchat) && stanza.trace.is_awaited();
 

@@ -1,5 +1,9 @@
-//! The part of a room in the repair after a cut: see [`crate::site::repair`]. A cut alone
-//! removes no occupant.
+//! The part of a room in the repair after a *cut*, a time in which two sites could not reach each
+//! other (`crate::site::repair`). A cut alone removes no occupant.
+//!
+//! Afterwards the room and the accounts of its occupants send each other *checks*: probes that ask
+//! whether the other side still knows the client as an occupant. Only a side that disagrees
+//! answers. The client then leaves with status 333, and can enter again.
 
 use std::collections::BTreeSet;
 
@@ -34,6 +38,9 @@ impl State for RestoredSessions {
 
 impl Room {
     /// Does this room's part of one step of the repair after a cut from `site`.
+    ///
+    /// `Refresh` sends a check to each client of that site. `Forget` removes the clients whose
+    /// state is gone. The other steps do not concern rooms.
     pub(super) fn repair(
         &mut self,
         Repair { site, step: phase }: Repair,
@@ -51,7 +58,8 @@ impl Room {
             RepairStep::Refresh => {
                 let there = sessions.filter(|jid| step.options.may_have_been_at(jid, site));
                 let there: Vec<FullJid> = there.cloned().collect();
-                // The previous home has not stored its own sessions.
+                // The room has moved here from another site. That site did not store the sessions
+                // of its own clients, which are now remote (`lost_sessions.rs`).
                 if step.options.sites.homes().has_moved(self.address.as_str()) {
                     self.store_sessions(&there, step);
                 }
@@ -76,8 +84,9 @@ impl Room {
         }
     }
 
-    /// Answers the check of a client that is no occupant, or whose list of occupants is
-    /// from before a restart.
+    /// Handles the check that an account sends for its client. The room answers with a removal if
+    /// the client is no occupant. It also removes a client that it restored from the store, because
+    /// that client's list of occupants is from before the restart.
     pub(super) fn answer_check(
         &mut self,
         from: &FullJid,
@@ -124,11 +133,11 @@ impl Room {
     }
 }
 
-/// Ends the occupancy that an entering client of another site can still assume. Its account drops
-/// the presence if there is none.
+/// Tells an entering client of another site that its earlier stay in the room has ended. Its
+/// account drops this presence if there was no such stay.
 ///
-/// A request to enter a room that has lost its state can precede the check, which then
-/// finds no difference.
+/// A room that has lost its state can get the new join before the check. The check would then find
+/// no difference, and the client would keep its outdated list of occupants.
 pub(super) fn end_lost_occupancy(occupant: &FullJid, client: &FullJid, step: &mut Step<'_, Room>) {
     if !step.options.is_here(client) && is_local(&client.to_bare(), step.options) {
         step.route(

@@ -1,6 +1,9 @@
-//! The parts of stored rooms and of records on links that have the name of a feature.
+//! Names of features that are part of the stored and replicated form of a room,
+//! and so cannot change.
 //!
-//! Two settings follow the other fields of [`Config`]. In memory they are ordinary settings.
+//! The settings of slow mode and of mentions are serialised as two more fields of `Config`. In
+//! memory they are ordinary entries of `Config::settings`. The code here converts between both
+//! forms: JSON has one flat object, and the binary form has the two values after the other fields.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -137,6 +137,7 @@ impl Room {
             let mut items: Vec<_> = seen
                 .map(|(user, entry)| item(user, entry.affiliation))
                 .collect();
+            // The member list includes the users who are members through a shared group.
             if visible.contains(&Affiliation::Member) {
                 items.extend(
                     self.granted_members()

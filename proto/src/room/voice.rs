@@ -80,6 +80,8 @@ impl Room {
         let mut message = Stanza::message(MessageType::Normal)
             .with_from(self.address.clone())
             .with(&form.to_element());
+        // Internal elements name the visitor to the moderators' accounts, so that their block lists
+        // apply. Clients never see these elements.
         author::add(&mut message, &visitor.jid);
         author::add(&mut message, &visitor.shown().jid);
 
