@@ -117,7 +117,8 @@ pub(crate) fn stanza_mut(input: &mut Input) -> Option<&mut Stanza> {
     }
 }
 
-/// Whether the input ends the streams of an account that moves to another site.
+/// Whether the input ends the streams of an account: for a move to another site, a maintenance or
+/// a reload.
 pub(crate) fn is_relocation(input: &Input) -> bool {
     matches!(input, Input::Order(Order::Relocate))
 }
