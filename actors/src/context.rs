@@ -464,10 +464,14 @@ impl NodeContext {
             .map_err(|error| with_condition(error).1)
     }
 
-    /// Encodes a message with its body for that node.
+    /// Encodes a message with its body for that node, without sending it.
+    ///
+    /// Replication uses this for changes that must not overtake a snapshot that is still being
+    /// encoded. It keeps the results, and sends them after the snapshot with
+    /// `Cluster::send_encoded`.
     ///
     /// # Errors
-    /// As [`NodeContext::send`].
+    /// As [`NodeContext::send`], except that a full link is no error here.
     pub fn encode(
         &self,
         to: Incarnation,

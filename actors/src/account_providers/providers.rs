@@ -360,6 +360,10 @@ impl AccountProviders {
     /// Writes data of an account, unless the store lacks its credentials. So a late write leaves no
     /// data of an account that was removed or has moved to another site.
     ///
+    /// The task that stores the IP addresses of recent logins calls this, some time after each
+    /// login. Local and mirrored accounts both have credentials in the store. For a provider that
+    /// keeps its accounts elsewhere, which only tests have, nothing is written.
+    ///
     /// # Errors
     /// The store failed. [`StoreError::Stale`]: the credentials have changed meanwhile.
     pub(crate) async fn write_if_stored(

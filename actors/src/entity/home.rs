@@ -157,8 +157,17 @@ impl<M: EntityKind> EntityActor<M> {
         true
     }
 
-    /// A room that has just moved continues with its occupants, and a sleeping account with
-    /// its compressed state.
+    /// Starts the entity from a machine that is in memory already. That is a room that has moved to
+    /// this site with its occupants, or a sleeping account that was just decompressed.
+    ///
+    /// Such a machine has run before, so it starts like one from another owner. In
+    /// `State::Inherited`, calls wait until this node has its lease and may act. `take_over` then
+    /// makes the machine ready, replicates it and handles those calls. Its time argument is the
+    /// start of the wait, from which it computes the pauses between attempts. `after_step` sets the
+    /// timers, and ends the entity if it is idle.
+    ///
+    /// Both callers are in `State::Loading` and pass a machine of this kind, so neither early
+    /// return is expected.
     fn load_moved(&mut self, machine: Box<dyn Any>, ctx: &mut Context<Self>) {
         let Ok(machine) = machine.downcast() else {
             return self.load(ctx);

@@ -87,6 +87,10 @@ impl MemoryShare {
 
     /// Changes the size of this part. Returns whether the domain of the address still has
     /// memory for stanzas.
+    ///
+    /// A client's connection calls this after a read that leaves a large stanza unfinished. On
+    /// `false`, it ends the stream with `resource-constraint`. An entity ignores the result,
+    /// because it checks each input with `lacks_memory_for`.
     pub(crate) fn update(
         &mut self,
         bytes: usize,

@@ -149,6 +149,16 @@ impl HandoverDriver<'_> {
 
     /// Tells the new owner that this node has sent all that it has of these slots. With
     /// `may_lack_state`, some entities may have died with all their replicas.
+    ///
+    /// This is the last message of a handover, and also the answer to a new owner that asks for
+    /// slots. It covers the entities and messages from before the view of `transfer.epoch`. If
+    /// `transfer.replicas_of` names a dead owner, it also covers the replicas of that owner.
+    ///
+    /// The message also has this node's current epoch. The receiver applies that view first, so
+    /// that it discards the messages of nodes that are dead in it.
+    ///
+    /// Deliveries to the new owner can be waiting for room on the link. The message is queued
+    /// behind them, so that it does not overtake them.
     pub(super) fn send_slots_moved(
         &self,
         to: Incarnation,

@@ -119,6 +119,11 @@ impl Quarantine {
     ///
     /// Returns the pause before the new table is applied. Without it, poison would end many nodes
     /// before the first has restarted.
+    ///
+    /// A node whose crash log could not be opened neither records nor pauses. A death does not
+    /// activate its quarantine, so it would not query the store for new crashes during a
+    /// pause. It queries after it has applied a view, and can therefore receive the poison
+    /// before it knows it.
     pub fn note_table(&self, old: &RoutingTable, new: &RoutingTable) -> Option<Duration> {
         let mut were_up = old
             .view()

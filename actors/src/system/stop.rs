@@ -561,6 +561,14 @@ impl System {
     }
 
     /// Stores the record of this node's stop. `is_complete` says that all its snapshots are stored.
+    ///
+    /// The nodes that restore the snapshots read the record (see `system/restore.rs`). They treat
+    /// their slots as incomplete unless this node and all its `peers` have complete records. They
+    /// continue the cluster time from `time`, and add the downtime since `date`.
+    ///
+    /// `invalidate_snapshots` sets `is_outdated` later, if a command replaces stored data.
+    /// The sessions and rooms of this stop are then not restored, and only their waiting
+    /// messages are delivered.
     async fn write_stop(&self, me: Incarnation, is_complete: bool) -> Result<(), IncompleteStop> {
         let clocks = self.context.clocks();
         let peers = self.last_owners();

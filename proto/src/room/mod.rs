@@ -304,6 +304,9 @@ impl Machine for Room {
         crate::next::room(self, step);
     }
 
+    /// Records a change of the room's state for the backup node, and applies it. Only
+    /// `message_of_site` bypasses this function, for a sender that is an occupant
+    /// during one message.
     fn commit(&mut self, change: Change, step: &mut Step<'_, Self>) {
         // Updates the index by which the removal of an account finds this room.
         self.index_references(&change, step);

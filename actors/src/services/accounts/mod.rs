@@ -82,6 +82,14 @@ impl AccountService {
     }
 
     /// Runs a step of planned work, and then pauses if users wait for the nodes or for the store.
+    ///
+    /// *Planned work* is bulk work that no user waits for, such as retention, imports, exports
+    /// and the sampling of usage. The pause is zero while the users' delay is within its
+    /// target. Above that, it grows with the delay, up to nine times the duration of the step
+    /// and at most a minute.
+    ///
+    /// Each step also reports progress to the supervisor of background tasks, so that a long job
+    /// does not count as overdue.
     pub async fn paced<T>(&self, step: impl Future<Output = T>) -> T {
         let began = Instant::now();
         let outcome = step.await;

@@ -31,6 +31,9 @@ impl Session {
         let change = DeferredChange::Contacts(contacts);
         for sid in sids {
             self.change_deferred(sid, &change, step);
+            // `release_deferred` continues the work later, but only for clients that have a window.
+            // So this creates the window. The timer ensures that `release_deferred` runs at least
+            // once, which also removes the window if no work is left.
             self.transient.windows.entry(sid).wake_at(step.now);
             self.release_contacts(sid, step);
         }
