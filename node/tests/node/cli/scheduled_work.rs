@@ -52,6 +52,12 @@ impl Scene {
         serde_json::from_slice(&self.muster(&[command, &["--json"]].concat(), "").stdout).unwrap()
     }
 
+    /// The output of `muster cluster health`. The command also fails while a member is silent,
+    /// for example between its death and its removal.
+    fn health_report(&self) -> String {
+        String::from_utf8(self.muster(&["cluster", "health"], "").stdout).unwrap()
+    }
+
     /// The findings of Health about backups, each as its level and its text.
     fn backup_findings(&self) -> Vec<String> {
         let health = self.result_of(&["cluster", "health"]);
@@ -102,7 +108,7 @@ fn each_node_reports_a_failed_backup_also_after_the_death_of_the_node_that_ran_i
     let file = b.folder.path().join("backup");
     poll_until(
         "the cluster is healthy",
-        || a.says(&["cluster", "health"], ""),
+        || a.health_report(),
         |report| report == HEALTHY,
     );
     a.wait_for_metric("muster_backup_failed 0");
@@ -116,7 +122,7 @@ fn each_node_reports_a_failed_backup_also_after_the_death_of_the_node_that_ran_i
     second.kill().unwrap();
     poll_until(
         "the death",
-        || a.says(&["cluster", "health"], ""),
+        || a.health_report(),
         |report| report.contains("node-b is down"),
     );
 
