@@ -66,6 +66,9 @@ use self::report::{Kind, Report};
 
 /// The number of addresses that the last steps handle at once.
 const CONCURRENT_MAX: usize = 256;
+/// The number of accounts or rooms that an import writes at once while nodes run. Each takes many
+/// small requests, and the requests of users wait behind a burst of them.
+const CONCURRENT_BESIDE_NODES_MAX: usize = 16;
 
 /// The reason why an import ends early. The written data stays, and the next run continues.
 #[derive(Debug, thiserror::Error)]
@@ -405,7 +408,17 @@ impl Import<'_> {
                 }),
             }
         }
-        try_join_all(concurrent).await?;
+
+        let at_once = if self.target.has_nodes().await? {
+            CONCURRENT_BESIDE_NODES_MAX
+        } else {
+            usize::MAX
+        };
+        let mut waiting = concurrent.into_iter();
+        while waiting.len() > 0 {
+            try_join_all(waiting.by_ref().take(at_once)).await?;
+        }
+
         self.store_rules();
         Ok(())
     }
