@@ -266,7 +266,7 @@ impl EntityRegistry {
     /// starts the entity. Other stanzas start an account only if they need it: see `Unloaded`.
     ///
     /// # Errors
-    /// [`Undelivered`] tells why no entity has received the call.
+    /// `Undelivered` tells why no entity has received the call.
     pub fn call(
         &self,
         slot: Slot,
