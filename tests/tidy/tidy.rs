@@ -18,6 +18,7 @@ mod translations;
 
 use std::path::{Path, PathBuf};
 
+const FILE_LINES_MAX: usize = 1_000;
 const CRATES: [&str; 6] = ["proto", "cluster", "actors", "node", "tests", "chaos"];
 
 fn root() -> PathBuf {
@@ -106,6 +107,15 @@ fn a_check_sees_a_broken_call_in_one_line() {
 
 fn assert_none(faults: Vec<String>) {
     assert!(faults.is_empty(), "\n{}", faults.join("\n"));
+}
+
+#[test]
+fn no_file_is_long() {
+    let long = |(name, text): (String, String)| {
+        let lines = text.lines().count();
+        (lines > FILE_LINES_MAX).then(|| format!("{name}: {lines} lines; split it by noun"))
+    };
+    assert_none(sources().into_iter().filter_map(long).collect());
 }
 
 #[test]
