@@ -6,8 +6,8 @@
 //! node the store belongs to.
 //!
 //! The calling process has no links to the members. It learns whether a member is alive from a lock
-//! of the operating system, or from `probe::ask`, which writes a question into the register and
-//! waits for answers there.
+//! of the operating system, or from `probe::ask`. That function writes a question into the
+//! register, and waits for answers there.
 
 pub(crate) mod probe;
 

@@ -142,7 +142,7 @@ impl std::fmt::Debug for Secret {
 /// Certificates of the links, as PEM.
 ///
 /// The node's certificate must carry its node id or the cluster's name as a DNS name in its
-/// subjectAltName, and serve both as a server's and as a client's. All nodes can share a
+/// subjectAltName. It must be valid for both a server and a client. All nodes can share a
 /// certificate that carries the cluster's name.
 #[derive(Clone, Debug)]
 pub struct TlsMaterial {

@@ -1,5 +1,7 @@
-//! The scripts that Redis executes atomically: a fenced batch, the load and the compare-and-set of
-//! the register, its lease key, the size of a part of a log, and a page of the names of a map.
+//! The scripts that Redis executes atomically.
+//!
+//! One script writes a fenced batch. Others load the register, replace it by compare-and-set, and
+//! handle its lease key. The rest read the size of a part of a log, or a page of a map's names.
 
 use std::sync::LazyLock;
 
