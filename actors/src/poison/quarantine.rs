@@ -34,11 +34,11 @@ table! {
 /// An input is refused after this number of processes has died while handling it. One such death
 /// can be a coincidence.
 const CRASHES_MAX: usize = 2;
-/// How long a death counts, in milliseconds.
-pub(super) const RETENTION_MS: u64 = 3_600_000;
-/// How long inputs are recorded after a single death, in milliseconds. After a second one they are
-/// recorded for [`RETENTION_MS`].
-const RECORDING_MS: u64 = 60_000;
+/// How long a death counts.
+pub(super) const RETENTION: Duration = Duration::from_secs(3_600);
+/// How long inputs are recorded after a single death. After a second one they are recorded for
+/// [`RETENTION`].
+const RECORDING_TIME: Duration = Duration::from_secs(60);
 /// Deaths that follow each other within this time can be a cascade.
 const CASCADE_TIME: Duration = Duration::from_secs(2);
 /// The failover of such a death waits for this time, in which the dead node can restart and
@@ -84,7 +84,7 @@ impl Drop for InProgress<'_> {
 }
 
 fn is_recent(at: Timestamp, now: Timestamp) -> bool {
-    now.0.abs_diff(at.0) < RETENTION_MS
+    now.since(at) < RETENTION && at.since(now) < RETENTION
 }
 
 impl Quarantine {
@@ -156,12 +156,12 @@ impl Quarantine {
             .last
             .replace(at)
             .is_some_and(|last| is_recent(last, at));
-        let recording_millis = if is_repeated {
-            RETENTION_MS
+        let recording_time = if is_repeated {
+            RETENTION
         } else {
-            RECORDING_MS
+            RECORDING_TIME
         };
-        deaths.recording_until = Timestamp(at.0 + recording_millis);
+        deaths.recording_until = at.after(recording_time);
 
         self.is_active.store(true, Ordering::Relaxed);
         self.activated.notify_one();
@@ -229,7 +229,7 @@ impl Quarantine {
         counts.retain(|_, count| *count >= CRASHES_MAX);
 
         self.is_active.store(
-            deaths.recording_until.is_pending(now, RETENTION_MS) || !counts.is_empty(),
+            deaths.recording_until.is_pending(now, RETENTION) || !counts.is_empty(),
             Ordering::Relaxed,
         );
         self.refused.store(Arc::new(counts.into_keys().collect()));

@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::crash_log::{CrashLog, HANG_CHECKS};
-use super::quarantine::{RETENTION_MS, SAVE_INTERVAL};
+use super::quarantine::{RETENTION, SAVE_INTERVAL};
 use super::{Fingerprint, Quarantine};
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
@@ -163,7 +163,7 @@ async fn an_input_is_in_quarantine_after_two_crashes_on_any_nodes_until_they_exp
     first.refresh(&storage, now()).await.unwrap();
     assert!(first.contains(fingerprint("poison")) && !first.contains(fingerprint("honest")));
     first
-        .refresh(&storage, Timestamp(now().0 + RETENTION_MS))
+        .refresh(&storage, now().after(RETENTION))
         .await
         .unwrap();
     assert!(!first.is_active() && !first.contains(fingerprint("poison")));
