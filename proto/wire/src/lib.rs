@@ -6,8 +6,8 @@
 //! This crate lies below `muster_proto` and `muster_actors`, whose types carry its marks. Read the
 //! rules on this page first, and then `Since` and `VariantSince`.
 //!
-//! These rules apply from the first release on. Until then a record may change in place, together
-//! with its golden file.
+//! These rules apply since 0.1.0. `tests/released.sha256` freezes the golden files of that version
+//! and of each later release, so a record cannot change in place.
 //!
 //! # What crosses links
 //! Messages, snapshots of machines, their changes, and the delivery tracker are positional: the
