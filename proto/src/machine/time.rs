@@ -5,8 +5,18 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The greatest difference between two correct wall clocks, in milliseconds.
-pub const SKEW_MILLIS_MAX: u64 = 5_000;
+/// The greatest difference between two correct wall clocks.
+pub const SKEW_MAX: Duration = Duration::from_secs(5);
+
+/// The whole milliseconds of a duration, or `u64::MAX` if it has more. Both clocks and many stored
+/// records count in this unit.
+#[inline]
+pub const fn millis(duration: Duration) -> u64 {
+    duration
+        .as_secs()
+        .saturating_mul(1_000)
+        .saturating_add(duration.subsec_millis() as u64)
+}
 
 /// A date: milliseconds since 1970-01-01 UTC, by the wall clock of some node.
 #[derive(
@@ -15,10 +25,27 @@ pub const SKEW_MILLIS_MAX: u64 = 5_000;
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
+    /// The date that is later by `duration`.
+    #[must_use]
+    pub const fn after(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(millis(duration)))
+    }
+
+    /// The date that is earlier by `duration`, but not before 1970.
+    #[must_use]
+    pub const fn before(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(millis(duration)))
+    }
+
+    /// The duration since an earlier date. It is zero for a later date.
+    pub const fn since(self, earlier: Self) -> Duration {
+        Duration::from_millis(self.0.saturating_sub(earlier.0))
+    }
+
     /// Whether this stored deadline still holds at `date`. Its writer has set it at most
-    /// `millis_max` ahead. A later deadline comes from a wrong clock, and does not hold.
-    pub fn is_pending(self, date: Self, millis_max: u64) -> bool {
-        self > date && self.0 - date.0 <= millis_max.saturating_add(SKEW_MILLIS_MAX)
+    /// `ahead_max` ahead. A later deadline comes from a wrong clock, and does not hold.
+    pub fn is_pending(self, date: Self, ahead_max: Duration) -> bool {
+        self > date && self.since(date) <= ahead_max.saturating_add(SKEW_MAX)
     }
 }
 
@@ -60,13 +87,16 @@ impl ClusterTime {
         Duration::from_millis(self.0)
     }
 
-    /// The time at which a pause ends that begins at this time.
+    /// The time that is later by `duration`.
     #[must_use]
-    pub fn after(self, pause: Duration) -> Self {
-        Self(
-            self.0
-                .saturating_add(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX)),
-        )
+    pub const fn after(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(millis(duration)))
+    }
+
+    /// The time that is earlier by `duration`, but not before the origin of the clock.
+    #[must_use]
+    pub const fn before(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(millis(duration)))
     }
 }
 
