@@ -2,6 +2,7 @@
 //! outlives its connection. Clients, other servers and components all use it.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use jid::FullJid;
 use serde::{Deserialize, Serialize};
@@ -29,9 +30,8 @@ pub(crate) const ATTACHED_BYTES_FACTOR: usize = 2;
 /// From this number of queues on, an entity shares the limit for unacknowledged bytes among them.
 /// So its snapshot stays small enough to be sent to another node.
 const QUEUES_WITH_OWN_LIMIT: usize = 4;
-/// The maximum time between acknowledgements of a peer with many unacknowledged
-/// bytes, in milliseconds.
-const PROGRESS_MILLIS: u64 = 30_000;
+/// The maximum time between acknowledgements of a peer with many unacknowledged bytes.
+const PROGRESS_TIME: Duration = Duration::from_secs(30);
 
 /// The state of a managed stream. "Client" stands for any peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -348,7 +348,8 @@ impl SmQueue {
     /// queued stanzas in order.
     pub(crate) fn replay<M: Machine>(
         &self,
-        (sid, jid): (SessionId, FullJid),
+        sid: SessionId,
+        jid: FullJid,
         socket: SocketId,
         stanza: impl Fn(&UnackedStanza) -> Stanza,
         step: &mut Step<'_, M>,
@@ -401,26 +402,27 @@ impl SmQueue {
         }
     }
 
-    /// Whether the queue exceeds its limits. A disconnected peer is allowed `count` more stanzas,
-    /// and a disconnected or stalled peer `bytes` more bytes. See [`bytes_max`].
+    /// Whether the queue exceeds its limits. A disconnected peer is allowed `extra_count` more
+    /// stanzas, and a disconnected or stalled peer `extra_bytes` more bytes. See [`bytes_max`].
     pub(crate) fn overflows(
         &self,
         bytes_max: usize,
-        (count, bytes): (usize, usize),
+        extra_count: usize,
+        extra_bytes: usize,
         env: &Env<'_>,
     ) -> bool {
         let count_max = env.options.limits.resume_queue_max;
         let is_long = match self.missed() {
-            Some(missed) => missed.saturating_sub(count) > count_max,
+            Some(missed) => missed.saturating_sub(extra_count) > count_max,
             None => self.queue.len() > count_max.saturating_mul(ATTACHED_FACTOR),
         };
 
         let oldest = self.queue.front().map_or(env.now, |queued| queued.at);
-        let is_moving = self.is_attached() && env.now.0.saturating_sub(oldest.0) < PROGRESS_MILLIS;
+        let is_moving = self.is_attached() && env.now.since(oldest) < PROGRESS_TIME;
         let bytes_max = if is_moving {
             bytes_max.saturating_mul(ATTACHED_BYTES_FACTOR)
         } else {
-            bytes_max.saturating_add(bytes)
+            bytes_max.saturating_add(extra_bytes)
         };
 
         is_long || self.bytes > bytes_max

@@ -5,12 +5,15 @@ mod relay;
 mod requests;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use crate::external::{Change, Connection, ExternalDomain, Protocol, refuse};
-use crate::machine::{Env, Machine, Order, SessionId, SessionRequest, SocketId, Step, ToSocket};
+use crate::machine::{
+    ClusterTime, Env, Machine, Order, SessionId, SessionRequest, SocketId, Step, ToSocket,
+};
 use crate::options::Unconfirmed;
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use requests::Requests;
@@ -21,7 +24,7 @@ pub use requests::{Request, RequestChange};
 const ID_SEPARATOR: char = '~';
 /// A new connection takes over some pairs of addresses. During this time, a pair stays with a
 /// connection that has its unconfirmed stanzas. This preserves the order.
-const REBALANCE_MILLIS: u64 = 60_000;
+const REBALANCE_TIME: Duration = Duration::from_secs(60);
 
 /// The machine of a domain that external components serve.
 pub type Component = ExternalDomain<ComponentConnection>;
@@ -252,7 +255,8 @@ impl Component {
             )
         };
         let chosen = self.connections.iter().max_by_key(weight)?;
-        if env.now.0 > chosen.sid.start_millis() + REBALANCE_MILLIS {
+        let connected_at = ClusterTime::from_millis(chosen.sid.start_millis());
+        if env.now.since(connected_at) > REBALANCE_TIME {
             return Some(chosen.sid);
         }
         let has_some = |Connection { queue, .. }: &&Connection<ComponentConnection>| {

@@ -4,15 +4,17 @@
 //! in its own queue until the holder reports their confirmation. So the partition of the sender
 //! decides about order and repetition.
 
+use std::time::Duration;
+
 use super::{Component, ComponentConnection, Requests};
 use crate::external::partition::PartitionMessage;
 use crate::external::{Change, NO_SOCKET, Protocol};
-use crate::machine::{ClusterTime, Machine, SessionId, Step};
+use crate::machine::{Machine, SessionId, Step};
 use crate::sm_queue::Detached;
 
 /// How long stanzas wait in a partition that knows no connection. It covers a
 /// failover of the holder.
-const QUERY_MILLIS_MAX: u64 = 10_000;
+const QUERY_TIME_MAX: Duration = Duration::from_secs(10);
 
 impl Component {
     pub(super) fn handle_partition_message(
@@ -88,7 +90,7 @@ impl Component {
         }
         self.tell_others(&PartitionMessage::Query(self.partition), step);
         let sid = self.add(NO_SOCKET, ComponentConnection::new(step.random), step);
-        let until = ClusterTime(step.now.0 + QUERY_MILLIS_MAX);
+        let until = step.now.after(QUERY_TIME_MAX);
         self.commit(Change::Detached(sid, Detached { until, sent: 0 }), step);
         Some(sid)
     }

@@ -1,18 +1,19 @@
 //! The life cycle of a connection to an external domain, and its outgoing stanzas.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::partition::{self, Origin, PartitionMessage};
 use super::{Change, ExternalDomain, Protocol};
-use crate::machine::{ClusterTime, Env, Machine, SessionId, SocketId, Step, ToSocket};
+use crate::machine::{Env, Machine, SessionId, SocketId, Step, ToSocket};
 use crate::sm_queue::{self, ATTACHED_BYTES_FACTOR, ATTACHED_FACTOR, Detached, SmQueue};
 use crate::stanza::{Condition, Kind, PresenceType, Stanza, StanzaError};
 use crate::stream::error::StreamError;
 
-// queue: Stanzas for a server or component without a connection | {DETACHED_MILLIS_MAX} | FIFO, in shares | – | The sender gets an error.
+// queue: Stanzas for a server or component without a connection | {DETACHED_TIME_MAX} | FIFO, in shares | – | The sender gets an error.
 
-/// How long stanzas wait for a connection, in milliseconds.
-const DETACHED_MILLIS_MAX: u64 = 30_000;
+/// How long stanzas wait for a connection.
+const DETACHED_TIME_MAX: Duration = Duration::from_secs(30);
 /// One sender may hold this multiple of the free room in a queue: three quarters of what
 /// other senders leave.
 const SHARE_FACTOR: usize = 3;
@@ -52,12 +53,9 @@ impl<P: Protocol> ExternalDomain<P> {
             .with_resource_str(&sid.to_string())
             .ok()?;
         self.commit(Change::Attached(old, sid, socket), step);
-        self.connection(sid)?.queue.replay(
-            (sid, jid),
-            socket,
-            |queued| queued.stanza.clone(),
-            step,
-        );
+        self.connection(sid)?
+            .queue
+            .replay(sid, jid, socket, |queued| queued.stanza.clone(), step);
         Some(sid)
     }
 
@@ -67,7 +65,7 @@ impl<P: Protocol> ExternalDomain<P> {
             return;
         };
         let detached = Detached {
-            until: ClusterTime(step.now.0 + DETACHED_MILLIS_MAX),
+            until: step.now.after(DETACHED_TIME_MAX),
             sent: connection.queue.sent,
         };
         self.commit(Change::Detached(sid, detached), step);
@@ -130,7 +128,7 @@ impl<P: Protocol> ExternalDomain<P> {
         let bytes_max = sm_queue::bytes_max(self.connections.len(), &step.options.limits);
         if self
             .connection(sid)
-            .is_some_and(|it| it.queue.overflows(bytes_max, (presences, 0), step))
+            .is_some_and(|it| it.queue.overflows(bytes_max, presences, 0, step))
         {
             self.overflowing.push(sid);
         }

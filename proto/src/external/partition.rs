@@ -6,6 +6,8 @@
 //! the peer must accept several connections. All limits of the domain apply to each partition, so
 //! the partitions of another server exchange no messages.
 
+use std::time::Duration;
+
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
@@ -18,9 +20,9 @@ use crate::stanza::Stanza;
 /// to a domain at once.
 pub const PARTITIONS_MAX: u8 = 32;
 /// A partition is busy if it sends and receives this number of stanzas within
-/// [`BUSY_MILLIS`]: 5,000 a second.
+/// [`BUSY_PERIOD`]: 5,000 a second.
 const BUSY_STANZAS: u32 = 300_000;
-const BUSY_MILLIS: u64 = 60_000;
+const BUSY_PERIOD: Duration = Duration::from_secs(60);
 /// The localpart of a partition's address, before its number. Partition 0 has the
 /// address of the domain.
 const PREFIX: &str = "partition-";
@@ -55,17 +57,17 @@ pub struct Origin {
 #[derive(Clone, Default)]
 pub(super) struct LoadMeter {
     stanzas: u32,
-    /// The cluster time at which the count restarts, in milliseconds.
-    until: u64,
+    /// The cluster time at which the count restarts.
+    until: ClusterTime,
 }
 
 impl LoadMeter {
     /// Counts a stanza. Returns true once in each period in which the partition is busy.
     pub(super) fn count(&mut self, now: ClusterTime) -> bool {
-        if now.0 >= self.until {
+        if now >= self.until {
             *self = Self {
                 stanzas: 0,
-                until: now.0 + BUSY_MILLIS,
+                until: now.after(BUSY_PERIOD),
             };
         }
         self.stanzas = self.stanzas.saturating_add(1);
@@ -161,12 +163,13 @@ impl<P: Protocol> ExternalDomain<P> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::millis;
 
     #[test]
     fn a_busy_partition_is_reported_once_a_minute() {
         let reports = |per_milli: u64| {
             let mut meter = LoadMeter::default();
-            (0..2 * BUSY_MILLIS * per_milli)
+            (0..2 * millis(BUSY_PERIOD) * per_milli)
                 .filter(|it| meter.count(ClusterTime(it / per_milli)))
                 .count()
         };

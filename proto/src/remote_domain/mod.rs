@@ -7,6 +7,8 @@
 
 mod budget;
 
+use std::time::Duration;
+
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
@@ -20,13 +22,13 @@ use crate::session::budget::Budget;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::stream::error::{StreamCondition, StreamError};
 
-// queue: Attempts to reach another server | one for each pair of domains and partition | – | the first stanza after {BACKOFF_MILLIS} | Stanzas are refused meanwhile.
+// queue: Attempts to reach another server | one for each pair of domains and partition | – | the first stanza after {BACKOFF_TIME} | Stanzas are refused meanwhile.
 
 /// The backoff after a failed connection attempt.
-const BACKOFF_MILLIS: u64 = 10_000;
+const BACKOFF_TIME: Duration = Duration::from_secs(10);
 /// A stanza older than this is refused when its connection is lost, because the
 /// stanza may be the cause.
-const RETRY_MILLIS_MAX: u64 = 60_000;
+const RETRY_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The machine of a domain that another server serves.
 pub type RemoteDomain = ExternalDomain<Direction>;
@@ -161,7 +163,7 @@ impl Protocol for Direction {
             return;
         };
         match (connection.queue.queue.front(), connection.state.sender()) {
-            (Some(oldest), _) if step.now.0 > oldest.at.0 + RETRY_MILLIS_MAX => {
+            (Some(oldest), _) if step.now.since(oldest.at) > RETRY_AGE_MAX => {
                 Self::give_up(domain, sid, step)
             }
             (Some(_), Some(_)) => {
@@ -187,7 +189,7 @@ impl Protocol for Direction {
             .map(|it| &it.queue)
             .filter(|it| it.detached.is_none_or(|it| it.until > step.now));
         let oldest = queue.and_then(|it| it.queue.front());
-        let error = if oldest.is_some_and(|oldest| step.now.0 <= oldest.at.0 + RETRY_MILLIS_MAX) {
+        let error = if oldest.is_some_and(|oldest| step.now.since(oldest.at) <= RETRY_AGE_MAX) {
             Condition::ResourceConstraint.text(format!(
                 "This was not delivered: too much is waiting for the server of {}.",
                 domain.address
@@ -318,7 +320,7 @@ impl RemoteDomain {
         self.refuse_all(sid, &failure.error, step);
         self.transient
             .failures
-            .push((ClusterTime(step.now.0 + BACKOFF_MILLIS), failure));
+            .push((step.now.after(BACKOFF_TIME), failure));
     }
 
     /// The share of the sender that has caused an attempt is full. The stanzas of other senders

@@ -329,14 +329,10 @@ pub fn is_password(password: &str, stored: Option<&Credentials>, iterations: u32
     };
     let keys = stored.and_then(Credentials::primary);
     let known = keys.is_some();
-    Derivation::new(
-        password,
-        keys.unwrap_or_else(|| (Hash::Sha256, nothing())),
-        known,
-        None,
-    )
-    .run()
-    .is_correct
+    let (hash, keys) = keys.unwrap_or_else(|| (Hash::Sha256, nothing()));
+    Derivation::new(password, hash, keys, known, None)
+        .run()
+        .is_correct
 }
 
 /// A password that the provider of the account has to check.
@@ -365,11 +361,12 @@ pub struct Derived {
 }
 
 impl Derivation {
-    /// Compares a prepared `password` with stored keys. If `known` is false, the comparison takes
-    /// as long and fails. `upgrade` are keys to derive from a correct password.
+    /// Compares a prepared `password` with stored keys. If `account_exists` is false, the
+    /// comparison takes as long and fails. `upgrade` are keys to derive from a correct password.
     pub(super) fn new(
         password: String,
-        (hash, keys): (Hash, Keys),
+        hash: Hash,
+        keys: Keys,
         account_exists: bool,
         upgrade: Option<Upgrade>,
     ) -> Self {

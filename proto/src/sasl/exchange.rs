@@ -582,9 +582,16 @@ impl Exchange {
     fn compare(&mut self, password: String, found: Option<Credentials>) -> Step {
         let keys = found.and_then(|found| found.primary());
         let known = keys.is_some();
-        let keys = keys.unwrap_or_else(|| (Hash::Sha256, self.fake_keys(Hash::Sha256, &password)));
+        let (hash, keys) =
+            keys.unwrap_or_else(|| (Hash::Sha256, self.fake_keys(Hash::Sha256, &password)));
         self.state = State::Comparison { known: self.exists };
-        Step::Derive(Derivation::new(password, keys, known, self.upgrade.take()))
+        Step::Derive(Derivation::new(
+            password,
+            hash,
+            keys,
+            known,
+            self.upgrade.take(),
+        ))
     }
 
     fn account_of(&self, user: &str) -> Option<BareJid> {

@@ -5,6 +5,8 @@
 //! secret of the domain and the keys of the account's password. So all nodes can check a token, the
 //! store reveals none, and a new password revokes all of them.
 
+use std::time::Duration;
+
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
@@ -25,8 +27,8 @@ table! {
 /// The number of clients of one account that can have tokens. Beyond it the client whose token
 /// expires first loses its token.
 pub const CLIENTS_MAX: usize = 32;
-/// A used token that is older than this is replaced, in milliseconds.
-const ROTATION_TIME: u64 = 24 * 60 * 60 * 1_000;
+/// A used token that is older than this is replaced.
+const ROTATION_TIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// The maximum length of the stored name of a program or device, in characters.
 const NAME_CHARS_MAX: usize = 64;
 /// Bytes of the id of a device in a resource, before their encoding in Base64.
@@ -138,7 +140,7 @@ impl TokenOwner {
 
 impl Token {
     fn new(nonce: String, mechanism: Mechanism, now: Timestamp, days: u64) -> Self {
-        let expires = Timestamp(now.0 + days * 24 * 60 * 60 * 1_000);
+        let expires = now.after(Duration::from_secs(days * 24 * 60 * 60));
         Self {
             nonce,
             mechanism: mechanism.name().to_owned(),
@@ -212,7 +214,7 @@ impl ClientTokens {
         if token_request.invalidate {
             after = Self::default();
         }
-        let is_old = |token: &&Token| now.0.saturating_sub(token.issued.0) >= ROTATION_TIME;
+        let is_old = |token: &&Token| now.since(token.issued) >= ROTATION_TIME;
         let rotated = after
             .current
             .as_ref()

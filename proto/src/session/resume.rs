@@ -355,7 +355,7 @@ impl Session {
             with_delay(queued.stanza.clone(), domain, clocks.date_of(queued.at))
         };
 
-        managed.replay((sid, resource.jid.clone()), socket, late, step);
+        managed.replay(sid, resource.jid.clone(), socket, late, step);
         tracing::debug!(
             sid = sid.0,
             h = managed.inbound_handled,

@@ -167,8 +167,11 @@ impl Session {
         let bytes_max = self.unacked_bytes_max(env);
         self.managed(sid).is_some_and(|(_, managed)| {
             // The first check is cheap. The second one visits the whole queue.
-            managed.overflows(bytes_max, (0, 0), env)
-                && managed.overflows(bytes_max, self.share_of_strangers(managed, env), env)
+            if !managed.overflows(bytes_max, 0, 0, env) {
+                return false;
+            }
+            let (count, bytes) = self.share_of_strangers(managed, env);
+            managed.overflows(bytes_max, count, bytes, env)
         })
     }
 

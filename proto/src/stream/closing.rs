@@ -8,26 +8,28 @@
 //! returns its later stanzas. The stream ignores those. A managed client only needs its
 //! acknowledgement, because a resumption settles the rest.
 
+use std::time::Duration;
+
 use super::framing::{Framing, StreamStep};
 use super::{Effect, Input, Profile, State, Stream, StreamError};
 use crate::machine::ClusterTime;
 use crate::session::SmEvent;
 
-// queue: Stanzas for a server or component during a planned close | {CONFIRM_MILLIS_MAX} for its confirmation | FIFO | on the next connection | The stream closes, and unconfirmed stanzas can repeat.
+// queue: Stanzas for a server or component during a planned close | {CONFIRM_TIME_MAX} for its confirmation | FIFO | on the next connection | The stream closes, and unconfirmed stanzas can repeat.
 
 /// The time in which the peer must confirm the written stanzas.
-const CONFIRM_MILLIS_MAX: u64 = 5_000;
+const CONFIRM_TIME_MAX: Duration = Duration::from_secs(5);
 /// The time for which the stream waits for a moment at which all stanzas of the
 /// peer are acknowledged.
-const PAUSE_MILLIS_MAX: u64 = 1_000;
+const PAUSE_TIME_MAX: Duration = Duration::from_secs(1);
 /// The time in which the session must acknowledge a further stanza of another server. An overloaded
 /// session can need longer for all.
-const ACK_MILLIS_MAX: u64 = 3_000;
+const ACK_TIME_MAX: Duration = Duration::from_secs(3);
 /// The time in which the session must acknowledge all stanzas of a client, which gets no
 /// stanzas meanwhile.
-const CLIENT_ACK_MILLIS_MAX: u64 = 1_000;
+const CLIENT_ACK_TIME_MAX: Duration = Duration::from_secs(1);
 /// The silence after which the stream no longer waits for the closing tag of the peer.
-const SILENCE_MILLIS_MAX: u64 = 3_000;
+const SILENCE_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The state of a planned close.
 #[derive(Debug)]
@@ -106,19 +108,19 @@ impl Stream {
             return;
         }
 
-        let (phase, millis) = if self.is_client() {
+        let (phase, time_max) = if self.is_client() {
             // The client repeats these bytes when it resumes.
             self.pending = Vec::new();
-            (Phase::Acknowledgement, CLIENT_ACK_MILLIS_MAX)
+            (Phase::Acknowledgement, CLIENT_ACK_TIME_MAX)
         } else {
             if self.last_acked() != self.last_written() {
                 self.request_ack(step);
             }
-            (Phase::Confirmation, CONFIRM_MILLIS_MAX)
+            (Phase::Confirmation, CONFIRM_TIME_MAX)
         };
 
         if let Some(counters) = &mut self.sm_counters {
-            let until = step.now.after_millis(millis);
+            let until = step.now.after(time_max);
             let ack_sent = counters.ack_sent;
             let closing = Closing {
                 phase,
@@ -148,16 +150,16 @@ impl Stream {
         let has_progress =
             std::mem::replace(&mut closing.ack_sent, counters.ack_sent) != counters.ack_sent;
         if has_progress && closing.phase == Phase::Acknowledgement && !is_client {
-            closing.until = step.now.after_millis(ACK_MILLIS_MAX);
+            closing.until = step.now.after(ACK_TIME_MAX);
         }
 
         loop {
             let is_over = step.now >= closing.until;
-            let (phase, millis) = match closing.phase {
-                Phase::Confirmation if is_confirmed || is_over => (Phase::Pause, PAUSE_MILLIS_MAX),
+            let (phase, time_max) = match closing.phase {
+                Phase::Confirmation if is_confirmed || is_over => (Phase::Pause, PAUSE_TIME_MAX),
                 Phase::Confirmation => return,
                 Phase::Pause if unacknowledged.is_none() || is_over => {
-                    (Phase::Acknowledgement, ACK_MILLIS_MAX)
+                    (Phase::Acknowledgement, ACK_TIME_MAX)
                 }
                 Phase::Acknowledgement if unacknowledged.is_none() || is_over => break,
                 Phase::Pause | Phase::Acknowledgement => {
@@ -170,21 +172,21 @@ impl Stream {
                     return;
                 }
                 Phase::PeerEnd if !is_peer_silent => {
-                    closing.until = step.now.after_millis(SILENCE_MILLIS_MAX);
+                    closing.until = step.now.after(SILENCE_TIME_MAX);
                     return;
                 }
                 Phase::PeerEnd if is_over => return self.handle_input(Input::PeerClosed, step),
                 Phase::PeerEnd => return,
             };
             closing.phase = phase;
-            closing.until = step.now.after_millis(millis);
+            closing.until = step.now.after(time_max);
         }
 
         match closing.error.take() {
             Some(error) if is_client => self.handle_input(Input::End(error), step),
             error => {
                 closing.phase = Phase::PeerEnd;
-                closing.until = step.now.after_millis(SILENCE_MILLIS_MAX);
+                closing.until = step.now.after(SILENCE_TIME_MAX);
 
                 if let Some(error) = &error {
                     step.stream_error(error);
