@@ -376,7 +376,8 @@ mod tests {
 
     fn stored(name: &str) -> (String, Option<Domain>) {
         let admins = vec![BareJid::new("admin@capulet.lit").unwrap()];
-        let (name, conference) = (name.to_owned(), format!("conference.{name}"));
+        let conference = format!("conference.{name}");
+        let name = name.to_owned();
         (
             name.clone(),
             Some(Domain {

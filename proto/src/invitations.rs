@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Debug, Display, Formatter};
+use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use jid::BareJid;
@@ -32,11 +33,11 @@ table! {
     owner: Account, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Access];
 }
 
-/// Milliseconds for which an invitation can be used.
-pub const LIFETIME: u64 = 7 * 24 * 60 * 60 * 1_000;
-/// The time in milliseconds that an invited person has to fill in the form after showing a valid
-/// token (XEP-0445 §4).
-pub const GRACE: u64 = 10 * 60 * 1_000;
+/// The time for which an invitation can be used.
+pub const LIFETIME: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// The time that an invited person has to fill in the form after showing a valid token
+/// (XEP-0445 §4).
+pub const GRACE: Duration = Duration::from_secs(10 * 60);
 /// Invitations that one account can make in [`LIFETIME`], used or not.
 pub const OPEN_MAX: usize = 20;
 /// Invitations that an administrator or a domain can make in [`LIFETIME`].

@@ -36,7 +36,7 @@ pub use session_id::SessionId;
 pub use socket::{
     Connect, Resumption, SocketCopy, SocketId, StanzaKey, ToSocket, UnreplicatedOutput,
 };
-pub use time::{Clocks, ClusterTime, SKEW_MILLIS_MAX, Timestamp};
+pub use time::{Clocks, ClusterTime, SKEW_MAX, Timestamp, millis};
 
 /// The environment of a step: time, random numbers and settings.
 #[derive(Clone, Copy)]

@@ -102,8 +102,7 @@ pub async fn register(
     let lock = lock(host, token).await?;
     let created = async {
         let host = &lock.fence(host);
-        let invitation =
-            invitation(host, token, Timestamp(host.now().0.saturating_sub(GRACE))).await?;
+        let invitation = invitation(host, token, host.now().before(GRACE)).await?;
         lock.check(host)?;
         let writes = invitation.usage_writes(token, address);
         create_invited(host, address, credentials, (token, &invitation), writes).await

@@ -2,15 +2,16 @@
 //! forward only after a day.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use crate::machine::{Clocks, ClusterTime, Timestamp};
 
-/// A smaller jump counts at once, in milliseconds.
-const JUMP_MILLIS_MIN: u64 = 3_600_000;
-/// The time in which an operator can correct a jump, in milliseconds.
-const DELAY_MILLIS: u64 = 86_400_000;
+/// A smaller jump counts at once.
+const JUMP_MIN: Duration = Duration::from_secs(60 * 60);
+/// The time in which an operator can correct a jump.
+const DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// One node's date for retention. Clones share their state.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +33,7 @@ impl RetentionClock {
             .accepted
             .map(|accepted| accepted.date_of(clocks.now));
         expected
-            .filter(|expected| expected.0 + JUMP_MILLIS_MIN < clocks.date.0)
+            .filter(|expected| expected.after(JUMP_MIN) < clocks.date)
             .unwrap_or(clocks.date)
     }
 
@@ -43,7 +44,7 @@ impl RetentionClock {
         if !has_jumped
             || readings
                 .jumped_at
-                .is_some_and(|at| at.0 + DELAY_MILLIS <= clocks.now.0)
+                .is_some_and(|at| at.after(DELAY) <= clocks.now)
         {
             *readings = Readings {
                 accepted: Some(clocks),

@@ -25,7 +25,7 @@ use minidom::Element;
 pub use muster_store::conversation::{self, attribute};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{Env, Machine, SKEW_MILLIS_MAX, Step, Timestamp};
+use crate::machine::{Env, Machine, SKEW_MAX, Step, Timestamp};
 use crate::ns;
 use crate::stanza::{Facts, Stanza, StanzaError};
 use crate::store::{Log, Select, StoreError};
@@ -146,7 +146,7 @@ fn is_possible_id(id: u64, now: Timestamp) -> bool {
 
 /// Whether the time of an id lies in the future, because a clock is or was wrong.
 pub(crate) fn is_ahead(id: u64, date: Timestamp) -> bool {
-    time_of(id).0 > date.0 + SKEW_MILLIS_MAX
+    time_of(id) > date.after(SKEW_MAX)
 }
 
 /// The entry for a new message. It carries its date if its id does not tell that date.

@@ -62,7 +62,8 @@ pub fn is_needed(options: &Options, domain: &str) -> bool {
 /// The store or the provider has failed. The next call repeats the step.
 pub async fn step(
     host: &impl AccountEnvironment,
-    (name, kind): (&str, HostKind),
+    name: &str,
+    kind: HostKind,
     visit_after: impl AsyncFnOnce(String) -> Result<Option<String>, StoreError>,
 ) -> Result<bool, StoreError> {
     let limits = Limits::of_host(host.options(), name);
@@ -93,7 +94,8 @@ pub async fn step(
 /// # Errors
 /// The store or the provider has failed.
 pub async fn list(
-    (name, kind): (&str, HostKind),
+    name: &str,
+    kind: HostKind,
     after: String,
     read: impl AsyncFnOnce(Read) -> Result<Reply, StoreError>,
 ) -> Result<(Vec<BareJid>, Option<String>), StoreError> {

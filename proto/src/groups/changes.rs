@@ -5,6 +5,7 @@
 //! fault has interrupted.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use jid::BareJid;
 
@@ -15,13 +16,14 @@ use super::{GROUPS_MAX, Group, GroupError, GroupId, Member, clean_name, invited,
 use crate::accounts::stored::ACCOUNTS;
 use crate::accounts::{AccountEnvironment, Lock, Message};
 use crate::events::{self, EventKind};
+use crate::machine::Timestamp;
 use crate::profile::USER_SEARCH;
 use crate::store::{FieldRange, Store, StoreError, Write};
 
 /// The number of members in one query or one batch of writes.
 const BATCH_SIZE: usize = 512;
-/// An operation that has not renewed its record for this time has ended. In milliseconds.
-const RECORD_LIFETIME: u64 = 120_000;
+/// An operation that has not renewed its record for this time has ended.
+const RECORD_LIFETIME: Duration = Duration::from_secs(2 * 60);
 
 /// The result of a change of members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -543,7 +545,7 @@ pub(crate) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Resu
     }
     // A newer record can belong to an operation that still writes.
     records.retain(|(time, _)| {
-        time.is_none_or(|time| time.saturating_add(RECORD_LIFETIME) < host.now().0)
+        time.is_none_or(|time| Timestamp(time).after(RECORD_LIFETIME) < host.now())
     });
     let writes: Vec<_> = records
         .iter()

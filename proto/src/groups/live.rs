@@ -376,7 +376,8 @@ impl LiveGroups {
 
     /// Sets or removes a group. Only one task of a node may call this.
     pub(super) fn set(&self, id: &GroupId, new: Option<Loaded>, affected: &mut Affected) {
-        let (id, old) = (Arc::new(id.clone()), self.0.table.read().group(id).cloned());
+        let old = self.0.table.read().group(id).cloned();
+        let id = Arc::new(id.clone());
         let none = MemberList::new(String::new(), String::new(), vec![]);
         let [old_list, new_list] =
             [&old, &new].map(|loaded| loaded.as_ref().map_or(&none, |it| &it.list));

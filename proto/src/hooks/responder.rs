@@ -5,6 +5,7 @@
 //! senders reach the [`Host`].
 
 use std::fmt::{self, Debug, Formatter};
+use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use minidom::Element;
@@ -15,8 +16,8 @@ use crate::machine::{ClusterTime, Machine, Step};
 use crate::session::Session;
 use crate::stanza::{IqType, Kind, Stanza};
 
-/// The time limit for an answer, in milliseconds.
-const TIMEOUT: u64 = 30_000;
+/// The time limit for an answer.
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of open requests of one account or host. Further requests fail at once.
 const OPEN_MAX: usize = 256;
 
@@ -65,7 +66,7 @@ pub trait Responder: AccountOrService {
     /// As [`Responder::request`], with another time limit.
     fn request_within(
         &mut self,
-        timeout_millis: u64,
+        timeout: Duration,
         kind: IqType,
         to: Jid,
         payload: &Element,
@@ -85,7 +86,7 @@ pub trait Responder: AccountOrService {
         let iq = Stanza::iq(kind, &id, Some(payload))
             .with_from(self.address().clone())
             .with_to(to.clone());
-        let until = ClusterTime(step.now.0 + timeout_millis);
+        let until = step.now.after(timeout);
         let at = self
             .requests()
             .0

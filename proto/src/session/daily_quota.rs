@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Session;
 use crate::hooks::{Cx, State};
-use crate::machine::{ClusterTime, Env, SKEW_MILLIS_MAX, Step, Timestamp};
+use crate::machine::{ClusterTime, Env, SKEW_MAX, Step, Timestamp};
 use crate::options::Limits;
 use crate::token_bucket::{Rate, TokenBucket};
 
@@ -75,7 +75,7 @@ impl Session {
     /// and does not count.
     fn daily_budget(&self, env: &Env<'_>) -> TokenBucket {
         let sent = self.features.get::<DailyUsage>();
-        sent.filter(|it| it.charged_at.0 <= env.date.0 + SKEW_MILLIS_MAX)
+        sent.filter(|it| it.charged_at <= env.date.after(SKEW_MAX))
             .map(|it| it.budget)
             .unwrap_or_default()
     }

@@ -24,7 +24,7 @@ use crate::store::Page;
 use crate::write_queue::QueueState;
 use crate::{archive, codecs};
 
-// queue: Reads of offline messages | one for each account | FIFO | {RETRY} | New messages overtake them within {UNREADABLE_MILLIS_MAX}.
+// queue: Reads of offline messages | one for each account | FIFO | {RETRY} | New messages overtake them within {UNREADABLE_TIME_MAX}.
 
 /// The maximum number of messages in one read from the store.
 const PAGE_MESSAGES_MAX: usize = 100;
@@ -35,8 +35,8 @@ const FIRST_PAGE_MESSAGES: usize = 8;
 const AHEAD_BYTES: usize = 256 * 1024;
 /// The pauses before a failed query for stored messages is repeated.
 const RETRY: Backoff = Backoff::millis(2_000, 8_000);
-/// How long new messages wait behind stored messages that cannot be read, in milliseconds.
-const UNREADABLE_MILLIS_MAX: u64 = 20_000;
+/// How long new messages wait behind stored messages that cannot be read.
+const UNREADABLE_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The state of a delivery. It is not replicated: another owner determines it again.
 #[derive(Clone, Debug, Default)]
@@ -90,7 +90,7 @@ impl OfflineDelivery {
     /// messages overtake them.
     fn is_overtaken(&self) -> bool {
         self.retry_at
-            .is_some_and(|at| at.0 >= self.failed_since.0 + UNREADABLE_MILLIS_MAX)
+            .is_some_and(|at| at >= self.failed_since.after(UNREADABLE_TIME_MAX))
     }
 
     /// The unwritten messages with higher ids.
@@ -224,7 +224,7 @@ impl Session {
             delivery.failed_since = step.now;
         }
 
-        let waited = Duration::from_millis(step.now.0.saturating_sub(delivery.failed_since.0));
+        let waited = step.now.since(delivery.failed_since);
         delivery.retry_at = Some(step.now.after(RETRY.pause_after(waited, step.random)));
         if !delivery.is_overtaken() || readers.is_empty() {
             return;

@@ -4,6 +4,8 @@
 //! connection, and *detached* while it waits for a resumption. `h` is the XEP-0198 count of handled
 //! stanzas. A *guest* is an anonymous user.
 
+use std::time::Duration;
+
 use super::closing::Closing;
 use super::stream_management::{self, ExpiredResource, GUEST_SEPARATOR, SmEvent};
 use super::{Change, Session, pacing};
@@ -24,8 +26,8 @@ const JITTER_MILLIS_MAX: u64 = 60_000;
 /// The time in which a guest can resume. It is short, because anybody can leave
 /// such sessions behind.
 const GUEST_SECONDS_MAX: u32 = 120;
-/// The extension for a session whose stanzas are not stored yet: six hours.
-const UNSTORED_MILLIS_MAX: u64 = 6 * 3_600_000;
+/// The extension for a session whose stanzas are not stored yet.
+const UNSTORED_TIME_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 
 impl Session {
     /// Handles an event of a managed client in the order of its stanzas.
@@ -445,7 +447,9 @@ impl Session {
         };
 
         if managed.is_resumable() {
-            let until = ClusterTime(step.now.0 + step.options.limits.resume_seconds_max * 1_000);
+            let until = step
+                .now
+                .after(Duration::from_secs(step.options.limits.resume_seconds_max));
             let nonce = managed.nonce;
             let handled = managed.inbound_handled;
             self.commit(
@@ -507,7 +511,7 @@ impl Session {
             let managed = resource.managed.as_ref()?;
             let mut detached = managed.detached?;
             if managed.received() != managed.inbound_handled {
-                detached.until.0 += UNSTORED_MILLIS_MAX;
+                detached.until = detached.until.after(UNSTORED_TIME_MAX);
             }
             Some((resource.sid, detached))
         })

@@ -12,7 +12,6 @@ use muster_actors::now;
 use muster_actors::requests::{Request, SiteSenders};
 use muster_proto::accounts::{self, AccountError, Operation};
 use muster_proto::invitations::{GRACE, Invitation, RESERVATIONS, Token};
-use muster_proto::machine::Timestamp;
 use muster_proto::sasl::Credentials;
 use muster_proto::site::SiteId;
 use muster_proto::site::trust::Senders;
@@ -37,7 +36,7 @@ impl Request for ReadInvitation {
             return Ok(None);
         };
 
-        let valid_at = Timestamp(now().0.saturating_sub(GRACE));
+        let valid_at = now().before(GRACE);
         match accounts::invitation(&homes.accounts.service(), &token, valid_at).await {
             Ok(invitation) => Ok(Some(invitation)),
             Err(AccountError::NoInvitation) => Ok(None),
@@ -157,9 +156,7 @@ impl Homes {
             .record_in_use(account)
             .filter(|record| record.home != me)
         {
-            let invitation =
-                accounts::invitation(&host, token, Timestamp(now().0.saturating_sub(GRACE)))
-                    .await?;
+            let invitation = accounts::invitation(&host, token, now().before(GRACE)).await?;
             if invitation.name.as_deref() == Some(account.as_str()) {
                 let registration = RegisterInvited {
                     account: account.clone(),

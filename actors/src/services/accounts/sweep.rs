@@ -90,7 +90,7 @@ impl AccountService {
             })
             .await
         };
-        sweep::step(self, (name, kind), visit_after).await
+        sweep::step(self, name, kind, visit_after).await
     }
 
     /// Examines one page of addresses, while the next node in `pages` works on the following ones.
@@ -111,7 +111,7 @@ impl AccountService {
         };
 
         let read = async |read: Read| self.providers.read(read).await;
-        let (addresses, next) = sweep::list((&host, kind), after, read).await?;
+        let (addresses, next) = sweep::list(&host, kind, after, read).await?;
 
         let further = async {
             let (Process::Node(context), Some(node), Some(after)) =

@@ -227,13 +227,13 @@ impl Measurement {
             return Ok(true);
         }
 
-        let listed = if self.position.is_in_rooms {
+        let (name, kind) = if self.position.is_in_rooms {
             (self.domain.conference.as_str(), HostKind::Rooms)
         } else {
             (self.domain.name.as_str(), HostKind::Users)
         };
         let read = async |read: Read| self.host.providers.read(read).await;
-        let (addresses, next) = sweep::list(listed, self.position.after.clone(), read).await?;
+        let (addresses, next) = sweep::list(name, kind, self.position.after.clone(), read).await?;
         for address in addresses {
             self.begin_address(address.as_str()).await?;
             self.continue_archive().await?;

@@ -269,8 +269,8 @@ fn sweep_step(world: &mut World, kind: HostKind) -> Result<bool, StoreError> {
         Read::Accounts(query) => host.query(stored::query(query)).await,
         Read::List(_) => panic!("the pass reads no index of a list"),
     };
-    finish(sweep::step(&host, (name, kind), async |after| {
-        let (addresses, next) = sweep::list((name, kind), after, read).await?;
+    finish(sweep::step(&host, name, kind, async |after| {
+        let (addresses, next) = sweep::list(name, kind, after, read).await?;
         sweep::visit(&host, &addresses, kind).await.map(|()| next)
     }))
 }

@@ -9,7 +9,7 @@ use muster_proto::hooks::{Cx, Responder};
 use muster_proto::invitations::{
     INVITATIONS, Invitation, LIFETIME, OPEN_MAX, OPEN_OF_ADMIN_MAX, RESERVATIONS, Token,
 };
-use muster_proto::machine::{Env, Step, Timestamp};
+use muster_proto::machine::{Env, Step};
 use muster_proto::options::{Domain, Inviters};
 use muster_proto::sasl::Hash;
 use muster_proto::stanza::StanzaError;
@@ -157,7 +157,7 @@ fn create(
     let token = Token::new(owner.clone(), random(step, owner));
     let resource = call.resource().map(str::to_owned);
     let invitation = Invitation {
-        expires: Timestamp(step.date.0 + LIFETIME),
+        expires: step.date.after(LIFETIME),
         resource,
         ..invitation
     };

@@ -64,7 +64,8 @@ fn an_account_makes_a_limited_number_of_invitations() {
         note(&office.says(juliet, &format!("node='{INVITE}'"), "")).0,
         "error"
     );
-    office.world.now = Timestamp(office.world.now.0 + muster_proto::invitations::LIFETIME + 1);
+    let expires = office.world.now.after(muster_proto::invitations::LIFETIME);
+    office.world.now = Timestamp(expires.0 + 1);
     link(&office.says(juliet, &format!("node='{INVITE}'"), ""));
 }
 
