@@ -10,6 +10,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::{from_bytes, to_bytes};
@@ -29,12 +30,11 @@ pub const RATE_LIMITED: &str =
 const PER_ACCOUNT_MAX: usize = 20;
 /// The number of those failures that one IP address can have.
 const FAILURES_PER_ADDRESS_MAX: usize = 8;
-/// An attempt is counted in the record of an equal attempt that is at most this
-/// old, in milliseconds.
-const REPETITION_MILLIS: u64 = 600_000;
+/// An attempt is counted in the record of an equal attempt that is at most this old.
+const REPETITION_WINDOW: Duration = Duration::from_secs(10 * 60);
 /// The number of records of each table that one message copies.
 const COPIES_MAX: usize = 1_000;
-const DAY_MILLIS: u64 = 86_400_000;
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -263,7 +263,8 @@ impl LoginTable {
         let at = new.at;
         let name = self.change(account, max, |records| {
             let is_repeated = |old: &&mut LoginRecord| {
-                old.at.abs_diff(new.at) < REPETITION_MILLIS && old.is_like(&new)
+                Duration::from_millis(old.at.abs_diff(new.at)) < REPETITION_WINDOW
+                    && old.is_like(&new)
             };
             match records.iter_mut().rfind(is_repeated) {
                 Some(old) => {
@@ -325,7 +326,7 @@ struct HistorySettings {
     /// The name of this node.
     node: String,
     /// The lifetime of a record.
-    lifetime_millis: u64,
+    lifetime: Duration,
 }
 
 impl LoginHistory {
@@ -333,7 +334,7 @@ impl LoginHistory {
         if days > 0 {
             self.settings.get_or_init(|| HistorySettings {
                 node: node.to_owned(),
-                lifetime_millis: u64::from(days) * DAY_MILLIS,
+                lifetime: DAY * u32::from(days),
             });
         }
     }
@@ -501,7 +502,7 @@ impl LoginHistory {
     fn oldest(&self, now: Timestamp) -> u64 {
         self.settings
             .get()
-            .map_or(0, |settings| now.0.saturating_sub(settings.lifetime_millis))
+            .map_or(0, |settings| now.before(settings.lifetime).0)
     }
 }
 
@@ -580,7 +581,7 @@ mod tests {
             attempt(&history, JULIET, address, "PLAIN", WRONG);
         }
         assert_eq!(history.of(JULIET).len(), 1 + PER_ACCOUNT_MAX);
-        history.expire(Timestamp(crate::runtime::clock::now().0 + DAY_MILLIS + 1));
+        history.expire(crate::runtime::clock::now().after(DAY + Duration::from_millis(1)));
         assert!(
             history
                 .tables

@@ -1,6 +1,7 @@
 //! Counts the push notifications of this node's accounts, and remembers the app servers that fail.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use muster_proto::machine::Timestamp;
 use muster_proto::push::{PushFailure, PushOutcome, PushReport};
@@ -10,8 +11,8 @@ use serde::{Deserialize, Serialize};
 /// The number of remembered app servers. Users choose the names, so the server with the fewest
 /// failures is evicted.
 const SERVERS_MAX: usize = 32;
-/// An app server is forgotten this long after its last failure, in milliseconds.
-const MEMORY_MILLIS: u64 = 3_600_000;
+/// An app server is forgotten this long after its last failure.
+const MEMORY_TIME: Duration = Duration::from_secs(60 * 60);
 
 /// An app server that has accepted no notification since its failures.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,7 +95,7 @@ impl PushFailures {
 
 impl FailingAppServer {
     fn is_recent(&self, now: Timestamp) -> bool {
-        now.0 < self.at.0 + MEMORY_MILLIS
+        now < self.at.after(MEMORY_TIME)
     }
 }
 
@@ -129,7 +130,7 @@ mod tests {
             ),
             (SERVERS_MAX, 2)
         );
-        assert!(servers.recent(Timestamp(1 + MEMORY_MILLIS)).is_empty());
+        assert!(servers.recent(now.after(MEMORY_TIME)).is_empty());
         report("push.example", PushOutcome::Accepted);
         assert!(!servers.recent(now).contains_key("push.example"));
     }

@@ -26,8 +26,8 @@ const RUNNING_PER_CALLER_MAX: usize = 4;
 const KEPT_MAX: usize = 64;
 /// The number of those that one tenant can have started.
 const KEPT_PER_TENANT_MAX: usize = 8;
-/// The time for which the events of a trace stay readable after its end, in milliseconds.
-const KEPT_MILLIS: u64 = 300_000;
+/// The time for which the events of a trace stay readable after its end.
+const KEPT_TIME: Duration = Duration::from_secs(5 * 60);
 /// The number of events that a node keeps for a trace. A further one replaces the oldest.
 const EVENTS_MAX: usize = 2_000;
 /// The number of events in one answer of a node.
@@ -213,7 +213,8 @@ impl Tracer {
     pub(crate) fn start(
         &self,
         jid: &BareJid,
-        (who, tenant): (&str, Option<&str>),
+        who: &str,
+        tenant: Option<&str>,
         time: Duration,
         now: Timestamp,
     ) -> Result<Trace, TooManyTraces> {
@@ -275,7 +276,7 @@ impl Tracer {
             }
         }
 
-        all.retain(|(trace, _)| now.0 < trace.until.saturating_add(KEPT_MILLIS));
+        all.retain(|(trace, _)| now < Timestamp(trace.until).after(KEPT_TIME));
         all.sort_by_key(|(trace, _)| std::cmp::Reverse(trace.until));
         let mut kept = HashMap::<_, usize>::new();
         all.retain(|(trace, _)| {
@@ -344,7 +345,8 @@ mod tests {
         let start = |who: usize| {
             tracer.start(
                 &jid,
-                (&who.to_string(), None),
+                &who.to_string(),
+                None,
                 Duration::from_secs(1),
                 Timestamp(0),
             )
@@ -372,7 +374,7 @@ mod tests {
         assert!(tracer.is_on());
         tracer.merge(vec![], Timestamp(1_000));
         assert!(!tracer.is_on() && !tracer.all().is_empty());
-        tracer.merge(vec![], Timestamp(1_000 + KEPT_MILLIS));
+        tracer.merge(vec![], Timestamp(1_000).after(KEPT_TIME));
         assert!(tracer.all().is_empty());
     }
 
@@ -382,12 +384,7 @@ mod tests {
         let jid = BareJid::new("juliet@capulet.lit").unwrap();
         let start_all = |tenant| {
             let start = |who: &u8| {
-                tracer.start(
-                    &jid,
-                    (&who.to_string(), tenant),
-                    Duration::MAX,
-                    Timestamp(0),
-                )
+                tracer.start(&jid, &who.to_string(), tenant, Duration::MAX, Timestamp(0))
             };
             (0..99).filter(|who| start(who).is_ok()).count()
         };
@@ -404,7 +401,7 @@ mod tests {
         let jid = BareJid::new("juliet@capulet.lit").unwrap();
         let start = |_| {
             Tracer::default()
-                .start(&jid, ("", Some("a")), Duration::MAX, Timestamp(0))
+                .start(&jid, "", Some("a"), Duration::MAX, Timestamp(0))
                 .unwrap()
         };
         tracer.merge((0..99).map(start).collect(), Timestamp(0));

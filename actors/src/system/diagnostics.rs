@@ -60,22 +60,23 @@ impl System {
         self.context.diagnostics.tracer.all()
     }
 
-    /// Starts a trace, and waits until the other nodes have it. `who` has [`Trace::who`] and
-    /// [`Trace::tenant`].
+    /// Starts a trace, and waits until the other nodes have it. `who` and `tenant` become
+    /// [`Trace::who`] and [`Trace::tenant`].
     ///
     /// # Errors
     /// Too many traces run.
     pub async fn start_trace(
         &self,
         jid: &BareJid,
-        who: (&str, Option<&str>),
+        who: &str,
+        tenant: Option<&str>,
         time: Duration,
     ) -> Result<Trace, TooManyTraces> {
         let trace = self
             .context
             .diagnostics
             .tracer
-            .start(jid, who, time, now())?;
+            .start(jid, who, tenant, time, now())?;
         self.publish_traces().await;
         Ok(trace)
     }

@@ -90,8 +90,12 @@ pub(crate) async fn scan(
             for keys in keys.chunks(KEYS_AT_ONCE) {
                 let pages =
                     try_join_all(keys.iter().map(|(key, _)| reader.first_page(key))).await?;
-                for ((key, names), page) in keys.iter().zip(pages) {
-                    if reader.visit_key(key, *names, page, visit).await?.is_break() {
+                for ((key, (collection, owner)), page) in keys.iter().zip(pages) {
+                    if reader
+                        .visit_key(key, collection, owner, page, visit)
+                        .await?
+                        .is_break()
+                    {
                         return Ok(ControlFlow::Break(()));
                     }
                 }
@@ -249,7 +253,8 @@ impl Reader {
     async fn visit_key(
         &self,
         key: &str,
-        (collection, owner): (&str, &str),
+        collection: &str,
+        owner: &str,
         mut page: Page,
         visit: Visitor<'_>,
     ) -> Result<ControlFlow<()>, ScanError> {

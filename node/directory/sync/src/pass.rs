@@ -1,5 +1,7 @@
 //! One pass: its steps in the order of their urgency, and its time limit.
 
+use std::time::Duration;
+
 use jid::BareJid;
 use muster_ldap::Settings;
 use muster_proto::accounts::{AccountEnvironment, AccountError};
@@ -15,9 +17,9 @@ use crate::plan::Plan;
 use crate::records::{Reading, Records};
 use crate::{Error, Hold, Reader, Report, hash, hold};
 
-/// A step stops after this many milliseconds, and the next pass continues it. So a large change
-/// does not delay a revocation.
-const STEP_TIME_MAX: u64 = 8_000;
+/// A step stops after this time, and the next pass continues it. So a large change does not delay
+/// a revocation.
+const STEP_TIME_MAX: Duration = Duration::from_secs(8);
 
 /// The node that runs a pass.
 pub trait Node {
@@ -211,7 +213,7 @@ impl<N: Node> Pass<'_, N> {
 
     /// The time at which a step that begins now must stop.
     pub(crate) fn deadline(&self) -> ClusterTime {
-        self.host.clocks().now.after_millis(STEP_TIME_MAX)
+        self.host.clocks().now.after(STEP_TIME_MAX)
     }
 
     /// Whether a step may continue. Otherwise the report notes that work remains.

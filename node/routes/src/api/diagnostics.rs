@@ -93,7 +93,8 @@ pub(super) async fn start(
     let started = system
         .start_trace(
             &jid,
-            (caller.name(), caller.tenant()),
+            caller.name(),
+            caller.tenant(),
             Duration::from_secs(seconds),
         )
         .await;

@@ -12,6 +12,7 @@ mod stored;
 mod summary;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use jid::{BareJid, FullJid, Jid};
 use muster_proto::hooks::{Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, State, Verdict};
@@ -29,9 +30,9 @@ use super::{inbox, push};
 use crate::room::mentions::{is_member_copy, is_silent_copy};
 
 /// The time for which a device stays in a room after its session: 14 days.
-const SLEEP_MILLIS_MAX: u64 = 14 * 24 * 3_600_000;
+const SLEEP_TIME_MAX: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 /// The time in which a device that is online again must join a room, or it leaves that room.
-const REJOIN_MILLIS: u64 = 60_000;
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The ended sessions of one account that stay in their rooms. A new one takes the
 /// place of the oldest.
 const SLEEPERS_MAX: usize = 8;
@@ -112,7 +113,7 @@ impl Sleeper {
         let occupancies = client.features.get::<Occupancies>()?.occupied_by(client);
         occupancies.rooms().next()?;
         let jid = client.jid.clone();
-        let until = Timestamp(date.0 + SLEEP_MILLIS_MAX);
+        let until = date.after(SLEEP_TIME_MAX);
         Some(Self {
             sid: client.sid,
             jid,
@@ -347,7 +348,7 @@ fn reconcile(cx: &mut Cx<'_, '_>) {
             .available()
             .any(|it| it.is_attached() && sleeper.is_device(session, it));
         schedule.leave_at =
-            is_online.then(|| schedule.leave_at.unwrap_or(now.after_millis(REJOIN_MILLIS)));
+            is_online.then(|| schedule.leave_at.unwrap_or(now.after(REJOIN_TIMEOUT)));
         if sleeper.registrations(session).is_empty()
             || schedule.leave_at.is_some_and(|at| at <= now)
         {

@@ -2,6 +2,7 @@
 //! between two messages.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use jid::BareJid;
 use muster_proto::form::Field;
@@ -88,7 +89,7 @@ fn check_message(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
     let user = author.user.clone();
     let written = cx.step.backlog_time();
     let at = written.unwrap_or(cx.step.now);
-    let forgotten = at.before_millis(u64::from(seconds) * 1_000);
+    let forgotten = at.before(Duration::from_secs(seconds.into()));
     let last = cx
         .room
         .features

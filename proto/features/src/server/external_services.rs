@@ -4,6 +4,8 @@
 //! The server and the TURN server share a secret, so neither has to ask the other ("A REST API For
 //! Access To TURN Services", draft-uberti-behave-turn-rest-00).
 
+use std::time::Duration;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 use data_encoding::HEXLOWER;
 use minidom::Element;
@@ -22,7 +24,7 @@ use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
 /// The lifetime of TURN credentials: one day, as the draft recommends.
-const CREDENTIAL_SECONDS: u64 = 86_400;
+const CREDENTIAL_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// XEP-0215.
 pub struct ExternalServices;
@@ -140,7 +142,7 @@ fn offer_services(cx: &mut Cx<'_, '_>, is_wanted: impl Fn(&CallServer) -> bool) 
 
 /// The time of the renewal: after three quarters of the lifetime of the credentials.
 fn renewal(env: &Env<'_>) -> ClusterTime {
-    env.now.after_millis(CREDENTIAL_SECONDS * 750)
+    env.now.after(CREDENTIAL_LIFETIME * 3 / 4)
 }
 
 fn service(server: &CallServer, calls: &CallServers, session: &Session, env: &Env<'_>) -> Element {
@@ -153,7 +155,7 @@ fn service(server: &CallServer, calls: &CallServers, session: &Session, env: &En
         return service;
     };
     let secret = &secret.current();
-    let until = env.date.0 / 1_000 + CREDENTIAL_SECONDS;
+    let until = env.date.0 / 1_000 + CREDENTIAL_LIFETIME.as_secs();
     // The relay can distinguish its users, but does not learn their addresses.
     let user = Hash::Sha256.hmac(secret, session.address.as_str().as_bytes());
     let user = HEXLOWER.encode(&user[..8]);

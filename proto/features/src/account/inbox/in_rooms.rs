@@ -2,6 +2,7 @@
 //! summary of that end.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use muster_proto::archive::{self, Archiving, HISTORY};
 use muster_proto::hooks::{Hooks, IqAnswer, RoomCx, RoomHookPoint};
@@ -24,7 +25,7 @@ const SCANNED_MAX: usize = 2_000;
 const WAITING_MAX: usize = 10_000;
 /// A room reads its archive again after this time, because retention and
 /// administrators remove messages.
-const CACHED_MILLIS: u64 = 60_000;
+const CACHE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The end of the archive.
 #[derive(Clone, Debug, Default)]
@@ -83,7 +84,7 @@ impl Scan {
         let summary = room.transient.value::<Summary>();
         if summary.valid_until.is_none_or(|until| until <= step.now) {
             *summary = Summary {
-                valid_until: Some(step.now.after_millis(CACHED_MILLIS)),
+                valid_until: Some(step.now.after(CACHE_LIFETIME)),
                 ..Summary::default()
             };
         }

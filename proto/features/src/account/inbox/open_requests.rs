@@ -4,6 +4,8 @@
 //! Each request needs a response (RFC 6120 §8.2.3). So the requests are replicated, and get a
 //! temporary error after a time limit.
 
+use std::time::Duration;
+
 use jid::Jid;
 use muster_proto::hooks::{Cx, State};
 use muster_proto::machine::{ClusterTime, SessionId};
@@ -11,7 +13,7 @@ use muster_proto::stanza::{IqType, Stanza};
 use serde::{Deserialize, Serialize};
 
 /// The time limit. A list can ask each room twice.
-const TIMEOUT_MILLIS: u64 = 10_000;
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The client, and the id and the receiver of its request.
 type RequestKey = (SessionId, String, Option<Jid>);
@@ -45,7 +47,7 @@ impl OpenRequest {
             iq.id.as_deref().unwrap_or_default().to_owned(),
             iq.to.clone(),
         );
-        let until = cx.step.now.after_millis(TIMEOUT_MILLIS);
+        let until = cx.step.now.after(TIMEOUT);
         cx.change::<OpenRequests>(&(key.clone(), Some(until)));
         Self(key, until)
     }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use minidom::Element;
@@ -22,11 +23,11 @@ use crate::account::sleep;
 /// The number of rooms that one list asks at a time.
 const CONCURRENT_MAX: usize = 64;
 /// After this time, a list asks no further rooms and is incomplete.
-const ALL_ROOMS_MILLIS: u64 = 6_000;
+const ALL_ROOMS_TIMEOUT: Duration = Duration::from_secs(6);
 /// The time limit for the answer of a room.
-const TIMEOUT_MILLIS: u64 = 3_000;
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// The time for which notifications use the answer of a room that has sent the account nothing.
-const CACHED_MILLIS: u64 = 60_000;
+const CACHE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// `Ok(None)`: the room has no message that the user may read.
 type RoomAnswer = Result<Option<Entry>, StanzaError>;
@@ -116,8 +117,8 @@ pub(super) fn ask_all(
             let all = candidates(cx, memberships.unwrap_or_default());
             let cache = cx.session.transient().value::<Cache>();
             if !uses_cache || cache.until.is_none_or(|until| until <= now) {
-                (cache.until, cache.answers) =
-                    (Some(now.after_millis(CACHED_MILLIS)), BTreeMap::new());
+                cache.until = Some(now.after(CACHE_LIFETIME));
+                cache.answers = BTreeMap::new();
             }
             for room in all {
                 let read = snapshot
@@ -135,7 +136,7 @@ pub(super) fn ask_all(
                 }
             }
             let join = Join::new(rooms, then);
-            let until = now.after_millis(ALL_ROOMS_MILLIS);
+            let until = now.after(ALL_ROOMS_TIMEOUT);
             for _ in 0..CONCURRENT_MAX {
                 ask_next(cx, join.clone(), uses_cache, until);
             }
@@ -182,7 +183,7 @@ pub(super) fn ask(
     let request = request.with_some("message", wants_message.then_some("true"));
     let to = room.clone();
     cx.session.request_within(
-        TIMEOUT_MILLIS,
+        TIMEOUT,
         IqType::Get,
         to,
         &request,

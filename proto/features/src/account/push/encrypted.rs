@@ -4,6 +4,8 @@
 //! has the key. iOS rings for each notification of type `voip`, so a call that is late or has ended
 //! becomes a usual notification.
 
+use std::time::Duration;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 use minidom::Element;
 use muster_proto::machine::ClusterTime;
@@ -35,8 +37,8 @@ const TEXT_BYTES_MAX: usize = 255;
 /// Bytes of the encrypted content in base64, unless the app names a limit. Apple takes
 /// 4,096 bytes in all.
 const CONTENT_BYTES_MAX: usize = 3_000;
-/// The time after its arrival in which a call can make a phone ring, in milliseconds.
-const RING_MILLIS: u64 = 30_000;
+/// The time after its arrival in which a call can make a phone ring.
+const RING_TIME: Duration = Duration::from_secs(30);
 
 /// The key of a registration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,7 +113,7 @@ impl Call {
             id,
             media,
             rings_until: if rings {
-                now.after_millis(RING_MILLIS)
+                now.after(RING_TIME)
             } else {
                 ClusterTime::default()
             },

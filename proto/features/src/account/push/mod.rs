@@ -13,6 +13,8 @@ mod outbox;
 mod registrations;
 mod unconfirmed;
 
+use std::time::Duration;
+
 use jid::{BareJid, FullJid, Jid};
 use muster_proto::accounts::Revocation;
 use muster_proto::classify::{Content, Wake, classify};
@@ -32,7 +34,7 @@ use super::{blocking, client_state};
 use encrypted::Preview;
 use outbox::Budget;
 
-const DAY_MILLIS: u64 = 86_400_000;
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The longest stanza id that an event includes, in bytes.
 const ID_BYTES_MAX: usize = 256;
 

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::encrypted::{PRIORITY, Preview, next_shown};
 use super::registrations::{self, Registration};
-use super::{Alert, DAY_MILLIS, blocking, direct};
+use super::{Alert, DAY, blocking, direct};
 use crate::account::inbox;
 
 // queue: Push notifications of an account | the newest for each device | – | {RETRY}. Without an answer and without jitter: {RESPONSE_TIMEOUT}, or {DIRECT_TIMEOUT} if direct | The notification is abandoned after a day.
@@ -36,8 +36,8 @@ const RATE: Rate = Rate {
     tokens: 120,
     period: Duration::from_secs(60),
 };
-/// The delay of a notification that exceeds [`RATE`], in milliseconds.
-const DELAY_MILLIS: u64 = 10_000;
+/// The delay of a notification that exceeds [`RATE`].
+const DELAY: Duration = Duration::from_secs(10);
 /// The pauses after errors.
 const RETRY: Backoff = Backoff::millis(2_000, 300_000);
 /// The first and the longest wait for an answer. It is long, because the device
@@ -46,7 +46,7 @@ const RESPONSE_TIMEOUT: Backoff = Backoff::millis(120_000, 3_600_000);
 /// The same for a direct notification. The node answers sooner, unless it has died.
 const DIRECT_TIMEOUT: Backoff = Backoff::millis(20_000, 60_000);
 /// The longest pause that a service can ask for.
-const RETRY_SECONDS_MAX: u32 = 3_600;
+const REQUESTED_PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
 /// The senders that a notification remembers. With more, it is repeated whatever the user blocks.
 const SENDERS_MAX: usize = 16;
 /// The conditions by which an app server rejects a registration, unless the error has the type
@@ -240,7 +240,7 @@ pub(super) fn send(
             .iter()
             .fold(shown, |shown, new| next_shown(shown, new, now));
     }
-    let delayed = now.after_millis(DELAY_MILLIS);
+    let delayed = now.after(DELAY);
     let due = waiting.map_or(delayed, |old| old.due.min(delayed));
     let notification = Notification {
         registration,
@@ -290,7 +290,7 @@ pub(super) fn retry(cx: &mut Cx<'_, '_>) {
         if notification.request.is_some() {
             report(cx, &target, PushOutcome::Failed(PushFailure::Timeout));
         }
-        if notification.since.after_millis(DAY_MILLIS) <= now {
+        if notification.since.after(DAY) <= now {
             report(cx, &target, PushOutcome::Failed(PushFailure::Abandoned));
             cancel(cx, target.number);
         } else if notification.is_blocked(cx.session) {
@@ -467,10 +467,10 @@ pub(super) fn on_response(cx: &mut Cx<'_, '_>, answer: &Stanza) -> Verdict {
             cancel(cx, number)
         }
         (_, Some(notification)) => {
-            let seconds = error.map_or(0, |error| error.retry_seconds.min(RETRY_SECONDS_MAX));
+            let seconds = error.map_or(0, |error| error.retry_seconds);
             // The jitter follows the pause that the service has asked for, which is the same
             // for many accounts.
-            let pause = Duration::from_secs(seconds.into())
+            let pause = Duration::from_secs(seconds.into()).min(REQUESTED_PAUSE_MAX)
                 + RETRY.pause(notification.retries, cx.step.random);
             let due = cx.step.now.after(pause);
             put(

@@ -1,6 +1,8 @@
 //! The registrations of an account (XEP-0357 §5, §6, §8). Each belongs to a device and
 //! outlives its sessions.
 
+use std::time::Duration;
+
 use jid::{FullJid, Jid};
 use minidom::Element;
 use muster_proto::accounts::Revocation;
@@ -16,13 +18,13 @@ use serde::{Deserialize, Serialize};
 
 use super::encrypted::{Encryption, PRIORITY};
 use super::filters::Filters;
-use super::{DAY_MILLIS, direct};
+use super::{DAY, direct};
 use crate::is_own;
 
 /// The number of registrations of one account.
 pub(super) const REGISTRATIONS_MAX: usize = 16;
 /// In a full list, a new registration replaces one whose device has not logged in for this time.
-const UNUSED_MILLIS: u64 = 30 * DAY_MILLIS;
+const UNUSED_TIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// Bytes of the publish options of a registration.
 const OPTIONS_BYTES_MAX: usize = 4_096;
 /// Bytes of the name of a node.
@@ -123,7 +125,7 @@ impl Registration {
     }
 
     fn is_outdated(&self, now: Timestamp) -> bool {
-        self.seen.0 + DAY_MILLIS <= now.0
+        self.seen.after(DAY) <= now
     }
 }
 
@@ -317,7 +319,7 @@ fn evict_unused(cx: &mut Cx<'_, '_>) -> Result<(), StanzaError> {
         return Ok(());
     }
     let is_unused = |known: &&Registration| {
-        known.client(cx.session).is_none() && known.seen.0 + UNUSED_MILLIS <= cx.step.date.0
+        known.client(cx.session).is_none() && known.seen.after(UNUSED_TIME) <= cx.step.date
     };
     let Some(oldest) = all(cx.session)
         .iter()

@@ -5,6 +5,8 @@
 //! it is awake, and counts as the confirmation. The list is replicated, so its deadlines
 //! survive a failover.
 
+use std::time::Duration;
+
 use muster_proto::hooks::{Cx, State};
 use muster_proto::machine::{ClusterTime, SessionId, ToSocket};
 use muster_proto::ns;
@@ -16,10 +18,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Alert;
 
-/// The time in which a client must confirm a stanza, in milliseconds.
-const CONFIRM_MILLIS: u64 = 5_000;
-/// The time in which a client must confirm a call, in milliseconds.
-const CALL_CONFIRM_MILLIS: u64 = 2_000;
+/// The time in which a client must confirm a stanza.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time in which a client must confirm a call.
+const CALL_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of entries of one client. The last entry stands for all further stanzas.
 const ENTRIES_MAX: usize = 32;
 
@@ -105,10 +107,10 @@ pub(super) fn add(cx: &mut Cx<'_, '_>, sid: SessionId, alert: Alert, is_queued: 
             None
         }
     };
-    let due = cx.step.now.after_millis(if alert.is_call() {
-        CALL_CONFIRM_MILLIS
+    let due = cx.step.now.after(if alert.is_call() {
+        CALL_CONFIRM_TIMEOUT
     } else {
-        CONFIRM_MILLIS
+        CONFIRM_TIMEOUT
     });
     cx.change_client::<Unconfirmed>(sid, &(acked, Some(Entry { alert, number, due })));
 }

@@ -3,6 +3,8 @@
 //! A restart ends every session. So the store has the sleepers, and each client with a registration
 //! as the sleeper that it would become. Local rooms store these occupants too.
 
+use std::time::Duration;
+
 use jid::BareJid;
 use muster_proto::hooks::{Cx, FEATURES, State};
 use muster_proto::machine::{ClusterTime, SessionId};
@@ -16,8 +18,8 @@ use super::occupancies::Occupancies;
 use super::{Schedule, Sleeper, Sleepers, push, sleepers};
 use crate::room::occupant_id;
 
-/// The delay of a write, in milliseconds. So all joins of a login cause few writes.
-const DELAY_MILLIS: u64 = 5_000;
+/// The delay of a write. So all joins of a login cause few writes.
+const WRITE_DELAY: Duration = Duration::from_secs(5);
 /// Written bytes for one point of `limits.work_per_minute_max`.
 const BYTES_PER_POINT: usize = 4 * 1024;
 
@@ -46,7 +48,7 @@ pub(super) fn next_write(cx: &Cx<'_, '_>) -> Option<ClusterTime> {
 /// Notes that the store is out of date.
 pub(super) fn write_later(cx: &mut Cx<'_, '_>) {
     if next_write(cx).is_none() {
-        cx.change::<NextWrite>(&Some(cx.step.now.after_millis(DELAY_MILLIS)));
+        cx.change::<NextWrite>(&Some(cx.step.now.after(WRITE_DELAY)));
     }
 }
 

@@ -1,5 +1,7 @@
 //! An execution of a command: its requester, its session id, and the possible answers.
 
+use std::time::Duration;
+
 use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
 use minidom::Element;
@@ -16,8 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use super::bad_request;
 
-/// The time in which a client must submit a form, in milliseconds.
-const LIFETIME_MS: u64 = 10 * 60 * 1000;
+/// The time in which a client must submit a form.
+const FORM_LIFETIME: Duration = Duration::from_secs(10 * 60);
 
 /// The maximum number of open forms of one client. A new form replaces the oldest.
 const OPEN_MAX: usize = 8;
@@ -154,7 +156,7 @@ impl Call {
 
     /// Sends the client a form to fill in.
     pub(super) fn send_form(&self, form: &Form, cx: &mut Cx<'_, '_, impl Responder>) {
-        let until = cx.step.now.after_millis(LIFETIME_MS);
+        let until = cx.step.now.after(FORM_LIFETIME);
         let command = OpenCommand {
             session: self.session.clone(),
             node: self.node.to_owned(),

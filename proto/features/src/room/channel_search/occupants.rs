@@ -8,23 +8,23 @@ use std::time::Duration;
 
 use muster_proto::hooks::{Hooks, RoomCx, RoomEvent, RoomHookPoint, State};
 use muster_proto::lists::Occupants;
-use muster_proto::machine::{ClusterTime, Timestamp};
+use muster_proto::machine::ClusterTime;
 use muster_proto::room::ROOM_OCCUPANTS;
 use muster_proto::store::QueueState;
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use serde::{Deserialize, Serialize};
 
 /// The rate limit for the writes of one room. Further changes are written together
-/// after [`DELAY_MS`].
+/// after [`DELAY`].
 const WRITES: Rate = Rate {
     tokens: 12,
     period: Duration::from_secs(60),
 };
 /// The wait of a lower number, and of a number that exceeds the rate limit.
-const DELAY_MS: u64 = 5_000;
+const DELAY: Duration = Duration::from_secs(5);
 /// A stored number expires after this time, because a room can be lost with its nodes. A room
 /// writes it again after half of the time.
-const VALID_MS: u64 = 3_600_000;
+const LIFETIME: Duration = Duration::from_secs(60 * 60);
 
 /// The last write of a room, and the time of the next one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,14 +88,14 @@ fn write(RoomCx { room, step }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     } else if may_write && new.writes.take(1, &WRITES, now.since_origin()) {
         let count = Occupants {
             occupants,
-            until: Timestamp(step.date.0 + VALID_MS),
+            until: step.date.after(LIFETIME),
         };
         step.persist(vec![ROOM_OCCUPANTS.set(service, &room.address, &count)]);
         new.stored = occupants;
-        new.refresh_at = Some(now.after_millis(VALID_MS / 2));
+        new.refresh_at = Some(now.after(LIFETIME / 2));
         new.delayed_until = None;
     } else if old.delayed_until.is_none_or(|time| time <= now) {
-        new.delayed_until = Some(now.after_millis(DELAY_MS));
+        new.delayed_until = Some(now.after(DELAY));
     }
 
     if new != old {

@@ -1,6 +1,7 @@
 //! XEP-0045 §7.14, §11.1, §18.1.2.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use muster_proto::hooks::Features;
 use muster_proto::machine::{Env, Machine, Step};
@@ -224,12 +225,13 @@ fn a_new_owner_expects_refusals_of_private_messages_for_a_minute() {
     );
     let error =
         format!("<message from='{HAG}' to='{ROOM}/first' type='error' id='p'>{error}</message>");
-    for (millis, leaves) in [(59_000, false), (60_000, true)] {
-        let mut step = Step::new(env(scene.world.clocks().now.after_millis(millis)));
+    for (seconds, leaves) in [(59, false), (60, true)] {
+        let now = scene.world.clocks().now.after(Duration::from_secs(seconds));
+        let mut step = Step::new(env(now));
         room.handle(
             Input::Stanza(muster_proto::testing::stanza(&error)),
             &mut step,
         );
-        assert_eq!(!step.out.effects.is_empty(), leaves, "{millis}");
+        assert_eq!(!step.out.effects.is_empty(), leaves, "{seconds}");
     }
 }

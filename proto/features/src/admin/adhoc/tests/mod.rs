@@ -3,6 +3,8 @@
 mod invitations;
 mod service;
 
+use std::time::Duration;
+
 use minidom::Element;
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::machine::{OpenRequest, Timestamp};
@@ -263,8 +265,10 @@ fn a_deletion_that_meets_a_lock_has_an_unknown_outcome() {
     let mut office = AdminFixture::new();
     office.world.account(TYBALT);
     let clocks = office.world.clocks();
-    let lock =
-        muster_proto::accounts::LOCK.put(TYBALT, &(clocks.date, clocks.now.after_millis(1_000), 1));
+    let lock = muster_proto::accounts::LOCK.put(
+        TYBALT,
+        &(clocks.date, clocks.now.after(Duration::from_secs(1)), 1),
+    );
     office.world.store.write(&[lock]).unwrap();
     assert_eq!(
         conditions(&office.runs(DELETE, &[("accountjids", &[TYBALT])])),
