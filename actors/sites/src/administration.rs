@@ -103,8 +103,15 @@ impl Request for IsNamedHome {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct CallApi(Value);
 
-/// The calling site by its certificate, its call, and the sender of its result.
-pub type SiteCall = (SiteId, Value, oneshot::Sender<Result<Value, String>>);
+/// A call of another site that waits for its result.
+pub struct SiteCall {
+    /// The calling site, by its certificate.
+    pub from: SiteId,
+    /// The call as JSON.
+    pub call: Value,
+    /// Takes the result to the calling site.
+    pub result: oneshot::Sender<Result<Value, String>>,
+}
 
 impl Request for CallApi {
     const NAME: &'static str = "api";
@@ -115,13 +122,13 @@ impl Request for CallApi {
 
     async fn answer(self, local: Arc<LocalSite>, from: SiteId) -> Result<Value, String> {
         let (sender, result) = oneshot::channel();
+        let call = SiteCall {
+            from,
+            call: self.0,
+            result: sender,
+        };
         // A call that is not queued drops its sender.
-        drop(
-            local
-                .calls
-                .get()
-                .map(|queue| queue.try_send((from, self.0, sender))),
-        );
+        drop(local.calls.get().map(|queue| queue.try_send(call)));
 
         result
             .await

@@ -258,7 +258,7 @@ pub fn serve(mut calls: mpsc::Receiver<SiteCall>, system: System, shared: Arc<Sh
         .tasks
         .clone()
         .serve("site-calls", async move || {
-            while let Some((from, call, result)) = calls.recv().await {
+            while let Some(SiteCall { from, call, result }) = calls.recv().await {
                 let responder = responder.clone();
                 actix_rt::spawn(async move {
                     // The calling site may have given up.

@@ -4,11 +4,13 @@
 //! with other stanzas.
 //!
 //! - Sessions *doubt* the clients of the other site that they show as available. That site
-//!   broadcasts its presence again. A client that is still doubted after [`DOUBT_MILLIS`]
+//!   broadcasts its presence again. A client that is still doubted after [`DOUBT_TIME`]
 //!   becomes unavailable.
 //! - Sessions and rooms *check* each other with probes. Only a side that disagrees answers, and the
 //!   occupant leaves with status 333. Each repair also checks the addresses that have moved. A room
 //!   checks all its occupants at the end of its move.
+
+use std::time::Duration;
 
 use jid::Jid;
 
@@ -24,8 +26,8 @@ crate::store::table! {
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
 }
 
-/// The time in which another site must repeat the presence of a doubted client, in milliseconds.
-pub const DOUBT_MILLIS: u64 = 20_000;
+/// The time in which another site must repeat the presence of a doubted client.
+pub const DOUBT_TIME: Duration = Duration::from_secs(20);
 /// The id of a check between a client and a room, and of the unavailable presence that answers it.
 pub(crate) const CHECK_ID: &str = "site-check";
 /// The id of the probe with which an account tells a room of another site that a client

@@ -12,11 +12,9 @@ use muster_actors::tasks::report_progress;
 use muster_cluster::Epoch;
 use muster_proto::accounts::REMOVALS;
 use muster_proto::invitations::RESERVATIONS;
-use muster_proto::machine::Timestamp;
 use muster_proto::room::{ROOMS, Room};
 use muster_proto::site::SiteId;
-use muster_proto::site::homes::stored;
-use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
+use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState, decisions, stored};
 use muster_proto::store::{Codec, FieldRange, Map};
 
 use super::HomeError;
@@ -113,7 +111,7 @@ impl Homes {
         }
 
         if is_temporary {
-            let due = Timestamp(now().0 + muster_proto::site::homes::decisions::GRACE);
+            let due = now().after(decisions::GRACE);
             let checks = addresses.iter().map(|address| stored::check(address, due));
             self.write_unfenced(checks.collect()).await?;
         }

@@ -19,14 +19,14 @@ use crate::Homes;
 
 /// The interval at which a node reads the changes that it was not told.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// A log without new entries is removed after this number of milliseconds. Its writer begins
+/// A log without new entries is removed after this time. Its writer begins
 /// another one after half of that time.
-pub(super) const LOG_IDLE_MAX: u64 = 24 * 60 * 60 * 1_000;
-/// A node that could not read the logs for this number of milliseconds reads the whole index again.
+pub(super) const LOG_IDLE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// A node that could not read the logs for this time reads the whole index again.
 ///
 /// The wall clock measures it, because that clock also ends the logs, and advances while a
 /// machine is suspended.
-const LAG_MAX: u64 = 60 * 60 * 1_000;
+const LAG_MAX: Duration = Duration::from_secs(60 * 60);
 const RECORDS_PER_PAGE: usize = 4_096;
 const ENTRIES_PER_PAGE: usize = 256;
 const BUCKETS_AT_ONCE: usize = 8;
@@ -56,7 +56,7 @@ impl Homes {
     pub(super) async fn read_changes(self: &Arc<Self>) -> Result<(), StoreError> {
         let mut position = self.position.lock().await;
         let began = now();
-        if began.0.abs_diff(position.read_at.0) > LAG_MAX {
+        if Duration::from_millis(began.0.abs_diff(position.read_at.0)) > LAG_MAX {
             position.cursors = None;
         }
 
@@ -163,7 +163,7 @@ impl Homes {
             }
         }
 
-        if now().0 > end.at.0 + LOG_IDLE_MAX {
+        if now().since(end.at) > LOG_IDLE_MAX {
             self.write_unfenced(vec![
                 HOME_CHANGES.clear(owner),
                 HOME_WRITERS.remove(CLUSTER, writer),

@@ -207,7 +207,7 @@ impl Homes {
                     ..decision
                 };
                 nonce = Some(decision.nonce);
-                let check = stored::check(address, Timestamp(now().0 + RETRY));
+                let check = stored::check(address, now().after(RETRY));
                 let writes = [found.swap(address, &decision), check];
                 self.write_unfenced(condition.iter().cloned().chain(writes).collect())
                     .await?;
@@ -371,13 +371,8 @@ impl Homes {
         address: &BareJid,
         old: HomeRecord,
     ) -> Result<bool, HomeError> {
-        let replay_millis = self
-            .options
-            .load()
-            .links
-            .replay_seconds
-            .saturating_mul(1_000);
-        let until = Timestamp(now().0.saturating_add(replay_millis));
+        let replay_period = Duration::from_secs(self.options.load().links.replay_seconds);
+        let until = now().after(replay_period);
 
         let expect = |found: &StoredHome| {
             // Another node of this site can have stored the new record already.
@@ -419,7 +414,7 @@ impl Homes {
                 // recovered. Adopted records have version 1.
                 let is_own = entry.record.home == me && entry.record.version > 1;
                 if is_own || entry.record.state == HomeState::Releasing {
-                    writes.push(stored::check(&entry.address, Timestamp(now().0 + RETRY)));
+                    writes.push(stored::check(&entry.address, now().after(RETRY)));
                 }
             }
         }
@@ -442,7 +437,7 @@ impl Homes {
             // The write begins under the lock, so the store gets the entries in the order of their ids.
             let written = {
                 let (writer, end) = &mut *self.log.lock();
-                if writer.is_empty() || now().0 > end.at.0 + super::follow::LOG_IDLE_MAX / 2 {
+                if writer.is_empty() || now().since(end.at) > super::follow::LOG_IDLE_MAX / 2 {
                     *writer = format!("{:016x}", simulation::random());
                     *end = Default::default();
                 }

@@ -36,11 +36,11 @@ use crate::Homes;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The task counts as failing for this time after a failed check, because the steps before its
 /// repetition prove nothing.
-const FAILURE_TIME: Duration = Duration::from_millis(2 * RETRY);
+const FAILURE_TIME: Duration = RETRY.saturating_mul(2);
 const CHECKS_PER_PAGE: usize = 256;
 const CHECKS_AT_ONCE: usize = 16;
-/// The time in milliseconds that a node has to remove a decision.
-pub(super) const REMOVAL_TIME_MAX: u64 = 60_000;
+/// The time that a node has to remove a decision.
+pub(super) const REMOVAL_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// All sites have confirmed this removal long ago, so they forget its record.
 #[derive(Serialize, Deserialize)]
@@ -130,7 +130,7 @@ impl Homes {
         let checked = self.check_name(address).await;
         let next = checked.as_ref().copied().unwrap_or_else(|error| {
             tracing::debug!(jid = %self.accounts.redacted(address), %error, "the check of a name will be repeated");
-            Some(Timestamp(now().0 + RETRY))
+            Some(now().after(RETRY))
         });
 
         let done = HOME_CHECKS.remove(CLUSTER, check);
@@ -153,14 +153,14 @@ impl Homes {
 
         if self.has_move_work(address, &found).await? {
             self.wake_move(address);
-            return Ok(Some(Timestamp(now().0 + RETRY)));
+            return Ok(Some(now().after(RETRY)));
         }
         if found.record().is_none() {
             return self.remove_decision(address, &found).await.map(|()| None);
         }
         if self.is_lost_in_recovery(address, &found).await? {
             self.remove_lost(address).await?;
-            return Ok(Some(Timestamp(now().0 + RETRY)));
+            return Ok(Some(now().after(RETRY)));
         }
 
         let usage = self
@@ -353,7 +353,7 @@ impl Homes {
             return Ok(());
         }
 
-        let removing_until = Timestamp(now().0 + REMOVAL_TIME_MAX);
+        let removing_until = now().after(REMOVAL_TIME_MAX);
         let nonce = muster_cluster::simulation::random();
         let mark = Decision {
             removing_until,

@@ -23,7 +23,7 @@ use muster_actors::storage::Batch;
 use muster_actors::{now, sabotage};
 use muster_cluster::map::HashMap;
 use muster_cluster::{Incarnation, Member, Role, Slot};
-use muster_proto::machine::{Arrival, Timestamp};
+use muster_proto::machine::Arrival;
 use muster_proto::site::attempts::Attempts;
 use muster_proto::site::entry::{self, BACKLOG_AGE_MIN, Content, REQUEST_AGE_MAX, Refusal};
 use muster_proto::site::inbox::{self, Inbox, OVERTAKE_AFTER, Received};
@@ -335,9 +335,7 @@ impl InboxTask {
                     bytes.max(size_of::<Received>()),
                 ));
 
-                let age = late.saturating_add(Duration::from_millis(
-                    batch.now.0.saturating_sub(written_at.0),
-                ));
+                let age = late.saturating_add(batch.now.since(written_at));
                 let cursor = Cursor {
                     producer: batch.producer,
                     number,
@@ -635,8 +633,7 @@ impl InboxTask {
             HeldEntries::mark_replay(&mut content);
         }
 
-        let age_millis = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        let written_at = Timestamp(now().0.saturating_sub(age_millis));
+        let written_at = now().before(age);
         let is_backlog = age >= BACKLOG_AGE_MIN;
         if is_backlog {
             content.stamp(written_at, &local.options.load());

@@ -4,7 +4,7 @@
 //! A *cut* is a network failure between two sites, and the *home* of an account is the site that
 //! runs it. The repair after a cut *doubts* the recorded clients of the other site. A new presence
 //! of such a client removes the doubt. Otherwise the user's clients get unavailable presence for it
-//! after `DOUBT_MILLIS`.
+//! after `DOUBT_TIME`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::hooks::{FeatureChange, State};
 use crate::machine::{ClusterTime, Machine, Step};
 use crate::session::{Change, Session};
 use crate::site::SiteId;
-use crate::site::repair::DOUBT_MILLIS;
+use crate::site::repair::DOUBT_TIME;
 use crate::stanza::{PresenceType, Stanza};
 
 /// The number of recorded clients. A cut does not hide further ones.
@@ -157,7 +157,11 @@ impl Session {
         let doubted: Vec<_> = selected.map(|(jid, _)| jid.clone()).collect();
 
         if !doubted.is_empty() {
-            let at = ClusterTime(step.now.0 + if is_urgent { 0 } else { DOUBT_MILLIS });
+            let at = if is_urgent {
+                step.now
+            } else {
+                step.now.after(DOUBT_TIME)
+            };
             self.change_shown(&ShownChange::Doubted(doubted, at), step);
             self.hide_doubted(step);
         }

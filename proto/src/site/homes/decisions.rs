@@ -3,18 +3,20 @@
 //! A home keeps an unused name for [`GRACE`]. So a creation can finish, and a temporary room can be
 //! entered again during a cut.
 
+use std::time::Duration;
+
 use super::stored::StoredHome;
 use super::{HomeRecord, HomeState};
 use crate::machine::Timestamp;
 use crate::site::{SiteId, SiteTable};
 
-/// A home releases a name that was not needed for this number of milliseconds.
-pub const GRACE: u64 = 10 * 60 * 1_000;
-/// All sites keep the record of a released name for this number of milliseconds. It exceeds the
+/// A home releases a name that was not needed for this time.
+pub const GRACE: Duration = Duration::from_secs(10 * 60);
+/// All sites keep the record of a released name for this time. It exceeds the
 /// replay period of the logs.
-pub const REMOVED_KEPT: u64 = 2 * 60 * 60 * 1_000;
-/// The time in milliseconds after which unfinished work on a name is repeated.
-pub const RETRY: u64 = 10_000;
+pub const REMOVED_KEPT: Duration = Duration::from_secs(2 * 60 * 60);
+/// The time after which unfinished work on a name is repeated.
+pub const RETRY: Duration = Duration::from_secs(10);
 
 /// The answer of a registrar to a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,17 +95,13 @@ pub fn upkeep(
     let Some(record) = stored.record().filter(|record| record.home == me) else {
         return Upkeep::Done;
     };
-    let used = stored.decision.used.0;
-    let after = |time: u64, then| {
-        if now.0 < used + time {
-            Upkeep::Wait(Timestamp(used + time))
-        } else {
-            then
-        }
+    let after = |time: Duration, then| {
+        let due = stored.decision.used.after(time);
+        if now < due { Upkeep::Wait(due) } else { then }
     };
     let unless_cut = |then| {
         if is_cut {
-            Upkeep::Wait(Timestamp(now.0 + GRACE / 10))
+            Upkeep::Wait(now.after(GRACE / 10))
         } else {
             then
         }

@@ -3,6 +3,8 @@
 //! The machine only appends them to a log, once and in order. A task of its node delivers and
 //! removes them after the move.
 
+use std::time::Duration;
+
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
@@ -22,8 +24,8 @@ table! {
 pub const HELD_MAX: u64 = 20_000;
 /// Their size in bytes.
 pub const HELD_BYTES_MAX: u64 = 256 << 20;
-/// A full log is measured again after this number of milliseconds.
-const MEASURE_INTERVAL: u64 = 1_000;
+/// A full log is measured again after this time.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An entry of the log. Stored as JSON.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -163,7 +165,7 @@ impl HeldStanzas {
             return None;
         }
         // The entries of an earlier move can be gone.
-        if step.now.0 >= self.measured_at.0 + MEASURE_INTERVAL {
+        if step.now.since(self.measured_at) >= MEASURE_INTERVAL {
             self.measured_at = step.now;
             step.query(size_query(&self.address), |held, reply, step| {
                 if let Ok(size) = reply {

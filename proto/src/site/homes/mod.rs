@@ -151,7 +151,7 @@ impl Options {
     pub(crate) fn name_check(&self, address: &BareJid, now: Timestamp) -> Option<Write> {
         self.sites
             .is_enabled()
-            .then(|| stored::check(address, Timestamp(now.0 + decisions::RETRY)))
+            .then(|| stored::check(address, now.after(decisions::RETRY)))
     }
 
     /// The site that serves the component of this name. `None`: no component has the name.

@@ -155,9 +155,10 @@ impl HomeRegistry {
 
     /// Whether a bare address is moving, or has begun a move since this node has started.
     pub fn has_moved(&self, address: &str) -> bool {
-        let (Some(tables), key) = (self.tables.get(), key_of(address)) else {
+        let Some(tables) = self.tables.get() else {
             return false;
         };
+        let key = key_of(address);
         tables.buckets[usize::from(key[0])]
             .read()
             .records
@@ -210,9 +211,10 @@ impl HomeRegistry {
 
     /// Removes the record of an address, unless it is newer than this one.
     pub fn forget(&self, entry: &HomeEntry) {
-        let (Some(tables), key) = (self.tables.get(), key_of(entry.address.as_str())) else {
+        let Some(tables) = self.tables.get() else {
             return;
         };
+        let key = key_of(entry.address.as_str());
         let bucket = &mut *tables.buckets[usize::from(key[0])].write();
         if let Some(known) = bucket
             .records
@@ -234,9 +236,10 @@ impl HomeRegistry {
 
     /// See [`HomeRegistry::begin_pass`].
     pub fn end_pass(&self) {
-        let (Some(tables), pass) = (self.tables.get(), self.pass.load(Ordering::Relaxed)) else {
+        let Some(tables) = self.tables.get() else {
             return;
         };
+        let pass = self.pass.load(Ordering::Relaxed);
         for bucket in &tables.buckets {
             let bucket = &mut *bucket.write();
             for (key, packed) in bucket.records.extract_if(|_, packed| packed.pass != pass) {

@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use super::decisions::{GRACE, Grant, REMOVED_KEPT, Upkeep, Usage, grant, upkeep};
 use super::stored::{Progress, StoredHome};
 use super::*;
@@ -234,7 +236,7 @@ fn a_home_releases_an_unused_name_after_the_grace_period_but_not_during_a_cut() 
     let mut stored = StoredHome::read(&active.address, decision, listed).unwrap();
     assert_eq!(stored.listed, std::slice::from_ref(&active));
     let check = |stored: &StoredHome, usage, is_cut, now| {
-        upkeep(stored, usage, MANTUA, is_cut, Timestamp(now))
+        upkeep(stored, usage, MANTUA, is_cut, Timestamp(0).after(now))
     };
     assert_eq!(
         check(&stored, Usage::Unused, false, GRACE),
@@ -242,7 +244,13 @@ fn a_home_releases_an_unused_name_after_the_grace_period_but_not_during_a_cut() 
         "the period begins now"
     );
     assert_eq!(
-        upkeep(&stored, Usage::Unused, PADUA, false, Timestamp(GRACE)),
+        upkeep(
+            &stored,
+            Usage::Unused,
+            PADUA,
+            false,
+            Timestamp(0).after(GRACE)
+        ),
         Upkeep::Done
     );
     stored.decision.record = Some(active.record);
@@ -253,8 +261,8 @@ fn a_home_releases_an_unused_name_after_the_grace_period_but_not_during_a_cut() 
         Upkeep::Renew
     );
     assert_eq!(
-        check(&stored, Usage::Unused, false, 1),
-        Upkeep::Wait(Timestamp(GRACE))
+        check(&stored, Usage::Unused, false, Duration::from_millis(1)),
+        Upkeep::Wait(Timestamp(0).after(GRACE))
     );
     assert!(matches!(
         check(&stored, Usage::Unused, true, GRACE),

@@ -4,28 +4,29 @@
 //! The log is read in pages, so the memory does not depend on the backlog. An outbox without stored
 //! entries has no timer.
 
+use std::time::Duration;
+
 use super::log::{Checkpoint, Log};
 use super::{Change, Event, Outbox, SITE_LOG, WaitingRequests};
-use crate::machine::{ClusterTime, Env, Machine, Step, Timestamp};
+use crate::machine::{Env, Machine, Step, Timestamp, millis};
 use crate::site::entry::{self, Class, Content, Header, REQUEST_AGE_MAX, Refusal, Totals};
 use crate::store::{Page, Write};
 
 /// The number of entries in one read of expiring entries.
 const PAGE_ENTRIES: usize = 128;
-/// The time after a confirmation at which the backlog is measured and the position is
-/// stored, in milliseconds.
-const REFRESH_MILLIS: u64 = 1_000;
-/// The longest time between two checks of a backlog, in milliseconds. The wall clock and the table
-/// of sites can change.
-const CHECK_MILLIS_MAX: u64 = 10_000;
+/// The time after a confirmation at which the backlog is measured and the position is stored.
+const REFRESH_DELAY: Duration = Duration::from_secs(1);
+/// The longest time between two checks of a backlog. The wall clock and the table of sites
+/// can change.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// The number of steps in which confirmed entries age.
 const REPLAY_STEPS: u64 = 60;
-const REQUEST_MILLIS_MAX: u64 = REQUEST_AGE_MAX.as_secs() * 1_000;
 
 type Entries = Vec<(u64, Vec<u8>)>;
 
-fn replay_step(env: &Env<'_>) -> u64 {
-    (env.options.links.replay_seconds.saturating_mul(1_000) / REPLAY_STEPS).max(REFRESH_MILLIS)
+fn replay_step(env: &Env<'_>) -> Duration {
+    let period = Duration::from_secs(env.options.links.replay_seconds);
+    Duration::from_millis(millis(period) / REPLAY_STEPS).max(REFRESH_DELAY)
 }
 
 impl Outbox {
@@ -42,27 +43,24 @@ impl Outbox {
         if self.is_removed(env) {
             Timestamp(0)
         } else {
-            Timestamp(
-                at.0.saturating_add(env.options.links.backlog_seconds_max.saturating_mul(1_000)),
-            )
+            at.after(Duration::from_secs(env.options.links.backlog_seconds_max))
         }
     }
 
     /// Brings the timer forward, if there is work.
     pub(super) fn schedule(&mut self, env: &Env<'_>) {
-        let after = |millis: u64| ClusterTime(env.now.0.saturating_add(millis));
         let has_entries = self.log.trimmed.number < self.log.last;
         let has_head = self.log.head != self.log.tail;
         let needs_refresh = self.progress.is_dirty || has_entries && !self.progress.is_head_current;
         if self.log.has_replay() {
             self.progress
                 .replay_at
-                .get_or_insert(after(replay_step(env)));
+                .get_or_insert(env.now.after(replay_step(env)));
         }
         let times = [
             self.progress.timer,
-            needs_refresh.then(|| after(REFRESH_MILLIS)),
-            has_entries.then(|| after(CHECK_MILLIS_MAX)),
+            needs_refresh.then(|| env.now.after(REFRESH_DELAY)),
+            has_entries.then(|| env.now.after(CHECK_INTERVAL_MAX)),
             has_head.then(|| env.clocks().time_of(self.expiry(self.log.head_at, env))),
             self.requests
                 .map(|requests| env.clocks().time_of(requests.due)),
@@ -91,25 +89,21 @@ impl Outbox {
         if start < self.log.last && (is_expired || !is_current) {
             let end = (written == self.log.last).then_some((written, self.log.tail));
             let limit = if is_expired { PAGE_ENTRIES } else { 1 };
-            self.read((start, written, limit), step, move |outbox, page, step| {
+            self.read(start, written, limit, step, move |outbox, page, step| {
                 outbox.expire(page, end, step)
             });
         }
         if let Some(requests) = self
             .requests
-            .filter(|it| !it.due.is_pending(step.date, REQUEST_MILLIS_MAX))
+            .filter(|it| !it.due.is_pending(step.date, REQUEST_AGE_MAX))
         {
             self.check_requests(requests, written, step);
         }
     }
 
     /// Reads at most `limit` entries with numbers above `after` and up to `until`.
-    fn read<F>(
-        &mut self,
-        (after, until, limit): (u64, u64, usize),
-        step: &mut Step<'_, Self>,
-        then: F,
-    ) where
+    fn read<F>(&mut self, after: u64, until: u64, limit: usize, step: &mut Step<'_, Self>, then: F)
+    where
         F: FnOnce(&mut Self, Entries, &mut Step<'_, Self>) + Send + 'static,
     {
         self.progress.open_queries += 1;
@@ -129,7 +123,7 @@ impl Outbox {
                     return outbox.schedule(step);
                 }
                 outbox.progress.is_head_current = false;
-                outbox.progress.timer = Some(ClusterTime(step.now.0 + REFRESH_MILLIS));
+                outbox.progress.timer = Some(step.now.after(REFRESH_DELAY));
             },
         );
     }
@@ -188,7 +182,9 @@ impl Outbox {
         let after = requests.after.max(self.log.start());
         let until = requests.last.min(written);
         self.read(
-            (after, until, PAGE_ENTRIES),
+            after,
+            until,
+            PAGE_ENTRIES,
             step,
             move |outbox, page, step| {
                 let Some(mut requests) = outbox.requests else {
@@ -197,14 +193,14 @@ impl Outbox {
                 let mut writes = vec![];
                 if page.is_empty() {
                     requests.after = requests.after.max(until);
-                    requests.due = Timestamp(step.date.0 + REFRESH_MILLIS);
+                    requests.due = step.date.after(REFRESH_DELAY);
                 }
                 for (number, entry) in page {
                     let request =
                         Header::split(&entry).filter(|(header, _)| header.class == Class::Request);
                     if let Some((header, _)) = request.filter(|_| number > outbox.log.start()) {
-                        requests.due = Timestamp(header.at.0.saturating_add(REQUEST_MILLIS_MAX));
-                        if requests.due.is_pending(step.date, REQUEST_MILLIS_MAX) {
+                        requests.due = header.at.after(REQUEST_AGE_MAX);
+                        if requests.due.is_pending(step.date, REQUEST_AGE_MAX) {
                             break;
                         }
                         writes.extend(outbox.give_up(number, &entry, step));
@@ -266,7 +262,7 @@ impl Outbox {
             return;
         }
         let mut log = self.log.clone();
-        if !log.age(replay_step(step), &step.options.links) {
+        if !log.age(millis(replay_step(step)), &step.options.links) {
             return self.commit(Change::Log(Box::new(log)), step);
         }
         let trim = (log.trimmed != self.log.trimmed)

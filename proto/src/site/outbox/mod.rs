@@ -286,7 +286,7 @@ impl Machine for Outbox {
                 self.log.push(number, at, bytes);
                 self.charge(sender, bytes, number);
                 if class == Class::Request {
-                    let due = Timestamp(at.0 + REQUEST_AGE_MAX.as_secs() * 1_000);
+                    let due = at.after(REQUEST_AGE_MAX);
                     let first = WaitingRequests {
                         after: number - 1,
                         last: number,

@@ -607,11 +607,10 @@ impl Homes {
         } = notice;
         let producer = entry.map_or(0, |it| it.record.version);
         let partition = Partition(PARTITIONS + partition.0 % PARTITIONS);
-        let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
+        let Some(first) = entries.first().map(|held| held.id) else {
             return Ok(());
         };
-        let first = first.id;
-        let last = last.id;
+        let last = entries.last().map_or(first, |held| held.id);
 
         let queries = receipts::queries(address.as_str(), site, partition)
             .map(|query| query.read(&*self.storage));
@@ -632,13 +631,13 @@ impl Homes {
                     continue;
                 }
 
-                let age = sent_at.0.saturating_sub(held.at.0);
+                let age = sent_at.since(held.at);
                 let arrival = Arrival {
                     site,
                     partition,
                     cursor,
-                    written_at: Timestamp(now().0.saturating_sub(age)),
-                    is_backlog: Duration::from_millis(age) >= BACKLOG_AGE_MIN,
+                    written_at: now().before(age),
+                    is_backlog: age >= BACKLOG_AGE_MIN,
                     is_replay: held.is_replay,
                 };
                 let key =
@@ -677,7 +676,7 @@ impl Homes {
         arrival: Arrival,
         mut delivery: DeliveryContext,
     ) {
-        let age = Duration::from_millis(now().0.saturating_sub(arrival.written_at.0));
+        let age = now().since(arrival.written_at);
         if let Some(request) = content
             .stanza()
             .filter(|stanza| stanza.is_request() && age >= REQUEST_AGE_MAX)

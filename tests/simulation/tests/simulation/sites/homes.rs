@@ -32,9 +32,9 @@ async fn leave(user: &User, room: &str, nick: &str) {
 }
 
 /// Lets the wall clocks pass this time, and the checks that are due then.
-async fn pass(world: &World, milliseconds: u64) {
+async fn pass(world: &World, time: Duration) {
     sleep(seconds(25)).await;
-    world.skip(Duration::from_millis(milliseconds));
+    world.skip(time);
     sleep(seconds(25)).await;
 }
 
