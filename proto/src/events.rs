@@ -237,7 +237,8 @@ impl Receiver {
     /// The write of an event. `complete` can add members.
     fn enqueue(
         &self,
-        (address, options): (&BareJid, &Options),
+        address: &BareJid,
+        options: &Options,
         id: &str,
         mut event: Members,
         complete: impl FnOnce(&mut Members),
@@ -271,12 +272,13 @@ fn event(kind: EventKind, address: &BareJid, at: Timestamp, details: Value) -> M
 /// the returned change.
 fn write<M: Machine>(
     kind: EventKind,
-    owner: (&BareJid, &States),
+    address: &BareJid,
+    states: &States,
     filter: impl Fn(&Receiver) -> bool,
     details: impl FnOnce() -> Value,
     step: &mut Step<'_, M>,
 ) -> Option<FeatureChange> {
-    let (change, writes) = prepare(kind, owner, filter, details, step)?;
+    let (change, writes) = prepare(kind, address, states, filter, details, step)?;
     step.persist(writes);
     Some(change)
 }
@@ -284,7 +286,8 @@ fn write<M: Machine>(
 /// As [`write()`], for a caller that persists the returned writes together with others.
 fn prepare<M: Machine>(
     kind: EventKind,
-    (address, states): (&BareJid, &States),
+    address: &BareJid,
+    states: &States,
     filter: impl Fn(&Receiver) -> bool,
     details: impl FnOnce() -> Value,
     step: &Step<'_, M>,
@@ -302,7 +305,8 @@ fn prepare<M: Machine>(
     last.id = archive::next_id(last.id, step.date);
     for receiver in receivers {
         let write = receiver.enqueue(
-            (address, options),
+            address,
+            options,
             &format!("{:016}", last.id),
             event.clone(),
             |record| {
@@ -336,7 +340,8 @@ pub(crate) fn of_operation(
             host.random()
         );
         receiver.enqueue(
-            (account, options),
+            account,
+            options,
             &id,
             event(kind, account, host.now(), details()),
             |_| (),
@@ -352,7 +357,8 @@ pub(crate) fn of_operation(
 
 /// The members that all events of messages have.
 fn message(stanza: &Stanza, archive_id: Option<u64>) -> Value {
-    let (id, archive_id) = (stanza.id.as_deref(), archive_id.map(|id| id.to_string()));
+    let id = stanza.id.as_deref();
+    let archive_id = archive_id.map(|id| id.to_string());
     json!({
         "from": stanza.from.as_ref().map(Jid::as_str),
         "to": stanza.to.as_ref().map(Jid::as_str),

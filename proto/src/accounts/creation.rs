@@ -106,7 +106,7 @@ pub async fn register(
             invitation(host, token, Timestamp(host.now().0.saturating_sub(GRACE))).await?;
         lock.check(host)?;
         let writes = invitation.usage_writes(token, address);
-        create_invited(host, address, credentials, (token, &invitation), writes).await
+        create_invited(host, address, credentials, token, &invitation, writes).await
     }
     .await;
     lock.release(host).await;
@@ -124,7 +124,8 @@ pub async fn create_invited(
     host: &impl AccountEnvironment,
     address: &BareJid,
     credentials: &Credentials,
-    (token, invitation): (&Token, &Invitation),
+    token: &Token,
+    invitation: &Invitation,
     mut writes: Vec<Write>,
 ) -> Result<bool, AccountError> {
     if !invitation.account {

@@ -3,6 +3,8 @@
 //!
 //! The store has only a keyed hash of each address, so it does not reveal where a user was.
 
+use std::time::Duration;
+
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jid::BareJid;
 
@@ -18,11 +20,10 @@ table! {
 
 /// The number of addresses of one account. A further one replaces the oldest.
 const ADDRESSES_MAX: usize = 16;
-const DAY_MILLIS: u64 = 86_400_000;
 /// An address is familiar for this time after its stored login.
-const FAMILIAR_MILLIS: u64 = 90 * DAY_MILLIS;
+const FAMILIAR_TIME: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 /// A login replaces a stored one that is older than this. So most logins write nothing.
-const RENEWAL_MILLIS: u64 = 7 * DAY_MILLIS;
+const RENEW_AFTER: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// The name under which an account stores an address. `secret` is the login key.
 pub fn field(account: &BareJid, address: impl std::fmt::Display, secret: &[u8; 32]) -> String {
@@ -35,7 +36,7 @@ pub fn field(account: &BareJid, address: impl std::fmt::Display, secret: &[u8; 3
 
 /// Whether a stored login at the date `at` still makes its address familiar.
 pub fn is_valid(at: Timestamp, now: Timestamp) -> bool {
-    now.0.saturating_sub(at.0) < FAMILIAR_MILLIS
+    now.since(at) < FAMILIAR_TIME
 }
 
 /// The writes for a login from the address with this field. `stored` has all fields of the account.
@@ -47,7 +48,7 @@ pub fn writes(
 ) -> Vec<Write> {
     if stored
         .iter()
-        .any(|(name, at)| name == field && now.0.saturating_sub(at.0) < RENEWAL_MILLIS)
+        .any(|(name, at)| name == field && now.since(*at) < RENEW_AFTER)
     {
         return Vec::new();
     }
@@ -75,7 +76,7 @@ mod tests {
     #[test]
     fn a_login_writes_only_a_new_or_old_address_and_removes_the_oldest() {
         let juliet = BareJid::new("juliet@capulet.lit").unwrap();
-        let day = |number: u64| Timestamp(number * DAY_MILLIS);
+        let day = |number: u64| Timestamp(number * 86_400_000);
         let stored = Vec::from_iter((0..16).map(|number| (format!("a{number}"), day(number))));
         let login = |field, today| writes(&juliet, field, stored.clone(), day(today));
 

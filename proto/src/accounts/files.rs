@@ -4,6 +4,8 @@
 //! The removal moves the index to a queue of the domain. So an unavailable file store does
 //! not block the name.
 
+use std::time::Duration;
+
 use jid::BareJid;
 
 use super::{AccountEnvironment, PAGE_SIZE, Unfinished};
@@ -24,10 +26,10 @@ table! {
 }
 
 /// A bucket accepts an upload to an open slot after the deletion. So the deletion is repeated after
-/// this many milliseconds.
-const REPEAT_AFTER: u64 = 3_600_000;
-/// One call deletes files for this many milliseconds at most.
-const WORK_TIME_MAX: u64 = 3_000;
+/// this time.
+const REPEAT_AFTER: Duration = Duration::from_secs(60 * 60);
+/// One call deletes files for this time at most.
+const WORK_TIME_MAX: Duration = Duration::from_secs(3);
 const MICROSECONDS_PER_DAY: u64 = 86_400_000_000;
 
 /// The names of the entries begin with the due time, so the queue is sorted by time.
@@ -124,7 +126,7 @@ pub(super) async fn delete_due(
         for name in names {
             let (due, path) = name.split_once(' ').unwrap_or_default();
             let due: u64 = due.parse().unwrap_or_default();
-            if due > start.date.0 || host.clocks().now.0 > start.now.0 + WORK_TIME_MAX {
+            if due > start.date.0 || host.clocks().now.since(start.now) > WORK_TIME_MAX {
                 return Ok(None);
             }
             if let Some(location) = FileLocation::from_path(path)
@@ -133,7 +135,7 @@ pub(super) async fn delete_due(
                 return Ok(Some(Unfinished::FileDeletion));
             }
             let again = (due == 0 && has_bucket)
-                .then(|| enqueue(domain, start.date.0 + REPEAT_AFTER, path));
+                .then(|| enqueue(domain, start.date.after(REPEAT_AFTER).0, path));
             host.write(
                 again
                     .into_iter()

@@ -14,7 +14,7 @@ use muster_backoff::Backoff;
 
 use super::{AccountEnvironment, AccountError, Change, Message, Operation, Outcome};
 use crate::authorization::IssuingToken;
-use crate::machine::{Clocks, ClusterTime, SKEW_MILLIS_MAX, Timestamp};
+use crate::machine::{Clocks, ClusterTime, SKEW_MAX, Timestamp};
 use crate::options::Options;
 use crate::sasl::Credentials;
 use crate::site::SiteId;
@@ -29,8 +29,8 @@ table! {
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;
 }
 
-/// A lock expires after this time, because its holder may have died. In milliseconds.
-const LIFETIME: u64 = 60_000;
+/// A lock expires after this time, because its holder may have died.
+const LIFETIME: Duration = Duration::from_secs(60);
 /// The time for which an operation waits for a lock.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// The pauses between its attempts.
@@ -72,15 +72,15 @@ impl Lock {
         let take = |holder: Option<&(Timestamp, ClusterTime, u64)>| {
             let Clocks { now, date } = host.clocks();
             // A later time belongs to an earlier run of the cluster.
-            let pending = now.0 + 1..=now.0 + LIFETIME + SKEW_MILLIS_MAX;
+            let latest = now.after(LIFETIME + SKEW_MAX);
             if holder.is_some_and(|(until, time, _)| {
-                until.is_pending(date, LIFETIME) || pending.contains(&time.0)
+                until.is_pending(date, LIFETIME) || (now < *time && *time <= latest)
             }) {
                 return Err(AccountError::Busy);
             }
             Ok(Some((
-                Timestamp(date.0 + LIFETIME),
-                ClusterTime(now.0 + LIFETIME),
+                date.after(LIFETIME),
+                now.after(LIFETIME),
                 host.random(),
             )))
         };
@@ -108,7 +108,7 @@ impl Lock {
     /// Fails after half of the lifetime, so that a step that begins now usually ends
     /// before the lock expires.
     pub(crate) fn check(&self, host: &impl AccountEnvironment) -> Result<(), AccountError> {
-        (host.clocks().now.0 + LIFETIME / 2 < self.expires.0)
+        (host.clocks().now.after(LIFETIME / 2) < self.expires)
             .then_some(())
             .ok_or(AccountError::Busy)
     }

@@ -37,7 +37,8 @@ fn emit_for(
 ) {
     if let Some(change) = write(
         kind,
-        (&cx.session.address, &cx.session.features),
+        &cx.session.address,
+        &cx.session.features,
         filter,
         details,
         cx.step,

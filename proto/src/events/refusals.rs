@@ -28,7 +28,8 @@ pub fn record_at_account(decision: &Decision, stanza: &Stanza, cx: &mut Cx<'_, '
         && let Some(change) = record(
             decision,
             stanza,
-            (&cx.session.address, &cx.session.features),
+            &cx.session.address,
+            &cx.session.features,
             cx.step,
         )
     {
@@ -54,7 +55,7 @@ pub(crate) fn record_at_room(
     step: &mut Step<'_, Room>,
 ) {
     if room.exists()
-        && let Some(change) = record(decision, stanza, (&room.address, &room.features), step)
+        && let Some(change) = record(decision, stanza, &room.address, &room.features, step)
     {
         room.commit(room::Change::Feature(change), step);
     }
@@ -63,7 +64,8 @@ pub(crate) fn record_at_room(
 fn record<M: Machine>(
     decision: &Decision,
     stanza: &Stanza,
-    owner: (&BareJid, &States),
+    address: &BareJid,
+    states: &States,
     step: &mut Step<'_, M>,
 ) -> Option<FeatureChange> {
     let options = step.env.options;
@@ -90,9 +92,9 @@ fn record<M: Machine>(
             .iter()
             .chain(&stanza.to)
             .chain(&indirect)
-            .chain([&**owner.0])
+            .chain([&**address])
             .map(Jid::to_bare);
-        let sender = backlog::sender_at(owner.0, from.as_str(), options);
+        let sender = backlog::sender_at(address, from.as_str(), options);
         is_attempt
             && parties.any(|it| receiver.covers(&it, options))
             && backlog::state_of(sender, Some(stanza), options, |it| it.name == receiver.name)
@@ -104,5 +106,5 @@ fn record<M: Machine>(
         details["user"] = indirect.first().map(|it| it.as_bare_str()).into();
         details
     };
-    write(EventKind::Refused, owner, filter, details, step)
+    write(EventKind::Refused, address, states, filter, details, step)
 }

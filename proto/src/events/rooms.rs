@@ -72,7 +72,8 @@ pub(crate) fn emit(
 ) {
     if let Some(change) = write(
         kind,
-        (&room.address, &room.features),
+        &room.address,
+        &room.features,
         filter,
         || details(room),
         step,

@@ -77,10 +77,10 @@ pub(super) fn announce(cx: &mut Cx<'_, '_>, kind: EventKind, sid: SessionId, cli
         writes.extend((is_listed != was_listed).then(|| index_write(account, is_listed)));
         writes.push(cx.session.features.write(account, AnnouncedSessions::NAME));
     }
-    let owner = (&cx.session.address, &cx.session.features);
     if let Some((change, event)) = prepare(
         kind,
-        owner,
+        &cx.session.address,
+        &cx.session.features,
         |_| true,
         || json!({ "client": client }),
         cx.step,

@@ -32,11 +32,20 @@ pub struct Verifier {
 
 #[derive(Default)]
 struct Chain {
-    /// The previous hash, the own hash and the time of each record, by its number.
-    records: BTreeMap<u64, (String, String, u64)>,
+    /// The records, by their numbers.
+    records: BTreeMap<u64, RecordSummary>,
     /// The records up to this head need not be present.
     start: Head,
     heads: Vec<Head>,
+}
+
+/// What a verifier keeps of one record.
+#[derive(Clone, PartialEq, Eq)]
+struct RecordSummary {
+    /// The hash of the previous record.
+    previous: String,
+    hash: String,
+    at: u64,
 }
 
 /// The result of a verification.
@@ -115,13 +124,17 @@ impl Verifier {
         record.retain(|name, _| name != "hash" && name != "signature");
         // A chain begins with the number 1.
         let is_changed = number == 0 || !is_signed || hash(&record) != own;
-        let hashes = (before.hash, own, at);
+        let summary = RecordSummary {
+            previous: before.hash,
+            hash: own,
+            at,
+        };
         let differs = *self
             .chain(&address, chain)
             .records
             .entry(number)
-            .or_insert_with(|| hashes.clone())
-            != hashes;
+            .or_insert_with(|| summary.clone())
+            != summary;
         if is_changed {
             self.problems
                 .push(format!("{address}: record {number} was changed"));
@@ -168,8 +181,8 @@ impl Verifier {
                 .map(|head| head.number)
                 .fold(chain.start.number, u64::max);
             report.records += chain.records.len();
-            if let Some((first, (.., at))) = chain.records.range(end.saturating_add(1)..).next() {
-                let list = if *at < covered_until {
+            if let Some((first, record)) = chain.records.range(end.saturating_add(1)..).next() {
+                let list = if record.at < covered_until {
                     &mut report.problems
                 } else {
                     &mut report.uncovered
@@ -206,21 +219,20 @@ impl Chain {
                 "the stored head was lost or set back after record {last}"
             ));
         }
-        for (&number, (previous, hash, _)) in
-            self.records.iter().filter(|it| *it.0 > self.start.number)
-        {
+        for (&number, record) in self.records.iter().filter(|it| *it.0 > self.start.number) {
             if number - last > 1 {
                 problems.push(missing(last + 1, number - 1));
-            } else if previous != last_hash {
+            } else if record.previous != *last_hash {
                 problems.push(format!("record {number} does not follow record {last}"));
             }
-            (last, last_hash) = (number, hash);
+            last = number;
+            last_hash = &record.hash;
         }
         problems.extend((last < end).then(|| missing(last + 1, end)));
         let differs = |head: &&Head| {
             self.records
                 .get(&head.number)
-                .is_some_and(|it| it.1 != head.hash)
+                .is_some_and(|it| it.hash != head.hash)
         };
         let changed = self.heads.iter().filter(differs);
         problems.extend(

@@ -13,7 +13,7 @@ use super::rights::error;
 use super::{PUBSUB, content_field, last, removal, watch};
 use crate::codecs::to_xml;
 use crate::hooks::{Cx, FeatureChange, NodeChange, NodeHooks};
-use crate::machine::{SKEW_MILLIS_MAX, Step, Timestamp, Undo};
+use crate::machine::{SKEW_MAX, Step, Timestamp, Undo};
 use crate::stanza::{Condition, StanzaError};
 use crate::store::Write;
 
@@ -64,7 +64,7 @@ fn add_items(
 ) -> Vec<Write> {
     let mut writes = vec![];
     let first = node.items.last().map_or(0, |item| item.at + 1).max(now);
-    let date = (first > now + SKEW_MILLIS_MAX).then_some(now);
+    let date = (Timestamp(first).since(Timestamp(now)) > SKEW_MAX).then_some(now);
     for (at, (id, payload)) in (first..).zip(published) {
         let bytes = payload.as_ref().map(to_xml).unwrap_or_default();
         change.added.push(Item {

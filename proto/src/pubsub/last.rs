@@ -91,7 +91,7 @@ fn delayed(session: &Session) -> &[DelayedReader] {
 /// Lets a reader wait. In a full list, it replaces the oldest client of the same contact, which
 /// has probably gone.
 fn delay(cx: &mut Cx<'_, '_>, to: &Jid, basis: Basis, names: Vec<String>, wait: Duration) {
-    let due = ClusterTime(cx.step.now.0 + u64::try_from(wait.as_millis()).unwrap_or_default() + 1);
+    let due = cx.step.now.after(wait).after(Duration::from_millis(1));
     let mut new = DelayedReader {
         to: to.clone(),
         basis,

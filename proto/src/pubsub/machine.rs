@@ -29,15 +29,15 @@ use crate::stanza::{Condition, IqType, Kind, MessageType, Stanza, StanzaError};
 use crate::store::{Key, Query, Reply, StoreError, Write};
 use crate::token_bucket::TokenBucket;
 
-/// A node reads the usage of its creator again after this time, in milliseconds.
-const USAGE_AGE_MAX: u64 = 1_000;
+/// A node reads the usage of its creator again after this time.
+const USAGE_AGE_MAX: Duration = Duration::from_secs(1);
 /// The number of origins that can use their rate limit for events at the same time.
 const ORIGINS_MAX: usize = 10_000;
 /// A node with more subscriptions than this stays in memory after a request, because
 /// loading reads them all.
 const RELOADED_SUBSCRIPTIONS_MAX: usize = 100;
-/// How long such a node stays, in milliseconds.
-const RESIDENT_MS: u64 = 3_600_000;
+/// How long such a node stays.
+const RESIDENT_TIME: Duration = Duration::from_secs(60 * 60);
 
 /// One node of a service. Serialised, it is its own snapshot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -58,8 +58,7 @@ struct Transient {
     is_damaged: bool,
     /// The number of inputs that wait for the store.
     waiting: usize,
-    /// A creator, the time of the query, and the storage that the other nodes of that creator take.
-    usage: Option<(BareJid, ClusterTime, Usage)>,
+    usage: Option<CreatorUsage>,
     /// The rate limits for events, by origin.
     events: BTreeMap<String, TokenBucket>,
     /// The error for a transfer of the node to an account that does not exist. The next answer of
@@ -70,6 +69,15 @@ struct Transient {
     /// The node stays in memory until this time.
     resident_until: Option<ClusterTime>,
     has_logged: bool,
+}
+
+/// The storage that the other nodes of a creator take.
+#[derive(Clone, Debug)]
+struct CreatorUsage {
+    creator: BareJid,
+    /// The time of the query.
+    read_at: ClusterTime,
+    elsewhere: Usage,
 }
 
 impl PubsubNode {
@@ -176,9 +184,9 @@ impl PubsubNode {
             .transient
             .usage
             .as_ref()
-            .filter(|(_, at, _)| now.0.abs_diff(at.0) < USAGE_AGE_MAX);
+            .filter(|it| now.since(it.read_at).max(it.read_at.since(now)) < USAGE_AGE_MAX);
         self.payer(stanza, env)
-            .filter(|payer| known.is_none_or(|(creator, ..)| creator != payer))
+            .filter(|payer| known.is_none_or(|it| it.creator != *payer))
     }
 
     /// Serves a stanza when the usage of its payer is known.
@@ -212,8 +220,11 @@ impl PubsubNode {
             }
             match reply {
                 Ok(reply) => {
-                    node.transient.usage =
-                        Some((payer, step.now, Usage::without(&node.entity, reply)))
+                    node.transient.usage = Some(CreatorUsage {
+                        creator: payer,
+                        read_at: step.now,
+                        elsewhere: Usage::without(&node.entity, reply),
+                    })
                 }
                 // A write waits longer for the store than a query does. So an existing node
                 // continues with the usage that it knows, and a short outage refuses nothing.
@@ -222,9 +233,13 @@ impl PubsubNode {
                         .transient
                         .usage
                         .as_ref()
-                        .is_none_or(|(creator, ..)| *creator != payer)
+                        .is_none_or(|it| it.creator != payer)
                     {
-                        node.transient.usage = Some((payer, ClusterTime(0), Usage::default()));
+                        node.transient.usage = Some(CreatorUsage {
+                            creator: payer,
+                            read_at: ClusterTime(0),
+                            elsewhere: Usage::default(),
+                        });
                     }
                 }
                 Err(error) => return step.refuse(&stanza, store_error(&error)),
@@ -277,7 +292,7 @@ impl PubsubNode {
 
     fn serve(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
         // An earlier input has created or deleted the node, so another account pays.
-        let known = self.transient.usage.as_ref().map(|(creator, ..)| creator);
+        let known = self.transient.usage.as_ref().map(|it| &it.creator);
         if let Some(payer) = self
             .payer(stanza, step)
             .filter(|payer| known != Some(payer))
@@ -361,7 +376,7 @@ impl Machine for PubsubNode {
         let is_large = self
             .only_node()
             .is_some_and(|node| node.subscribers.len() > RELOADED_SUBSCRIPTIONS_MAX);
-        self.transient.resident_until = is_large.then_some(ClusterTime(step.now.0 + RESIDENT_MS));
+        self.transient.resident_until = is_large.then_some(step.now.after(RESIDENT_TIME));
         match input {
             Input::Stanza(iq) if iq.is_request() => {
                 step.serve(step.running(&iq), |step| self.receive(iq, step))
@@ -513,6 +528,6 @@ impl NodeContainer for PubsubNode {
     }
 
     fn usage_elsewhere(&self) -> Option<&Usage> {
-        self.transient.usage.as_ref().map(|(.., usage)| usage)
+        self.transient.usage.as_ref().map(|it| &it.elsewhere)
     }
 }

@@ -6,6 +6,7 @@
 //! first presence of a client causes last items.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,7 @@ use super::config::SendLast;
 use super::container::NodeContainer;
 use super::last;
 use crate::hooks::{Cx, Event, FEATURES, Responder, State};
-use crate::machine::Env;
+use crate::machine::{ClusterTime, Env};
 use crate::session::Session;
 use crate::stanza::{Facts, IqType, Kind, PresenceType, Stanza};
 use crate::store::Codec;
@@ -36,12 +37,10 @@ const QUERIES_MAX: usize = 128;
 const QUERIES_PER_CLIENT_MAX: usize = 3;
 /// The maximum length of the node in a query, in bytes.
 const NODE_BYTES_MAX: usize = 1_024;
-/// A probe and a presence belong to the same login if they are at most this far
-/// apart, in milliseconds.
-const LOGIN_MILLIS: u64 = 3_000;
-/// A client that appears within this time after an approval counts as a new
-/// subscriber, in milliseconds.
-const APPROVAL_MILLIS: u64 = 60_000;
+/// A probe and a presence belong to the same login if they are at most this far apart.
+const LOGIN_WINDOW: Duration = Duration::from_secs(3);
+/// A client that appears within this time after an approval counts as a new subscriber.
+const APPROVAL_WINDOW: Duration = Duration::from_secs(60);
 
 /// The available clients of remote contacts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,7 +61,7 @@ pub struct Client {
     /// The key of the nodes whose events the client gets. While a query is open, these are the
     /// nodes from before.
     list: String,
-    /// When the client came online, in milliseconds since 1970.
+    /// When the client came online, in milliseconds of the cluster time.
     since: u64,
     /// When the contact last probed from its bare address.
     probed: u64,
@@ -131,7 +130,7 @@ struct Queries {
     /// The receiver of each open query.
     open: Vec<Jid>,
     /// Contacts that were approved lately, with the time of the approval.
-    approved: BTreeMap<BareJid, u64>,
+    approved: BTreeMap<BareJid, ClusterTime>,
 }
 
 /// Whether an address belongs to another server or to a component.
@@ -248,7 +247,7 @@ pub fn observe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 
 fn available(cx: &mut Cx<'_, '_>, from: &Jid, presence: &Stanza) {
     let contact = from.to_bare();
-    let now = cx.step.now.0;
+    let now = cx.step.now;
     if !is_contact(cx.session, &contact) {
         return;
     }
@@ -270,7 +269,7 @@ fn available(cx: &mut Cx<'_, '_>, from: &Jid, presence: &Stanza) {
     };
     // The first presence after a probe starts a new session, also if the end of the
     // previous session was lost.
-    let is_probed = |client: &Client| now.saturating_sub(client.probed) < LOGIN_MILLIS;
+    let is_probed = |client: &Client| now.since(ClusterTime(client.probed)) < LOGIN_WINDOW;
     for (jid, client) in clients_of(cx.session, &contact)
         .into_iter()
         .filter(|(_, client)| is_probed(client))
@@ -294,8 +293,8 @@ fn available(cx: &mut Cx<'_, '_>, from: &Jid, presence: &Stanza) {
 /// A contact has probed the account, because one of its clients has come online.
 pub(super) fn probed(cx: &mut Cx<'_, '_>, from: &Jid) {
     let contact = from.to_bare();
-    let now = cx.step.now.0;
-    let is_old = |client: &Client| now.saturating_sub(client.since) >= LOGIN_MILLIS;
+    let now = cx.step.now;
+    let is_old = |client: &Client| now.since(ClusterTime(client.since)) >= LOGIN_WINDOW;
     if from.is_bare() {
         for (jid, client) in clients_of(cx.session, &contact)
             .into_iter()
@@ -305,7 +304,7 @@ pub(super) fn probed(cx: &mut Cx<'_, '_>, from: &Jid) {
                 cx,
                 &jid,
                 Some(Client {
-                    probed: now,
+                    probed: now.0,
                     ..client
                 }),
             );
@@ -329,9 +328,9 @@ pub(super) fn probed(cx: &mut Cx<'_, '_>, from: &Jid) {
 
 /// A contact has got access to these nodes.
 pub(super) fn on_access_granted(cx: &mut Cx<'_, '_>, contact: &BareJid, names: &[String]) {
-    let now = cx.step.now.0;
+    let now = cx.step.now;
     let Queries { approved, .. } = cx.session.transient().value();
-    approved.retain(|_, at| now.saturating_sub(*at) < APPROVAL_MILLIS);
+    approved.retain(|_, at| now.since(*at) < APPROVAL_WINDOW);
     approved.insert(contact.clone(), now);
     for (jid, client) in clients_of(cx.session, contact) {
         let wanted = state(cx.session)
@@ -412,13 +411,13 @@ fn use_list(cx: &mut Cx<'_, '_>, jid: &Jid, client: Client, list: String, nodes:
         }),
     );
     let contact = jid.to_bare();
-    let now = cx.step.now.0;
+    let now = cx.step.now;
     let approval = cx
         .session
         .transient()
         .existing::<Queries>()
         .and_then(|it| it.approved.get(&contact));
-    let trigger = if approval.is_some_and(|at| now.saturating_sub(*at) < APPROVAL_MILLIS) {
+    let trigger = if approval.is_some_and(|at| now.since(*at) < APPROVAL_WINDOW) {
         SendLast::OnSubscription
     } else {
         SendLast::OnPresence

@@ -173,9 +173,10 @@ pub(super) fn audit_role<C: NodeContainer>(
     name: &str,
     iq: &Stanza,
 ) {
-    let (Some(user), service) = (iq.from.as_ref().map(Requester::of), cx.session.address()) else {
+    let Some(user) = iq.from.as_ref().map(Requester::of) else {
         return;
     };
+    let service = cx.session.address();
     if cx.session.is_service()
         && cx
             .step

@@ -256,8 +256,8 @@ impl NodeListRequest {
                 break;
             }
             page.push(name.as_str());
-            let (Some(listing), membership) = (listings.remove(name), memberships.remove(name))
-            else {
+            let membership = memberships.remove(name);
+            let Some(listing) = listings.remove(name) else {
                 continue;
             };
             bytes += PUBSUB_NODES.encode(&listing).len() + self.service.as_str().len();

@@ -134,9 +134,15 @@ impl Request for RegisterReserved {
 
         let end = RESERVATIONS.remove(account.domain().as_str(), account.as_str());
         let host = homes.accounts.service();
-        let invitation = (&token, &self.invitation);
-        let created =
-            accounts::create_invited(&host, &account, &credentials, invitation, vec![end]).await;
+        let created = accounts::create_invited(
+            &host,
+            &account,
+            &credentials,
+            &token,
+            &self.invitation,
+            vec![end],
+        )
+        .await;
         Ok(created.map_err(Into::into))
     }
 }
