@@ -105,7 +105,7 @@ pub async fn register(
         let invitation = invitation(host, token, host.now().before(GRACE)).await?;
         lock.check(host)?;
         let writes = invitation.usage_writes(token, address);
-        create_invited(host, address, credentials, (token, &invitation), writes).await
+        create_invited(host, address, credentials, token, &invitation, writes).await
     }
     .await;
     lock.release(host).await;
@@ -123,7 +123,8 @@ pub async fn create_invited(
     host: &impl AccountEnvironment,
     address: &BareJid,
     credentials: &Credentials,
-    (token, invitation): (&Token, &Invitation),
+    token: &Token,
+    invitation: &Invitation,
     mut writes: Vec<Write>,
 ) -> Result<bool, AccountError> {
     if !invitation.account {
