@@ -15,34 +15,35 @@ use super::{Socket, State};
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The connection ends after this number of checks, also if the peer continues to send.
 const CHECKS_MAX: u8 = 60;
-/// The seconds for which the close waits for a login. A peer takes an interrupted login for a
-/// failure of the whole domain.
-const LOGIN_SECONDS_MAX: u8 = 3;
+/// The interval of the checks whether a login has completed.
+const LOGIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The time for which the close waits for a login. A peer takes an interrupted login for a failure
+/// of the whole domain.
+const LOGIN_WAIT_MAX: Duration = Duration::from_secs(3);
 /// The same for another server, whose login can include dialback.
-const SERVER_LOGIN_SECONDS_MAX: u8 = 6;
+const SERVER_LOGIN_WAIT_MAX: Duration = Duration::from_secs(6);
 
 impl Socket {
     /// Begins a planned close, unless one has begun.
     pub(super) fn close(&mut self, why: StreamError, ctx: &mut Context<Self>) {
         if !std::mem::replace(&mut self.is_close_planned, true) {
             let is_server = self.listener.profile == Profile::Server;
-            let seconds = if is_server {
-                SERVER_LOGIN_SECONDS_MAX
+            let wait_max = if is_server {
+                SERVER_LOGIN_WAIT_MAX
             } else {
-                LOGIN_SECONDS_MAX
+                LOGIN_WAIT_MAX
             };
-            self.close_after_login(why, seconds, ctx);
+            self.close_after_login(why, wait_max, ctx);
         }
     }
 
-    /// Begins the close when the login has completed, or after so many seconds. It
-    /// checks once a second.
-    fn close_after_login(&mut self, why: StreamError, seconds: u8, ctx: &mut Context<Self>) {
+    /// Begins the close when the login has completed, or after `wait_max`.
+    fn close_after_login(&mut self, why: StreamError, wait_max: Duration, ctx: &mut Context<Self>) {
         // The login is complete when the connection has a session, or when another site has
         // accepted the login and this socket only relays the bytes.
-        if self.sid.is_none() && !self.stream.is_relayed() && seconds > 0 {
-            ctx.run_later(Duration::from_secs(1), move |socket, ctx| {
-                socket.close_after_login(why, seconds - 1, ctx);
+        if self.sid.is_none() && !self.stream.is_relayed() && !wait_max.is_zero() {
+            ctx.run_later(LOGIN_CHECK_INTERVAL, move |socket, ctx| {
+                socket.close_after_login(why, wait_max.saturating_sub(LOGIN_CHECK_INTERVAL), ctx);
                 socket.wake();
             });
             return;

@@ -35,7 +35,12 @@ impl NodeContext {
                 refuse_delivery(number);
             }
             "Batch" => {
-                let Some((mut acks, sockets, numbers)) = message.head::<BatchHead>() else {
+                let Some(BatchHead {
+                    mut acks,
+                    sockets,
+                    numbers,
+                }) = message.head::<BatchHead>()
+                else {
                     return;
                 };
                 for input in acks.take_inputs() {

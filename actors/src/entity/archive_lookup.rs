@@ -19,7 +19,7 @@ use muster_backoff::Backoff;
 use muster_cluster::simulation;
 use muster_proto::archive::{ARCHIVE, conversation, next_id};
 use muster_proto::classify::classify;
-use muster_proto::machine::{Input, SKEW_MILLIS_MAX, Timestamp};
+use muster_proto::machine::{Input, SKEW_MAX};
 use muster_proto::stanza::Stanza;
 use muster_proto::store::{Page, StoreError};
 
@@ -83,8 +83,7 @@ impl<M: EntityKind> EntityActor<M> {
             .saturating_sub(Duration::from_secs(first_sent.into()));
 
         // The search begins at the date of the first attempt, less the possible skew of the clocks.
-        let millis_back = age.as_millis() as u64 + SKEW_MILLIS_MAX;
-        let earliest = Timestamp(clocks.date.0.saturating_sub(millis_back));
+        let earliest = clocks.date.before(age + SKEW_MAX);
         let after = next_id(0, earliest);
 
         // After this write, the store refuses the late writes of the former owner. No entry

@@ -109,7 +109,15 @@ impl Acks {
 }
 
 /// The first fields of a [`Batch`]. A node that cannot decode the rest needs them for its answer.
-pub type BatchHead = (Acks, Vec<SocketId>, Vec<u64>);
+#[derive(Serialize, Deserialize)]
+pub struct BatchHead {
+    /// The acknowledgements that travel with the batch.
+    pub acks: Acks,
+    /// The sockets for which the batch has outputs.
+    pub sockets: Vec<SocketId>,
+    /// The delivery number of each stanza for an entity.
+    pub numbers: Vec<u64>,
+}
 
 /// Related messages, and the acknowledgements that travel with them.
 #[derive(Default, Serialize, Deserialize)]
@@ -401,7 +409,11 @@ mod tests {
             delivery(Epoch(1), 5, "a@b"),
             delivery(Epoch(1), 7, "a@b"),
         ]);
-        let head: BatchHead = (Acks::default(), vec![], vec![5, 7]);
+        let head = BatchHead {
+            acks: Acks::default(),
+            sockets: vec![],
+            numbers: vec![5, 7],
+        };
         assert!(
             bench::payload(&batch)
                 .unwrap()

@@ -26,6 +26,16 @@ pub type MachineRef<'a, M> = (&'a BareJid, &'a M, &'a DeliveryTracker);
 /// The body of [`NodeMessage::Changes`].
 pub type ChangesBody<C> = (BareJid, Vec<C>, TrackerDelta);
 
+/// Consecutive entries of the log of one entity, which the owner sends to the replica.
+pub struct LogEntries<C> {
+    /// The number of the last entry.
+    pub lsn: u64,
+    /// The changes of the machine.
+    pub changes: Vec<C>,
+    /// The changes of the delivery tracker.
+    pub delta: TrackerDelta,
+}
+
 /// A received [`ChangesBody`], or an address with its [`EntitySnapshot`]. It is empty in a message
 /// that this node sends.
 #[derive(Default)]

@@ -123,7 +123,8 @@ impl NetworkLimit {
     /// `address_max` permits, or if nobody has more than it near `total_max`.
     pub fn try_acquire(
         &self,
-        (address, holder): (IpAddr, &PermitHolder),
+        address: IpAddr,
+        holder: &PermitHolder,
         address_max: usize,
         total_max: usize,
     ) -> Option<NetworkPermit> {
@@ -371,7 +372,7 @@ mod tests {
         let holder = PermitHolder::default();
         holder.set_priority(Priority::Protected);
         Some((
-            limit.try_acquire((address.into(), &holder), max / 2, max)?,
+            limit.try_acquire(address.into(), &holder, max / 2, max)?,
             holder,
         ))
     }
@@ -429,7 +430,7 @@ mod tests {
         holder.evict(GRACE_PERIOD);
         assert!(
             limit
-                .try_acquire(([10, 0, 0, 1].into(), &holder), 8, 16)
+                .try_acquire([10, 0, 0, 1].into(), &holder, 8, 16)
                 .is_none()
         );
     }

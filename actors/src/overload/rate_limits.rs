@@ -119,7 +119,7 @@ impl RateLimits {
 
         let permit = self
             .connections
-            .try_acquire((address, &holder), address_max, total_max);
+            .try_acquire(address, &holder, address_max, total_max);
         let is_at_limit = permit.as_ref().is_none_or(NetworkPermit::has_replaced_own);
         if is_at_limit && self.limits.note_reached(limit, address, None, clock::now()) {
             tracing::info!(peer = %address, "an address has too many connections without a session; some are closed");

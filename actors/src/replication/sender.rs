@@ -33,7 +33,7 @@ use tokio::time::Instant;
 use crate::context::NodeContext;
 use crate::delivery::tracker::TrackerDelta;
 use crate::kinds::EntityKind;
-use crate::message::body::{DecodedBody, MachineRef};
+use crate::message::body::{DecodedBody, LogEntries, MachineRef};
 use crate::message::{NodeMessage, ReplicaError};
 use crate::replication::encoding::{self, Encoding};
 use crate::replication::repair::MissingReplica;
@@ -215,7 +215,12 @@ impl<C: Serialize> ReplicaSender<C> {
             (Some(backup), Some(at)) if backup == at => {
                 let is_batched = may_wait && self.batch::<M>(&mut changes, &mut delta);
                 if !is_batched {
-                    self.send_changes(context, slot, backup, state, (lsn, changes, delta));
+                    let entries = LogEntries {
+                        lsn: lsn.0,
+                        changes,
+                        delta,
+                    };
+                    self.send_changes(context, slot, backup, state, entries);
                 }
             }
             (Some(backup), at) => {
@@ -250,14 +255,12 @@ impl<C: Serialize> ReplicaSender<C> {
             return;
         };
 
-        let lsn = self.extend_log(0);
-        self.send_changes(
-            context,
-            slot,
-            at,
-            state,
-            (lsn, vec![], TrackerDelta::default()),
-        );
+        let entries = LogEntries {
+            lsn: self.extend_log(0).0,
+            changes: vec![],
+            delta: TrackerDelta::default(),
+        };
+        self.send_changes(context, slot, at, state, entries);
     }
 
     /// Tells the backup node which pending effects are safe. Timers of the entity call this.
@@ -298,8 +301,13 @@ impl<C: Serialize> ReplicaSender<C> {
         slot: Slot,
         at: Incarnation,
         state: MachineRef<'_, M>,
-        (lsn, mut changes, mut delta): (Lsn, Vec<M::Change>, TrackerDelta),
+        entries: LogEntries<M::Change>,
     ) {
+        let LogEntries {
+            lsn,
+            mut changes,
+            mut delta,
+        } = entries;
         let (address, ..) = state;
         if let Some(unsent) = self.unsent.take() {
             unsent.prepend_to(&mut changes, &mut delta);
@@ -307,7 +315,7 @@ impl<C: Serialize> ReplicaSender<C> {
 
         let message = NodeMessage::Changes {
             epoch: context.membership.epoch(),
-            lsn: lsn.0,
+            lsn,
             kind: M::ID,
             body: DecodedBody::default(),
         };

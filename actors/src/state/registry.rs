@@ -190,14 +190,15 @@ impl Shard {
     /// The decision that applies to each of the stanzas. `None`: the entity gets them.
     fn decide_all(
         &self,
-        account: (Slot, &BareJid),
+        slot: Slot,
+        address: &BareJid,
         entity: Option<&RunningEntity>,
         stanzas: &[Stanza],
         options: &Options,
     ) -> Option<Unloaded> {
         let mut decisions = stanzas
             .iter()
-            .map(|stanza| self.decide(account, entity, stanza, options));
+            .map(|stanza| self.decide(slot, address, entity, stanza, options));
         let first = decisions.next()??;
         decisions
             .all(|decision| decision.as_ref() == Some(&first))
@@ -208,7 +209,8 @@ impl Shard {
     /// entity gets the stanza.
     fn decide(
         &self,
-        (slot, address): (Slot, &BareJid),
+        slot: Slot,
+        address: &BareJid,
         entity: Option<&RunningEntity>,
         stanza: &Stanza,
         options: &Options,
@@ -314,7 +316,8 @@ impl EntityRegistry {
             && let Some((options, _)) = checks
             && self.kind.id == Session::ID
             && let Some(Unloaded::Skip(answer)) = shard.decide_all(
-                (slot, address),
+                slot,
+                address,
                 entity.as_deref(),
                 input::routed(input),
                 options,
@@ -831,8 +834,17 @@ impl KindInfo {
             entity_for: M::entity_for,
             apply: |replicas, panic_guard, (owner, lsn), body, time| {
                 let (address, changes, delta): ChangesBody<M::Change> = body.take()?;
-                let entries =
-                    replicas.apply::<M>(panic_guard, owner, &address, lsn, changes, (delta, time));
+                let entries = replicas.apply::<M>(
+                    panic_guard,
+                    owner,
+                    &address,
+                    body::LogEntries {
+                        lsn,
+                        changes,
+                        delta,
+                    },
+                    time,
+                );
                 // Without new entries, the owner has an acknowledgement of this number already.
                 (entries != Some(0)).then_some((address, entries.is_some()))
             },

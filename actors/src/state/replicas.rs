@@ -19,10 +19,10 @@ use muster_cluster::{Epoch, Incarnation, Role, Slot};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use crate::delivery::tracker::{TrackerDelta, TrackerTime};
+use crate::delivery::tracker::TrackerTime;
 use crate::kinds::compressed::QUIET_TIME;
 use crate::kinds::{EntityKind, KindId};
-use crate::message::body::EntitySnapshot;
+use crate::message::body::{EntitySnapshot, LogEntries};
 use crate::poison::panic_guard::PanicGuard;
 use crate::runtime::executor::Executor;
 
@@ -184,8 +184,7 @@ impl Replicas {
         self.machines(address).remove(address);
     }
 
-    /// Applies entries of the log, which are changes and removals of writes. `lsn` is the number of
-    /// the last one. Returns their count.
+    /// Applies entries of the log, which are changes and removals of writes. Returns their count.
     ///
     /// `None`: the replica lacks them. After a gap it stays unchanged until the owner sends a
     /// snapshot. If a change fails, the replica is dropped.
@@ -194,10 +193,14 @@ impl Replicas {
         panic_guard: &PanicGuard,
         of: Incarnation,
         address: &BareJid,
-        lsn: u64,
-        changes: Vec<M::Change>,
-        (delta, time): (TrackerDelta, TrackerTime),
+        entries: LogEntries<M::Change>,
+        time: TrackerTime,
     ) -> Option<u64> {
+        let LogEntries {
+            lsn,
+            changes,
+            delta,
+        } = entries;
         let shard = self.shard(slot_of(address));
         let mut machines = shard.machines.lock();
         let replica = machines
@@ -421,7 +424,7 @@ mod tests {
     use muster_proto::session::{Change, Session};
 
     use super::*;
-    use crate::delivery::tracker::{DeliveryTracker, writes_of};
+    use crate::delivery::tracker::{DeliveryTracker, TrackerDelta, writes_of};
 
     #[test]
     fn a_replica_takes_the_next_change_and_no_later_one() {
@@ -446,12 +449,12 @@ mod tests {
                     &panic_guard,
                     Incarnation(of),
                     &address,
-                    lsn,
-                    vec![Change::OfflineStored(lsn); count],
-                    (
-                        TrackerDelta::default(),
-                        muster_proto::machine::ClusterTime::from_millis(1).into(),
-                    ),
+                    LogEntries {
+                        lsn,
+                        changes: vec![Change::OfflineStored(lsn); count],
+                        delta: TrackerDelta::default(),
+                    },
+                    muster_proto::machine::ClusterTime::from_millis(1).into(),
                 )
                 .is_some()
         };
@@ -490,20 +493,20 @@ mod tests {
         replicas.insert(Incarnation(1), Epoch(1), 5, address.clone(), snapshot);
 
         let apply = |lsn, done| {
-            let delta = (
-                TrackerDelta {
-                    done,
-                    ..TrackerDelta::default()
-                },
-                now.into(),
-            );
+            let delta = TrackerDelta {
+                done,
+                ..TrackerDelta::default()
+            };
             replicas.apply::<Session>(
                 &PanicGuard::new(None),
                 Incarnation(1),
                 &address,
-                lsn,
-                vec![],
-                delta,
+                LogEntries {
+                    lsn,
+                    changes: vec![],
+                    delta,
+                },
+                now.into(),
             )
         };
 
@@ -564,17 +567,19 @@ mod tests {
             let time = muster_proto::machine::ClusterTime::from_millis(1).into();
             actix::System::new().block_on(replicas.shards[0].clone().compress(quiet, time));
             assert_eq!(read(), None, "the replica is compressed");
-            let tracker = (TrackerDelta::default(), time);
-            let changes = vec![Change::OfflineStored(lsn)];
+            let entries = LogEntries {
+                lsn,
+                changes: vec![Change::OfflineStored(lsn)],
+                delta: TrackerDelta::default(),
+            };
             assert!(
                 replicas
                     .apply::<Session>(
                         &PanicGuard::new(None),
                         Incarnation(1),
                         &address,
-                        lsn,
-                        changes,
-                        tracker
+                        entries,
+                        time
                     )
                     .is_some()
             );

@@ -18,6 +18,7 @@
 //! start.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::{Epoch, Incarnation, Slot};
@@ -57,9 +58,9 @@ const REPLICA_SUFFIX: &str = " replica";
 pub(crate) const STORE: Incarnation = Incarnation(u64::MAX);
 /// The number of records in [`SNAPSHOTS`].
 pub(crate) const PARTITIONS: u16 = 64;
-/// A longer time between a stop and a start counts as this time, in milliseconds: one year. The
-/// wall clock can be wrong.
-const DOWNTIME_MILLIS_MAX: u64 = 365 * 86_400_000;
+/// A longer time between a stop and a start counts as this time: one year. The wall clock can be
+/// wrong.
+const DOWNTIME_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// The stages of a node that stores its entities, in their order.
 #[derive(Clone, Copy)]
@@ -132,8 +133,7 @@ pub(crate) struct Stop {
 impl Stop {
     /// The cluster time at this date, if the clock had continued.
     pub(crate) fn time_at(&self, date: Timestamp) -> ClusterTime {
-        self.time
-            .after_millis(date.0.saturating_sub(self.date.0).min(DOWNTIME_MILLIS_MAX))
+        self.time.after(date.since(self.date).min(DOWNTIME_MAX))
     }
 }
 
@@ -427,7 +427,8 @@ mod tests {
         let times = [0, 9_100, u64::MAX].map(|date| stop.time_at(Timestamp(date)));
         assert_eq!(
             times,
-            [500, 600, 500 + DOWNTIME_MILLIS_MAX].map(ClusterTime::from_millis)
+            [Duration::ZERO, Duration::from_millis(100), DOWNTIME_MAX]
+                .map(|downtime| stop.time.after(downtime))
         );
     }
 

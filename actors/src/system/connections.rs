@@ -25,8 +25,8 @@ use crate::system::System;
 
 /// The time limit for all entities to answer.
 pub(crate) const INSPECT_TIME_MAX: Duration = Duration::from_secs(1);
-/// An error is forgotten after one day, in milliseconds.
-const ERROR_MILLIS_MAX: u64 = 24 * 60 * 60 * 1_000;
+/// An error is forgotten after one day.
+const ERROR_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Returns a function for entities to call, and a future of their reports by address. The future
 /// completes when all copies of the function are dropped, or after [`INSPECT_TIME_MAX`].
@@ -210,7 +210,7 @@ impl System {
         for (domain, error) in errors
             .lock()
             .iter()
-            .filter(|(_, it)| now.0 < it.at.0 + ERROR_MILLIS_MAX)
+            .filter(|(_, it)| now < it.at.after(ERROR_AGE_MAX))
         {
             peers.entry(domain.clone()).or_default().error = Some(error.clone());
         }

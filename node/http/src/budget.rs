@@ -224,9 +224,10 @@ impl Budget {
             BodyKind::Import => (&self.imports, IMPORT_BYTES_MAX / PERMIT_BYTES),
             BodyKind::File => return Ok(()),
         };
+        let (address, holder) = client;
         while memory.len() < bytes / PERMIT_BYTES {
             memory.push(
-                pool.try_acquire(client, total_max / 2, total_max)
+                pool.try_acquire(address, holder, total_max / 2, total_max)
                     .ok_or_else(|| {
                         count_excess("memory");
                         (

@@ -91,10 +91,11 @@ impl Clients {
         let total_max = self.settings.connection_limit().div_ceil(divisor);
         let address_max = total_max.div_ceil(2);
 
-        let permit = limit.try_acquire(client, address_max, total_max);
+        let (address, holder) = client;
+        let permit = limit.try_acquire(address, holder, address_max, total_max);
         if permit.as_ref().is_none_or(NetworkPermit::has_replaced_own) {
             self.budget
-                .note_limited(client.0, AddressLimit::HttpConnections);
+                .note_limited(address, AddressLimit::HttpConnections);
         }
         permit
     }

@@ -927,8 +927,9 @@ mod tests {
 
     #[test]
     fn a_quiet_room_forgets_only_silent_sources() {
-        let after =
-            |seconds: u64| TrackerTime::from(NOW.after_millis(seconds * 1_000)).with_fanout(true);
+        let after = |seconds: u64| {
+            TrackerTime::from(NOW.after(Duration::from_secs(seconds))).with_fanout(true)
+        };
         let mut tracker = DeliveryTracker::default();
         assert!((0..20).all(|source| !tracker.record(key(source, 1), after(source / 19))));
         assert!(tracker.shrink(after(SILENT_SECONDS)).is_some());
@@ -946,8 +947,9 @@ mod tests {
 
     #[test]
     fn a_source_is_not_silent_while_no_node_runs() {
-        let after =
-            |seconds: u64| TrackerTime::from(NOW.after_millis(seconds * 1_000)).with_fanout(true);
+        let after = |seconds: u64| {
+            TrackerTime::from(NOW.after(Duration::from_secs(seconds))).with_fanout(true)
+        };
         let mut tracker = DeliveryTracker::default();
         assert!((0..20).all(|source| !tracker.record(key(source, 1), NOW)));
 
@@ -1079,7 +1081,7 @@ mod tests {
 
     #[test]
     fn a_tracker_knows_which_repetitions_it_cannot_judge() {
-        let later = NOW.after_millis(60_000);
+        let later = NOW.after(Duration::from_secs(60));
         let mut tracker = DeliveryTracker::new(NOW, 1);
         let repeated = |at| key(0, 1).repeated(seconds(at));
         assert!(tracker.may_have_missed(repeated(NOW)));
@@ -1117,7 +1119,7 @@ mod tests {
         let mut tracker = DeliveryTracker::default();
         let month = 30 * 86_400_000_u32;
         let next = key(1, month);
-        let later = NOW.after_millis(u64::from(month));
+        let later = NOW.after(Duration::from_millis(month.into()));
         tracker.record(key(1, 0), NOW);
         assert!(tracker.contains_at(key(1, 0), NOW) && !tracker.contains_at(next, later));
         assert_eq!(
@@ -1130,12 +1132,11 @@ mod tests {
     fn only_silent_sources_are_forgotten() {
         let mut tracker = DeliveryTracker::default();
         for source in 0..100 {
-            tracker.record(key(source, 1), NOW.after_millis(source * 20_000));
+            tracker.record(key(source, 1), NOW.after(Duration::from_secs(source * 20)));
         }
         assert!(tracker.sources.len() < 80);
-        assert!(
-            (70..100).all(|source| tracker.record(key(source, 1), NOW.after_millis(2_000_000)))
-        );
+        let later = NOW.after(Duration::from_secs(2_000));
+        assert!((70..100).all(|source| tracker.record(key(source, 1), later)));
         for source in 0..5_000 {
             tracker.record(key(source, 1), NOW);
         }

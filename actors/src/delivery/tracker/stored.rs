@@ -33,7 +33,7 @@ impl StoredKeys {
     /// the keys are loaded. All sources go if the record is so old that their numbers can
     /// have wrapped around.
     pub fn expire(&mut self, time: TrackerTime, date: Timestamp) {
-        let age_seconds = date.0.saturating_sub(self.date.0) / 1_000;
+        let age_seconds = date.since(self.date).as_secs();
         let is_valid =
             age_seconds <= u64::from(VALID_SECONDS.saturating_add(time.retention_seconds));
 

@@ -23,7 +23,7 @@ use super::turns::Path;
 use crate::overload::address_limits::{AddressLimit, AddressLimits};
 
 /// An address can use the tokens of this time at once.
-const BURST_SECONDS: u64 = 2;
+const BURST_TIME: Duration = Duration::from_secs(2);
 /// The interval at which the counts of turns and logins are halved.
 const HALF_LIFE: Duration = Duration::from_secs(10);
 /// The logins of one account that count in that interval.
@@ -224,8 +224,8 @@ impl Peers {
             .limits
             .value(AddressLimit::ConnectionsPerAddressPerSecondMax, address);
         Rate {
-            tokens: per_second.saturating_mul(BURST_SECONDS),
-            period: Duration::from_secs(BURST_SECONDS),
+            tokens: per_second.saturating_mul(BURST_TIME.as_secs()),
+            period: BURST_TIME,
         }
     }
 }

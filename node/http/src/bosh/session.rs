@@ -533,7 +533,7 @@ mod tests {
         let connection = PermitHolder::default();
         let acquire = |network| {
             limit
-                .try_acquire(([10, 0, network, 1].into(), &connection), 8, 8)
+                .try_acquire([10, 0, network, 1].into(), &connection, 8, 8)
                 .unwrap()
         };
         let memory = [1; 7].map(acquire);
