@@ -65,18 +65,6 @@ impl ClusterTime {
         Self(millis)
     }
 
-    /// The time so many milliseconds later.
-    #[must_use]
-    pub fn after_millis(self, millis: u64) -> Self {
-        Self(self.0.saturating_add(millis))
-    }
-
-    /// The time so many milliseconds earlier.
-    #[must_use]
-    pub fn before_millis(self, millis: u64) -> Self {
-        Self(self.0.saturating_sub(millis))
-    }
-
     /// The duration since an earlier time. It is zero for a later time.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))

@@ -13,7 +13,7 @@ fn key(source: u64, number: u32) -> IdempotencyKey {
 #[test]
 fn a_quiet_room_forgets_only_silent_sources() {
     let after =
-        |seconds: u64| TrackerTime::from(NOW.after_millis(seconds * 1_000)).with_fanout(true);
+        |seconds: u64| TrackerTime::from(NOW.after(Duration::from_secs(seconds))).with_fanout(true);
     let mut tracker = DeliveryTracker::default();
     assert!((0..20).all(|source| !tracker.record(key(source, 1), after(source / 19))));
     assert!(tracker.shrink(after(SILENT_SECONDS)).is_some());
@@ -32,7 +32,7 @@ fn a_quiet_room_forgets_only_silent_sources() {
 #[test]
 fn a_source_is_not_silent_while_no_node_runs() {
     let after =
-        |seconds: u64| TrackerTime::from(NOW.after_millis(seconds * 1_000)).with_fanout(true);
+        |seconds: u64| TrackerTime::from(NOW.after(Duration::from_secs(seconds))).with_fanout(true);
     let mut tracker = DeliveryTracker::default();
     assert!((0..20).all(|source| !tracker.record(key(source, 1), NOW)));
 
@@ -162,7 +162,7 @@ fn a_pending_step_is_new_after_any_number_of_later_ones() {
 
 #[test]
 fn a_tracker_knows_which_repetitions_it_cannot_judge() {
-    let later = NOW.after_millis(60_000);
+    let later = NOW.after(Duration::from_secs(60));
     let mut tracker = DeliveryTracker::new(NOW, 1);
     let repeated = |at| key(0, 1).repeated(seconds(at));
     assert!(tracker.may_have_missed(repeated(NOW)));
@@ -200,7 +200,7 @@ fn an_input_after_a_silent_month_is_new() {
     let mut tracker = DeliveryTracker::default();
     let month = 30 * 86_400_000_u32;
     let next = key(1, month);
-    let later = NOW.after_millis(u64::from(month));
+    let later = NOW.after(Duration::from_millis(month.into()));
     tracker.record(key(1, 0), NOW);
     assert!(tracker.contains_at(key(1, 0), NOW) && !tracker.contains_at(next, later));
     assert_eq!(
@@ -213,10 +213,10 @@ fn an_input_after_a_silent_month_is_new() {
 fn only_silent_sources_are_forgotten() {
     let mut tracker = DeliveryTracker::default();
     for source in 0..100 {
-        tracker.record(key(source, 1), NOW.after_millis(source * 20_000));
+        tracker.record(key(source, 1), NOW.after(Duration::from_secs(source * 20)));
     }
     assert!(tracker.sources.len() < 80);
-    assert!((70..100).all(|source| tracker.record(key(source, 1), NOW.after_millis(2_000_000))));
+    assert!((70..100).all(|source| tracker.record(key(source, 1), NOW.after(Duration::from_secs(2_000)))));
     for source in 0..5_000 {
         tracker.record(key(source, 1), NOW);
     }
