@@ -216,7 +216,10 @@ fn only_silent_sources_are_forgotten() {
         tracker.record(key(source, 1), NOW.after(Duration::from_secs(source * 20)));
     }
     assert!(tracker.sources.len() < 80);
-    assert!((70..100).all(|source| tracker.record(key(source, 1), NOW.after(Duration::from_secs(2_000)))));
+    assert!(
+        (70..100)
+            .all(|source| tracker.record(key(source, 1), NOW.after(Duration::from_secs(2_000))))
+    );
     for source in 0..5_000 {
         tracker.record(key(source, 1), NOW);
     }
