@@ -15,7 +15,7 @@ use muster_proto::invitations::{Invitation, Token};
 use muster_proto::machine::{Read, Timestamp};
 use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
 use muster_proto::sasl::Credentials;
-use muster_proto::site::entry::Content;
+use muster_proto::site::entry::{Content, site_unreachable};
 use muster_proto::site::outbox::{self, Outbox};
 use muster_proto::site::reads::Gathered;
 use muster_proto::site::{Location, SiteId, Sites};
@@ -217,9 +217,7 @@ pub enum SiteError {
 impl From<SiteError> for StanzaError {
     fn from(error: SiteError) -> Self {
         match error {
-            SiteError::Unreachable(_) => Condition::RemoteServerTimeout
-                .text(error.to_string())
-                .of_type(ErrorType::Wait),
+            SiteError::Unreachable(site) => site_unreachable(&site),
             SiteError::Unsupported(_) => Condition::FeatureNotImplemented.text(error.to_string()),
             SiteError::Failed(text) => Condition::InternalServerError
                 .text(text)

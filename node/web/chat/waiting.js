@@ -6,9 +6,10 @@ import { text } from "./texts.js";
 
 const CHECK_MS = 3_000;
 const PING_MS_MAX = 10_000;
+const MUSTER_ERRORS = "muster:errors:0";
 
-/** The site that a stanza error names as unreachable. The server gives the name only in the text of the error. */
-const unreachableSite = (error) => error?.textContent.match(/^The site (\S+) cannot be reached/)?.[1];
+/** The site that a stanza error names as unreachable. */
+const unreachableSite = (error) => error?.getElementsByTagNameNS(MUSTER_ERRORS, "site-unreachable")[0]?.getAttribute("site");
 
 /** `hosts` are the domains and services of this server. */
 export function markWaitingMessages({ api, state }, hosts) {

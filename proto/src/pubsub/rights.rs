@@ -21,10 +21,7 @@ pub(super) fn error(condition: Condition, detail: &str, text: impl Into<String>)
 
 /// `feature-not-implemented`, with the feature that is missing (§11).
 pub(super) fn unsupported(feature: &'static str, text: &str) -> StanzaError {
-    StanzaError {
-        attribute: Some(("feature", feature)),
-        ..error(Condition::FeatureNotImplemented, "unsupported", text)
-    }
+    error(Condition::FeatureNotImplemented, "unsupported", text).attribute("feature", feature)
 }
 
 /// Whether an address always owns a node: users own the nodes of their accounts; creators and

@@ -13,6 +13,10 @@ use crate::stanza::{Condition, Facts, Stanza};
 use crate::xml::{Build, el};
 use crate::{archive, datetime, ns};
 
+/// The application condition, in [`ns::MUSTER_ERRORS`], of the error for a message that does not
+/// fit into the offline store.
+pub const QUEUE_FULL: &str = "offline-queue-full";
+
 crate::store::table! {
     /// The messages that wait for an account.
     pub OFFLINE: Log<Stanza> = "offline", crate::codecs::STANZA,
@@ -134,7 +138,10 @@ impl Session {
         // The archive has added its id to the message if it has stored it.
         let Some(id) = archive::id_in(message, &self.address) else {
             let text = "This message was not delivered: the recipient is offline, and has too many offline messages.";
-            self.refuse_message(message, Condition::ServiceUnavailable.text(text), step);
+            let error = Condition::ServiceUnavailable
+                .text(text)
+                .detail(QUEUE_FULL, ns::MUSTER_ERRORS);
+            self.refuse_message(message, error, step);
             return false;
         };
 

@@ -207,7 +207,7 @@ impl Refusal {
         let table = registries.sites.table();
         let site = table.as_ref().map_or("unknown", |table| table.name(site));
         let text = match self {
-            Self::Down => format!("The site {site} cannot be reached now. Please try again later."),
+            Self::Down => return site_unreachable(site),
             Self::Full => {
                 format!(
                     "This was not sent: too many messages wait for the site {site}. Please try again later."
@@ -233,11 +233,22 @@ impl Refusal {
             }
         };
         let condition = match self {
-            Self::Down | Self::Expired | Self::Removed => Condition::RemoteServerTimeout,
+            Self::Expired | Self::Removed => Condition::RemoteServerTimeout,
             _ => Condition::ResourceConstraint,
         };
         condition.text(text).of_type(ErrorType::Wait)
     }
+}
+
+/// The error for a request that needs a site which cannot be reached. Its application condition
+/// names the site. The web chat reads that name to mark the messages that wait.
+pub fn site_unreachable(site: &str) -> StanzaError {
+    let text = format!("The site {site} cannot be reached now. Please try again later.");
+    Condition::RemoteServerTimeout
+        .text(text)
+        .of_type(ErrorType::Wait)
+        .detail("site-unreachable", ns::MUSTER_ERRORS)
+        .attribute("site", site)
 }
 
 fn is_room(address: &Jid, registries: &Registries) -> bool {

@@ -275,6 +275,8 @@ pub const RAI: &str = "urn:xmpp:rai:0";
 pub const UNANSWERED: &str = "muster:unanswered:0";
 /// Tells another server that an event was not filtered by the interests of its clients.
 pub const UNFILTERED: &str = "muster:unfiltered:0";
+/// The application-specific conditions that Muster adds to stanza errors (RFC 6120 §8.3.4).
+pub const MUSTER_ERRORS: &str = "muster:errors:0";
 /// The beginning of all internal namespaces. No stream reads or writes their elements.
 pub const INTERNAL: &str = "urn:muster:";
 /// Internal queries to accounts and rooms, for administrators. Clients cannot send them.

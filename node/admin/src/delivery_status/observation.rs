@@ -5,6 +5,7 @@ use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
 use muster_proto::classify::{Content, classify};
 use muster_proto::ns;
+use muster_proto::session::offline::QUEUE_FULL;
 use muster_proto::stanza::{Condition, Facts, Kind, MessageType, Stanza};
 use openssl::sha::sha256;
 use serde::{Deserialize, Serialize};
@@ -13,9 +14,6 @@ use super::WaitingQueue;
 
 /// The length of the longest id that is shown, in bytes.
 const ID_BYTES_MAX: usize = 64;
-/// A part of the text with which a full offline queue refuses a message. The condition does
-/// not tell this cause.
-const OFFLINE_QUEUE_FULL: &str = "too many offline messages";
 
 /// One fact about a message, from one stanza in an archive or a queue.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -201,15 +199,13 @@ fn confirmation(stanza: &Stanza, at: u64, is_outgoing: bool) -> Option<Observati
 /// `undefined-condition`.
 fn refusal(stanza: &Stanza) -> Refusal {
     let error = stanza.child("error", ns::CLIENT);
-    let defined = || {
-        error
-            .iter()
-            .flat_map(|error| error.children())
-            .filter(|it| it.has_ns(ns::STANZAS))
-    };
-    let condition = defined().find_map(|child| Condition::parse(child.name()));
+    let condition = error
+        .iter()
+        .flat_map(|error| error.children())
+        .filter(|child| child.has_ns(ns::STANZAS))
+        .find_map(|child| Condition::parse(child.name()));
     Refusal {
         condition: condition.unwrap_or(Condition::UndefinedCondition),
-        is_offline_queue_full: defined().any(|child| child.text().contains(OFFLINE_QUEUE_FULL)),
+        is_offline_queue_full: error.is_some_and(|it| it.has_child(QUEUE_FULL, ns::MUSTER_ERRORS)),
     }
 }

@@ -307,7 +307,7 @@ fn without_archives_only_the_queues_know_a_message() {
     // Juliet does not acknowledge the error, so her session keeps it.
     juliet.ask(
         &[message(ROMEO, "a"), message(ROMEO, "b")].concat(),
-        &["service-unavailable"],
+        &["<offline-queue-full xmlns='muster:errors:0'/>"],
     );
     let page = eventually(|| {
         let page = api.delivery_status(JULIET, ROMEO);

@@ -22,7 +22,7 @@ pub struct StanzaError {
     /// An attribute of the application condition: name and value. Only the node that
     /// writes the error has it.
     #[serde(skip)]
-    pub attribute: Option<(&'static str, &'static str)>,
+    pub attribute: Option<(&'static str, Box<str>)>,
 }
 
 /// RFC 6120 §8.3.2.
@@ -171,6 +171,13 @@ impl StanzaError {
         self
     }
 
+    /// Sets the attribute of the application condition. Serialising this value drops the
+    /// attribute, but a stanza that contains the error keeps it.
+    pub fn attribute(mut self, name: &'static str, value: &str) -> Self {
+        self.attribute = Some((name, value.into()));
+        self
+    }
+
     /// The `<error/>` element.
     pub fn to_element(&self) -> Element {
         let error = el("error", ns::CLIENT)
@@ -190,8 +197,8 @@ impl StanzaError {
             .map(|(name, ns)| Element::bare(name.as_str(), ns.as_str()));
         let detail = detail.map(|it| {
             self.attribute
-                .into_iter()
-                .fold(it, |it, (name, value)| it.with(name, value))
+                .iter()
+                .fold(it, |it, &(name, ref value)| it.with(name, &**value))
         });
         error.child(text).children_of(detail)
     }

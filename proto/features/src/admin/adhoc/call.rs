@@ -9,7 +9,8 @@ use muster_proto::hooks::{Cx, Responder, State};
 use muster_proto::machine::{ClusterTime, Env, Machine, Step, store_error};
 use muster_proto::ns;
 use muster_proto::sasl::Hash;
-use muster_proto::stanza::{Condition, ErrorType, Stanza, StanzaError};
+use muster_proto::site::entry::site_unreachable;
+use muster_proto::stanza::{Condition, Stanza, StanzaError};
 use muster_proto::store::StoreError;
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
@@ -143,13 +144,7 @@ impl Call {
         else {
             return Ok(());
         };
-        let text = format!(
-            "The site {} cannot be reached now. Please try again later.",
-            table.name(home)
-        );
-        Err(Condition::RemoteServerTimeout
-            .text(text)
-            .of_type(ErrorType::Wait))
+        Err(site_unreachable(table.name(home)))
     }
 
     /// Sends the client a form to fill in.

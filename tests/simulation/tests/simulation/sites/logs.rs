@@ -400,7 +400,11 @@ fn requests_fail_during_a_cut_and_messages_are_refused_or_expire() {
             let romeo = world.user(VERONA, "romeo").await;
             let juliet = world.user(MANTUA, "mantua-juliet").await;
             world.cut_off(MANTUA);
-            for time in [seconds(29)..seconds(32), seconds(0)..seconds(1)] {
+            // The first request expires. The second finds that the link is down.
+            for (time, is_down) in [
+                (seconds(29)..seconds(32), false),
+                (seconds(0)..seconds(1), true),
+            ] {
                 let began = Instant::now();
                 let answer = romeo
                     .ask("get", juliet.bare(), "<ping xmlns='urn:xmpp:ping'/>")
@@ -410,6 +414,8 @@ fn requests_fail_during_a_cut_and_messages_are_refused_or_expire() {
                     "{}",
                     answer.xml
                 );
+                let detail = "<site-unreachable xmlns='muster:errors:0' site='mantua'/>";
+                assert_eq!(answer.has(detail), is_down, "{}", answer.xml);
                 assert!(time.contains(&began.elapsed()), "{:?}", began.elapsed());
             }
             let typing = "<composing xmlns='http://jabber.org/protocol/chatstates'/>";
