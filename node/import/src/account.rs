@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::collector::skipped;
 use crate::input::Parsed;
 use crate::model::{
-    Account, Address, ArchivePreferences, Contact, Record, Request, ScramHash, ScramKeys,
+    Account, Address, ArchivePreferences, Contact, Damage, Record, Request, ScramHash, ScramKeys,
 };
 
 /// One fact about an account.
@@ -234,6 +234,7 @@ impl Builder {
                 let reason =
                     "It is not the default list. Muster has a block list instead of privacy lists.";
                 records.push(skipped(
+                    Damage::None,
                     format_args!("privacy list {name}"),
                     address,
                     reason,
@@ -253,6 +254,7 @@ impl Builder {
                     };
                     let what = format_args!("privacy rule {} for {subject}", rule.order);
                     records.push(skipped(
+                        Damage::None,
                         what,
                         address,
                         "Only a rule that denies everything to an address is a block.",

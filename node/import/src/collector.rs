@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::account::Part;
 use crate::input::Parsed;
-use crate::model::{Address, Item, Record, SkipCause, Skipped};
+use crate::model::{Address, Damage, Item, Record, Skipped};
 use crate::sorter::{self, Sorter};
 use crate::{Error, Progress, Records};
 
@@ -122,24 +122,19 @@ impl<'a> Collector<'a> {
     pub fn parsed(&mut self, owner: &Address, what: impl Display, part: Parsed<Part>) {
         match part {
             Ok(part) => self.part(owner, part),
-            Err(reason) => self.skip(what, owner, reason),
+            Err(reason) => self.skip(Damage::of(owner), what, owner, reason),
         }
     }
 
-    /// Reports something that is left out.
-    pub fn skip(&mut self, what: impl Display, place: impl Display, reason: impl Display) {
-        self.record(skipped(what, place, reason), 0);
-    }
-
-    /// Like [`Self::skip`], with a cause that the import must know.
-    pub fn skip_because(
+    /// Reports something that is left out, and whose data it may belong to.
+    pub fn skip(
         &mut self,
-        cause: SkipCause,
+        damage: Damage,
         what: impl Display,
         place: impl Display,
         reason: impl Display,
     ) {
-        self.record(skipped_because(cause, what, place, reason), 0);
+        self.record(skipped(damage, what, place, reason), 0);
     }
 
     /// Counts entries that no reader understands. Each kind and place is reported once.
@@ -167,8 +162,8 @@ impl<'a> Collector<'a> {
     /// Sorts the facts.
     pub fn finish(mut self) -> Result<Records, Error> {
         for ((what, place), entries) in std::mem::take(&mut self.unknown) {
-            self.skip_because(
-                SkipCause::Unsupported,
+            self.skip(
+                Damage::None,
                 what,
                 place,
                 format_args!("Muster does not import this kind of data. Entries: {entries}."),
@@ -190,12 +185,8 @@ impl<'a> Collector<'a> {
 }
 
 /// The record for something that is left out.
-pub fn skipped(what: impl Display, place: impl Display, reason: impl Display) -> Record {
-    skipped_because(SkipCause::Other, what, place, reason)
-}
-
-fn skipped_because(
-    cause: SkipCause,
+pub fn skipped(
+    damage: Damage,
     what: impl Display,
     place: impl Display,
     reason: impl Display,
@@ -204,7 +195,7 @@ fn skipped_because(
         what: printable(what),
         place: printable(place),
         reason: printable(reason),
-        cause,
+        damage,
     })
 }
 

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use crate::input::{self, NOT_REGULAR, NotRegular};
-use crate::{Error, SkipCause, ejabberd, prosody, sql, uploads, xep0227};
+use crate::{Damage, Error, ejabberd, prosody, sql, uploads, xep0227};
 
 /// The number of levels that data can be below the given directory, as in an unpacked
 /// `var/lib/prosody`.
@@ -154,11 +154,16 @@ pub enum Unread {
 }
 
 impl Unread {
-    /// The cause that the report of the skipped path has.
-    pub fn cause(&self) -> SkipCause {
+    /// A path that the operating system cannot read could hold anything. Other paths are not
+    /// part of the source.
+    pub fn damage(&self) -> Damage {
         match self {
-            Self::File(error) | Self::Directory(error) => SkipCause::of(error),
-            Self::UnknownFormat | Self::Other(_) => SkipCause::Other,
+            Self::File(error) | Self::Directory(error) if error.raw_os_error().is_some() => {
+                Damage::Unknown
+            }
+            Self::File(_) | Self::Directory(_) | Self::UnknownFormat | Self::Other(_) => {
+                Damage::None
+            }
         }
     }
 }

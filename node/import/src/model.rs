@@ -85,29 +85,32 @@ pub struct Skipped {
     pub place: String,
     /// Why it is left out. It contains no password and no message text.
     pub reason: String,
-    /// The kind of the reason.
-    pub cause: SkipCause,
+    /// Whose data it may belong to.
+    pub damage: Damage,
 }
 
-/// The kinds of reasons for a [`Skipped`] that an import treats differently.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SkipCause {
-    /// Muster does not import this kind of data.
-    Unsupported,
-    /// The operating system could not read a file or a directory.
-    System,
-    /// Any other reason, such as a malformed record.
-    Other,
+/// The data that a [`Skipped`] may belong to.
+///
+/// A repeated import removes data that the source lacks, because it was deleted on the old server.
+/// It keeps the data that a reader may have missed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Damage {
+    /// None that an import would remove. No import removes archived messages or uploaded files, and
+    /// other data is left out on purpose.
+    None,
+    /// That of the account, room, group or service with this address, or of this name in any
+    /// domain.
+    Of(String),
+    /// Any data.
+    Unknown,
 }
 
-impl SkipCause {
-    /// The cause for a file or a directory that has failed with this error.
-    pub(crate) fn of(error: &std::io::Error) -> Self {
-        if error.raw_os_error().is_some() {
-            Self::System
-        } else {
-            Self::Other
-        }
+impl Damage {
+    /// The data of an address, or of a name in any domain.
+    pub fn of(owner: impl fmt::Display) -> Self {
+        // The import keeps these texts in memory. No valid address is longer (RFC 7622 §3.1).
+        const CHARS_MAX: usize = 2047;
+        Self::Of(owner.to_string().chars().take(CHARS_MAX).collect())
     }
 }
 

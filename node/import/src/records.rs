@@ -6,7 +6,7 @@ use std::{fmt, io};
 
 use crate::account::Builder;
 use crate::collector::{Fact, skipped};
-use crate::model::{Address, Group, Node, Record, Room};
+use crate::model::{Address, Damage, Group, Node, Record, Room};
 use crate::sorter::{self, Sorted};
 use crate::{Error, Progress};
 
@@ -106,12 +106,17 @@ impl Records {
                             _ => None,
                         });
                 let reason = "Each nickname stays reserved only in the rooms where its user has an affiliation.";
-                self.ready
-                    .push_back(skipped("nicknames for a whole service", &service, reason));
+                self.ready.push_back(skipped(
+                    Damage::None,
+                    "nicknames for a whole service",
+                    &service,
+                    reason,
+                ));
                 self.nicknames = (service.domain, others.chain([(jid, nick)]).collect());
             }
             Fact::Member(group, jid) => {
                 self.ready.push_back(skipped(
+                    Damage::of(&group),
                     format_args!("member {jid}"),
                     group,
                     "The group does not exist.",
@@ -119,6 +124,7 @@ impl Records {
             }
             Fact::RoomVcard(room, _) | Fact::Nickname(room, ..) => {
                 self.ready.push_back(skipped(
+                    Damage::None,
                     "avatar or nickname of a room",
                     room,
                     "The room does not exist.",
@@ -152,6 +158,7 @@ impl Records {
         }
         if bytes > PARTS_BYTES_MAX {
             self.ready.push_back(skipped(
+                Damage::of(owner),
                 "further lists and settings",
                 owner,
                 "They exceed 32 MiB together.",
@@ -191,10 +198,12 @@ impl Records {
             match fact {
                 Fact::RoomVcard(_, xml) => room.vcard = Some(xml),
                 Fact::Nickname(_, jid, nick) => room.nicknames.push((jid, nick)),
-                _ => {
-                    self.ready
-                        .push_back(skipped("room", &room.address, "The source has it twice."))
-                }
+                _ => self.ready.push_back(skipped(
+                    Damage::of(&room.address),
+                    "room",
+                    &room.address,
+                    "The source has it twice.",
+                )),
             }
         }
         if self.nicknames.0 == room.address.domain {
@@ -229,6 +238,7 @@ impl Records {
             let reason =
                 format_args!("The source has none. The node gets the access model {model}.");
             self.ready.push_back(skipped(
+                Damage::of(&node.owner),
                 format_args!("configuration of node {}", node.name),
                 &node.owner,
                 reason,

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::collector::Collector;
 use crate::detect::{Findings, Unread};
 use crate::sql::{self, Database, Schema};
-use crate::{Error, Options, Progress, Records, ejabberd, prosody, uploads, xep0227};
+use crate::{Damage, Error, Options, Progress, Records, ejabberd, prosody, uploads, xep0227};
 
 const FORMATS: &str = "Muster reads Prosody's data directory, ejabberd's text dump of Mnesia, XEP-0227, \
                        and the SQL of both servers as an SQLite file, a dump or a URL.";
@@ -104,7 +104,7 @@ impl Source {
             .clone()
             .map_or(findings.uploads, |directory| vec![directory]);
         for (path, reason) in &findings.others {
-            out.skip_because(reason.cause(), "file", path.display(), reason);
+            out.skip(reason.damage(), "file", path.display(), reason);
         }
         match format {
             Format::Prosody => {
@@ -160,6 +160,7 @@ impl Source {
                 let reason = "XEP-0227 has no place for them. ejabberd's export also lacks archives and PEP, and \
                               Prosody's lacks offline messages and block lists. The server's own data has everything.";
                 out.skip(
+                    Damage::None,
                     "any rooms, pubsub services and shared groups",
                     &location,
                     reason,
@@ -168,6 +169,7 @@ impl Source {
         }
         if uploads.is_empty() && format != Format::Prosody {
             out.skip(
+                Damage::None,
                 "any uploaded files",
                 &location,
                 "No directory `upload` is beside the data. Name it with --uploads.",

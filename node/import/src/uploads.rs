@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::collector::Collector;
 use crate::input::{self, NOT_REGULAR};
-use crate::model::{Record, Upload};
+use crate::model::{Damage, Record, Upload};
 use crate::{Error, stanzas};
 
 /// The usual names of the directory.
@@ -30,7 +30,7 @@ fn walk(
         Ok(entries) => entries,
         Err(error) if names.is_empty() => return Err(Error::unreadable(directory, &error)),
         Err(error) => {
-            out.skip("uploaded files", directory.display(), error);
+            out.skip(Damage::None, "uploaded files", directory.display(), error);
             return Ok(());
         }
     };
@@ -56,10 +56,13 @@ fn walk(
                 };
                 out.record(Record::Upload(upload), 0);
             }
-            _ if kind.is_dir() || kind.is_file() => {
-                out.skip("file", path.display(), "Its path is not that of an upload.")
-            }
-            _ => out.skip("uploaded file", path.display(), NOT_REGULAR),
+            _ if kind.is_dir() || kind.is_file() => out.skip(
+                Damage::None,
+                "file",
+                path.display(),
+                "Its path is not that of an upload.",
+            ),
+            _ => out.skip(Damage::None, "uploaded file", path.display(), NOT_REGULAR),
         }
         names.pop();
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::account::{Part, Rule};
 use crate::collector::{Collector, Fact};
-use crate::model::{Address, Item, Node, Record};
+use crate::model::{Address, Damage, Item, Node, Record};
 use crate::sorter::{self, Sorter};
 
 /// The number of rules in one privacy list.
@@ -98,6 +98,7 @@ impl Joins {
                         match row {
                             Joined::Rule(rule) if rules.len() < RULES_MAX => rules.push(rule),
                             _ => out.skip(
+                                Damage::of(&owner),
                                 format_args!("rule of privacy list {name}"),
                                 &owner,
                                 "The list is too long.",
@@ -110,7 +111,9 @@ impl Joins {
             }
         }
         if orphans > 0 {
+            // If the row of a node or a list was unreadable, its own report states the damage.
             out.skip(
+                Damage::None,
                 format_args!("{orphans} rows of nodes or privacy lists"),
                 place,
                 "Their node or list does not exist.",

@@ -10,7 +10,7 @@ use super::{RosterRow, TRANSIENT};
 use crate::account::{Part, Rule};
 use crate::collector::{Collector, Fact};
 use crate::input::{self, Cursor, Parsed, Window};
-use crate::model::{Address, Archived, Item, Node, Record};
+use crate::model::{Address, Archived, Damage, Item, Node, Record};
 use crate::xml::Element;
 use crate::{Error, stanzas};
 
@@ -86,7 +86,7 @@ pub fn read(path: &Path, out: &mut Collector<'_>) -> Result<(), Error> {
     while !window.view().is_empty() {
         let before = window.offset;
         // Only the first line of a record begins with a brace.
-        let mut what = String::new();
+        let mut key = None;
         let mut length = None;
         let result = window.until(b"\n{").and_then(|text| {
             let mut input = Cursor(text);
@@ -95,11 +95,7 @@ pub fn read(path: &Path, out: &mut Collector<'_>) -> Result<(), Error> {
                 let record = term::record(&mut input)?;
                 length = Some(text.len() - input.0.len());
                 let result = dispatch(&record, &mut tables, &mut joins, out);
-                return result.inspect_err(|_| {
-                    what = address(record.at(1))
-                        .map(|it| format!(" for {it}"))
-                        .unwrap_or_default()
-                });
+                return result.inspect_err(|_| key = address(record.at(1)).ok());
             }
             length = Some(text.len() - input.0.len());
             Ok(())
@@ -112,8 +108,18 @@ pub fn read(path: &Path, out: &mut Collector<'_>) -> Result<(), Error> {
             } else {
                 b"?"
             });
+            let suffix = key
+                .as_ref()
+                .map(|it| format!(" for {it}"))
+                .unwrap_or_default();
+            let owner = key.map(|key| match &*table {
+                // The key of a node has the service first, and then the name of the node.
+                "pubsub_node" => key.name,
+                _ => key.to_string(),
+            });
             out.skip(
-                format_args!("record of table {table}{what}"),
+                super::table_damage(&table, owner.as_deref()),
+                format_args!("record of table {table}{suffix}"),
                 format_args!("{}:{}", path.display(), window.line),
                 reason,
             );
@@ -329,6 +335,7 @@ fn pubsub(
                     node.subscribers.push(jid.clone());
                 } else {
                     out.skip(
+                        Damage::None,
                         format_args!("subscription to node {number}"),
                         &jid,
                         "It is not active.",

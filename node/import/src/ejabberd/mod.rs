@@ -10,7 +10,7 @@ use crate::account::{self, Part, filled};
 use crate::collector::Collector;
 use crate::input::Parsed;
 use crate::model::{
-    Address, Affiliation, ArchivePreferences, Form, Group, Record, Request, Room, Subject,
+    Address, Affiliation, ArchivePreferences, Damage, Form, Group, Record, Request, Room, Subject,
 };
 use crate::stanzas::set;
 use term::Term;
@@ -36,6 +36,16 @@ pub const TRANSIENT: [&str; 16] = [
 ];
 
 const ROOM: &str = "muc#roomconfig_";
+
+/// The damage of a bad record in a table. `owner` is the address or the name that the record shows.
+pub fn table_damage(table: &str, owner: Option<&str>) -> Damage {
+    match (table, owner) {
+        ("archive" | "archive_msg", _) => Damage::None,
+        // These records show a member or an option, but belong to a group or a node.
+        ("sr_user" | "pubsub_node_option", _) | (_, None) => Damage::Unknown,
+        (_, Some(owner)) => Damage::of(owner),
+    }
+}
 
 /// Erlang's megaseconds, seconds and microseconds as microseconds.
 fn time(parts: [i64; 3]) -> Parsed<i64> {
@@ -168,7 +178,12 @@ fn room(address: Address, options: &Term<'_>, out: &mut Collector<'_>) -> Parsed
                 affiliation: word.to_owned(),
                 reason,
             }),
-            Err(reason) => out.skip("affiliation", &room.address, reason),
+            Err(reason) => out.skip(
+                Damage::of(&room.address),
+                "affiliation",
+                &room.address,
+                reason,
+            ),
         }
     }
     // The subject is a binary or a list of `{text, Language, Text}`. Since 23.10, the
@@ -196,6 +211,7 @@ fn room(address: Address, options: &Term<'_>, out: &mut Collector<'_>) -> Parsed
     }
     if options.get("captcha_protected").is("true") {
         out.skip(
+            Damage::None,
             "CAPTCHA of a room",
             &room.address,
             "Users enter the room without it.",

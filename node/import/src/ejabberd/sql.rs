@@ -10,7 +10,7 @@ use super::{RosterRow, node_affiliation};
 use crate::account::{Part, Rule, filled};
 use crate::collector::{Collector, Fact};
 use crate::input::Parsed;
-use crate::model::{Address, Archived, Item, Node, Record};
+use crate::model::{Address, Archived, Damage, Item, Node, Record};
 use crate::sql::{Row, Schema};
 use crate::stanzas;
 use crate::xml::Element;
@@ -101,8 +101,10 @@ impl<'a> Reader<'a> {
                 .into_iter()
                 .map(|column| row.lossy(column))
                 .find(|it| !it.is_empty());
+            let damage = super::table_damage(row.table, owner.as_deref());
             let owner = owner.map(|name| format!(" for {name}")).unwrap_or_default();
             out.skip(
+                damage,
                 format_args!("row of table {}{owner}", row.table),
                 row,
                 reason,
@@ -325,6 +327,7 @@ fn pubsub(row: &Row<'_>, out: &mut Collector<'_>) -> Parsed<Joined> {
                     node.subscribers.push(jid.to_owned());
                 } else {
                     out.skip(
+                        Damage::None,
                         format_args!("subscription of {jid}"),
                         row,
                         "It is not active.",

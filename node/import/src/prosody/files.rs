@@ -8,12 +8,12 @@ use std::{fs, io};
 
 use super::lua::{self, Value};
 use super::sql::Stores;
-use super::{Entry, List, TRANSIENT, document_reader};
+use super::{Entry, List, TRANSIENT, damage_of, document_owner, document_reader};
 use crate::account::filled;
 use crate::collector::Collector;
 use crate::input::{self, Cursor, NOT_REGULAR, Parsed, TOO_LARGE, Window};
 use crate::model::Address;
-use crate::{Error, SkipCause, stanzas};
+use crate::{Damage, Error, stanzas};
 
 /// Whether a directory has the stores of one host.
 pub fn is_host(directory: &Path) -> bool {
@@ -55,7 +55,7 @@ fn decode(name: &OsStr) -> String {
 enum Found<'a> {
     /// The owner, the store and the file.
     File(&'a Address, &'a str, &'a Path),
-    Unreadable(&'a Path, String),
+    Unreadable(Damage, &'a Path, &'static str),
 }
 
 /// Visits the files of a host.
@@ -80,11 +80,25 @@ fn walk(host: &Path, visit: &mut dyn FnMut(Found<'_>) -> Result<(), Error>) -> R
                 }
                 None if kind.is_dir() && TRANSIENT.iter().any(|store| name == *store) => {}
                 None if kind.is_dir() => directories.push((path, Some(decode(&name)))),
-                _ if kind.is_dir() => visit(Found::Unreadable(
-                    &path,
-                    "A store has no directories.".to_owned(),
-                ))?,
-                _ => visit(Found::Unreadable(&path, NOT_REGULAR.to_owned()))?,
+                Some(_) => {
+                    let reason = if kind.is_dir() {
+                        "A store has no directories."
+                    } else {
+                        NOT_REGULAR
+                    };
+                    let damage = Damage::of(Address::new(stem, &domain));
+                    visit(Found::Unreadable(damage, &path, reason))?
+                }
+                // A symbolic link can stand for a whole store.
+                None => {
+                    let is_transient = TRANSIENT.contains(&stem.as_str());
+                    let damage = if is_transient {
+                        Damage::None
+                    } else {
+                        Damage::Unknown
+                    };
+                    visit(Found::Unreadable(damage, &path, NOT_REGULAR))?
+                }
             }
         }
     }
@@ -113,8 +127,8 @@ pub fn read(
         walk(host, &mut |found| {
             let (owner, store, path) = match found {
                 Found::File(owner, store, path) => (owner, store, path),
-                Found::Unreadable(path, reason) => {
-                    out.skip("file", path.display(), reason);
+                Found::Unreadable(damage, path, reason) => {
+                    out.skip(damage, "file", path.display(), reason);
                     return Ok(());
                 }
             };
@@ -127,10 +141,10 @@ pub fn read(
                 _ if in_sql.replaces(&owner.domain, store) => _ = replaced.insert(host),
                 (b"dat", Some((what, reader)), _) => {
                     let opened = Window::open(path);
-                    let cause = opened
-                        .as_ref()
-                        .err()
-                        .map_or(SkipCause::Other, SkipCause::of);
+                    let damage = match &opened {
+                        Ok(_) => damage_of(document_owner(store, owner)),
+                        Err(error) => damage_of_unopened(document_owner(store, owner), error),
+                    };
                     let result = opened
                         .map_err(|error| error.to_string())
                         .and_then(|window| {
@@ -144,8 +158,8 @@ pub fn read(
                             Ok(reader(owner, &document, out)?)
                         });
                     if let Err(reason) = result {
-                        out.skip_because(
-                            cause,
+                        out.skip(
+                            damage,
                             format_args!("{what} of {owner}"),
                             path.display(),
                             reason,
@@ -159,6 +173,7 @@ pub fn read(
                     out.unknown(format_args!("store {store}"), &owner.domain, 1)
                 }
                 _ => out.skip(
+                    Damage::None,
                     "file",
                     path.display(),
                     "Its name ends neither with .dat nor with .list.",
@@ -169,12 +184,22 @@ pub fn read(
     }
     for host in replaced {
         out.skip(
+            Damage::None,
             "older files",
             host.display(),
             "The SQL database beside them has these stores too, and is read instead.",
         );
     }
     Ok(())
+}
+
+/// The damage of a file that cannot be opened. If the operating system refuses a file of a whole
+/// host or service, the source counts as damaged.
+fn damage_of_unopened(owner: Option<Address>, error: &io::Error) -> Damage {
+    match owner {
+        Some(host) if host.name.is_empty() && error.raw_os_error().is_some() => Damage::Unknown,
+        owner => damage_of(owner),
+    }
 }
 
 fn read_list(
@@ -187,8 +212,8 @@ fn read_list(
     let mut window = match Window::open(path) {
         Ok(window) => window,
         Err(error) => {
-            out.skip_because(
-                SkipCause::of(&error),
+            out.skip(
+                damage_of_unopened(list.owner(owner), &error),
                 format_args!("every {}", list.describe(owner)),
                 path.display(),
                 error,
@@ -210,6 +235,7 @@ fn read_list(
             let blank = Cursor(window.view()).take_while(|byte| byte == b'\n').len() as u64;
             let reason = window.until(START).err().unwrap_or(reason);
             out.skip(
+                damage_of(list.owner(owner)),
                 list.describe(owner),
                 format_args!("{}:{}", path.display(), window.line + blank),
                 reason,
@@ -228,6 +254,7 @@ fn read_list(
         // Any number of entries can have followed.
         if length.is_none() && window.view().is_empty() {
             out.skip(
+                Damage::Unknown,
                 "rest of the file",
                 path.display(),
                 "The file ends within an entry.",

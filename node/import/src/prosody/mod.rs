@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use crate::account::filled;
 use crate::collector::{Collector, Fact};
 use crate::input::{self, Parsed};
-use crate::model::{Address, Archived, Item, Record, Upload};
+use crate::model::{Address, Archived, Damage, Item, Record, Upload};
 use crate::stanzas;
 use crate::xml::Element;
 use lua::Value;
@@ -57,6 +57,21 @@ fn document_reader(store: &str) -> Option<(&'static str, DocumentReader)> {
     })
 }
 
+/// The address whose data an import must keep if a document is unreadable.
+fn document_owner(store: &str, key: &Address) -> Option<Address> {
+    match store {
+        "tombstones" => None,
+        // The name of the node is in the place of the user.
+        "pubsub_nodes" => Some(Address::new("", &key.domain)),
+        _ => Some(key.clone()),
+    }
+}
+
+/// The damage for a result of [`document_owner`] or [`List::owner`].
+fn damage_of(owner: Option<Address>) -> Damage {
+    owner.map_or(Damage::None, Damage::of)
+}
+
 /// The kind of data in a store of lists.
 #[derive(Clone, Copy)]
 enum List<'a> {
@@ -98,6 +113,14 @@ impl<'a> List<'a> {
             Self::Offline => format!("offline message of {owner}"),
             Self::Items(node) => format!("item in node {node} of {owner}"),
             Self::Uploads => "uploaded file".to_owned(),
+        }
+    }
+
+    /// The address whose data an import must keep if an entry is unreadable.
+    fn owner(self, key: &Address) -> Option<Address> {
+        match self {
+            Self::Archive | Self::RoomArchive | Self::Uploads => None,
+            Self::Offline | Self::Items(_) => Some(key.clone()),
         }
     }
 

@@ -4,7 +4,7 @@ use super::lua::Value;
 use crate::account::filled;
 use crate::collector::{Collector, Fact};
 use crate::input::Parsed;
-use crate::model::{Address, Affiliation, Form, Group, Item, Node, Record, Room, Subject};
+use crate::model::{Address, Affiliation, Damage, Form, Group, Item, Node, Record, Room, Subject};
 use crate::stanzas::{self, set};
 
 const ROOM: &str = "muc#roomconfig_";
@@ -190,7 +190,12 @@ pub fn pep(owner: &Address, nodes: &Value<'_>, out: &mut Collector<'_>) -> Parse
                 };
                 out.push(Fact::Item(owner.clone(), name.into_owned(), item), 0);
             }
-            Err(reason) => out.skip(format_args!("item in node {name}"), owner, reason),
+            Err(reason) => out.skip(
+                Damage::of(owner),
+                format_args!("item in node {name}"),
+                owner,
+                reason,
+            ),
         }
     }
     Ok(())

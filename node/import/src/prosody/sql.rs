@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::lua::Value;
-use super::{Entry, List, TRANSIENT, document_reader};
+use super::{Entry, List, TRANSIENT, damage_of, document_owner, document_reader};
 use crate::account::filled;
 use crate::collector::Collector;
 use crate::input::{Parsed, RECORD_BYTES_MAX, TOO_LARGE};
@@ -69,7 +69,7 @@ impl<'a> Reader<'a> {
         if TRANSIENT.contains(&&*store) {
             return Ok(());
         }
-        let (what, result) = match (row.table, document_reader(&store), List::of(&store)) {
+        let failure = match (row.table, document_reader(&store), List::of(&store)) {
             ("prosody", Some((what, _)), _) => {
                 let columns = ["host", "user", "store", "key", "type", "value"];
                 match columns
@@ -77,25 +77,23 @@ impl<'a> Reader<'a> {
                     .map(|column| row.text(column))
                     .collect::<Parsed<Vec<_>>>()
                 {
-                    Ok(field) => (
-                        String::new(),
-                        Ok(self
-                            .fields
-                            .push(&sorter::key(0, &field[..3], 0, 0), &field)?),
-                    ),
-                    Err(reason) => (format!("{what} of {user}@{host}"), Err(reason)),
+                    Ok(field) => {
+                        self.fields
+                            .push(&sorter::key(0, &field[..3], 0, 0), &field)?;
+                        None
+                    }
+                    Err(reason) => {
+                        let owner = document_owner(&store, &Address::new(&*user, &*host));
+                        Some((owner, format!("{what} of {user}@{host}"), reason))
+                    }
                 }
             }
             ("prosodyarchive", _, Some(list)) => {
                 let owner = Address::new(&*user, &*host);
                 let result = entry(row).and_then(|entry| list.read(&owner, entry, self.roots, out));
-                (
-                    result
-                        .err()
-                        .map(|_| list.describe(&owner))
-                        .unwrap_or_default(),
-                    result,
-                )
+                result
+                    .err()
+                    .map(|reason| (list.owner(&owner), list.describe(&owner), reason))
             }
             _ => {
                 out.unknown(format_args!("store {store}"), host, 1);
@@ -104,8 +102,8 @@ impl<'a> Reader<'a> {
         };
         self.stores.has_accounts |= store == "accounts";
         self.stores.known.insert(Stores::key(&host, &store));
-        if let Err(reason) = result {
-            out.skip(what, row, reason);
+        if let Some((owner, what, reason)) = failure {
+            out.skip(damage_of(owner), what, row, reason);
         }
         Ok(())
     }
@@ -127,6 +125,7 @@ impl<'a> Reader<'a> {
                 continue;
             };
             let owner = Address::new(user, host);
+            let damage = || damage_of(document_owner(store, &owner));
             let mut list = Vec::new();
             let mut pairs = Vec::new();
             for [.., key, kind, text] in &fields {
@@ -137,14 +136,19 @@ impl<'a> Reader<'a> {
                         pairs.extend(more);
                     }
                     Ok(value) => pairs.push((Value::Text(key.as_bytes().into()), value)),
-                    Err(reason) => out.skip(format_args!("entry {key} in {what}"), &owner, reason),
+                    Err(reason) => out.skip(
+                        damage(),
+                        format_args!("entry {key} in {what}"),
+                        &owner,
+                        reason,
+                    ),
                 }
             }
             let document = (bytes <= RECORD_BYTES_MAX)
                 .then_some(Value::Table(list, pairs))
                 .ok_or(TOO_LARGE);
             if let Err(reason) = document.and_then(|document| reader(&owner, &document, out)) {
-                out.skip(what, &owner, reason);
+                out.skip(damage(), what, &owner, reason);
             }
         }
         Ok(())

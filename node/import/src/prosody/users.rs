@@ -4,7 +4,7 @@ use super::lua::Value;
 use crate::account::{self, Part, Rule, filled};
 use crate::collector::Collector;
 use crate::input::Parsed;
-use crate::model::{Address, ArchivePreferences};
+use crate::model::{Address, ArchivePreferences, Damage};
 use crate::stanzas;
 use crate::xml::Element;
 
@@ -158,7 +158,12 @@ pub fn private(owner: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> Pa
 pub fn tombstones(host: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> Parsed<()> {
     for name in data.keys() {
         let reason = "The account stays deleted, but its name is no longer reserved.";
-        out.skip("deleted account", Address::new(name, &host.domain), reason);
+        out.skip(
+            Damage::None,
+            "deleted account",
+            Address::new(name, &host.domain),
+            reason,
+        );
     }
     Ok(())
 }

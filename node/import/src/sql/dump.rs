@@ -9,8 +9,8 @@ use std::path::Path;
 
 use super::lexer::{self, Lexer};
 use super::{Cell, Event, Position, Row, Visitor};
-use crate::Error;
 use crate::input::{self, Cursor, TOO_LARGE, Window};
+use crate::{Damage, Error, ejabberd};
 
 /// The number of tables whose columns are kept, and of columns in a table.
 const NAMES_MAX: usize = 2000;
@@ -73,12 +73,16 @@ pub(super) fn scan(path: &Path, visit: Visitor<'_>) -> Result<(), Error> {
         columns,
     };
     let bad = |parser: &Parser, line, reason: &str| {
-        let what = if parser.state == State::Statement {
-            "statement".into()
+        let (damage, what) = if parser.state == State::Statement {
+            (Damage::Unknown, "statement".to_owned())
         } else {
-            format!("row of table {}", parser.table)
+            (
+                ejabberd::table_damage(&parser.table, None),
+                format!("row of table {}", parser.table),
+            )
         };
         Event::Bad(
+            damage,
             what,
             format!("{}:{line}", path.display()),
             reason.to_owned(),
@@ -134,6 +138,7 @@ pub(super) fn scan(path: &Path, visit: Visitor<'_>) -> Result<(), Error> {
     if is_cut || parser.state == State::Copy {
         let place = format!("{}:{}", path.display(), window.line);
         let _ = visit(Event::Bad(
+            Damage::Unknown,
             "rest of the dump".into(),
             place,
             "The file ends too early.".into(),

@@ -16,7 +16,7 @@ pub use server::is_url;
 
 use crate::collector::Collector;
 use crate::input::{self, Parsed, RECORD_BYTES_MAX, TOO_LARGE, utf8};
-use crate::{Error, ejabberd, prosody};
+use crate::{Damage, Error, ejabberd, prosody};
 
 /// The number of rows of each table in which [`Database::survey`] looks for the domain.
 const SURVEY_ROWS: u32 = 1000;
@@ -83,8 +83,8 @@ impl fmt::Display for Row<'_> {
 /// A result of a scan.
 enum Event<'a> {
     Row(&'a Row<'a>),
-    /// The kind, the place and the reason of something unreadable.
-    Bad(String, String, String),
+    /// The damage, the kind, the place and the reason of something unreadable.
+    Bad(Damage, String, String, String),
     /// This number of bytes or rows has been read.
     Advanced(u64),
 }
@@ -125,6 +125,7 @@ trait Connection: Send {
         )?;
         let Some(reason) = damage else { return Ok(()) };
         visit(Event::Bad(
+            ejabberd::table_damage(&table, None),
             format!("rest of table {table}"),
             format!("after row {number}"),
             reason,
@@ -294,7 +295,7 @@ impl Database {
                     read(row, out).map_err(|error| Error::temporary(&out.directory, &error))?;
                 }
                 Event::Row(row) => unknown(row.table, 1, out),
-                Event::Bad(what, place, reason) => out.skip(what, place, reason),
+                Event::Bad(damage, what, place, reason) => out.skip(damage, what, place, reason),
                 Event::Advanced(amount) => out.advance(amount)?,
             }
             Ok(ControlFlow::Continue(()))

@@ -1,5 +1,6 @@
 //! Tests of the readers. The data in `tests/import` comes from real servers.
 
+mod damage;
 mod databases;
 mod hostile;
 mod versions;

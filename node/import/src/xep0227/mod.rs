@@ -10,7 +10,7 @@ use crate::collector::Collector;
 use crate::input::{self, Cursor, Parsed, Window};
 use crate::model::Address;
 use crate::xml::{self, Element, MALFORMED, Scope, Token};
-use crate::{Error, SkipCause};
+use crate::{Damage, Error};
 
 mod user;
 
@@ -64,6 +64,24 @@ impl Container {
             Self::Items(owner, node) => format!("item in node {node} of {owner}"),
         }
     }
+
+    /// The damage if a child with this tag is left out. `None` stands for an unreadable tag.
+    fn damage(&self, tag: Option<&[u8]>) -> Damage {
+        match self {
+            Self::Document | Self::Server | Self::Host(_) => {
+                match tag.and_then(|tag| tag.rsplit(|byte| *byte == b':').next()) {
+                    None | Some(b"server-data" | b"host" | b"user" | b"include") => Damage::Unknown,
+                    // An extension of the format has no data that Muster imports.
+                    Some(_) => Damage::None,
+                }
+            }
+            Self::Archive(_) => Damage::None,
+            Self::User(owner)
+            | Self::Pubsub(owner)
+            | Self::Offline(owner)
+            | Self::Items(owner, _) => Damage::of(owner),
+        }
+    }
 }
 
 /// The local name of the root element, if the text begins like an export.
@@ -107,7 +125,7 @@ fn read_file(
     let window = match Window::open(path) {
         Ok(window) => window,
         Err(error) => {
-            out.skip_because(SkipCause::of(&error), "file", path.display(), error);
+            out.skip(Damage::Unknown, "file", path.display(), error);
             return Ok(());
         }
     };
@@ -145,10 +163,16 @@ fn read_file(
             }
             Some(_) => "The file has been read already.",
         };
-        out.skip(format_args!("include of {href}"), document.place(), reason);
+        out.skip(
+            Damage::Unknown,
+            format_args!("include of {href}"),
+            document.place(),
+            reason,
+        );
     }
     if !document.open.is_empty() {
         out.skip(
+            Damage::Unknown,
             "rest of the export",
             document.place(),
             "The file ends too early.",
@@ -236,6 +260,7 @@ impl Document<'_> {
                     let is_cut = is_unfinished && !self.window.shows_all();
                     let reason = if is_cut { input::TOO_LARGE } else { reason };
                     out.skip(
+                        self.container().damage(Some(tag)),
                         self.container().describe(&String::from_utf8_lossy(tag)),
                         self.place(),
                         reason,
@@ -252,7 +277,12 @@ impl Document<'_> {
             }
             Some(_) => {}
             None => {
-                out.skip(self.container().describe("?"), self.place(), MALFORMED);
+                out.skip(
+                    self.container().damage(None),
+                    self.container().describe("?"),
+                    self.place(),
+                    MALFORMED,
+                );
                 // The children of a broken tag must not count as children of the container.
                 let tag = Cursor(&view[1..])
                     .take_while(|byte| byte.is_ascii_alphanumeric() || byte == b'-')

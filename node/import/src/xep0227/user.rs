@@ -4,7 +4,9 @@ use super::Container;
 use crate::account::{self, Part, Rule, filled};
 use crate::collector::{Collector, Fact};
 use crate::input::Parsed;
-use crate::model::{Address, Affiliation, ArchivePreferences, Archived, Item, Node, Record};
+use crate::model::{
+    Address, Affiliation, ArchivePreferences, Archived, Damage, Item, Node, Record,
+};
 use crate::stanzas;
 use crate::xml::{CLIENT, Element};
 
@@ -237,6 +239,7 @@ fn node(owner: &Address, element: &Element, out: &mut Collector<'_>) -> Parsed<(
             }
             ("subscription", Some("subscribed")) => node.subscribers.push(jid),
             _ => out.skip(
+                Damage::None,
                 format_args!("subscription of {jid} to {}", node.name),
                 owner,
                 "It is not active.",

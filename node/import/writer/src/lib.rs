@@ -16,7 +16,6 @@ mod cancellation;
 mod choice;
 mod contacts;
 mod convert;
-mod damage;
 mod files;
 mod groups;
 pub mod jobs;
@@ -48,7 +47,7 @@ use futures_util::future::{try_join, try_join_all};
 use jid::BareJid;
 use muster_actors::storage::Storage;
 use muster_cluster::ProcessLock;
-use muster_import::{Address, Progress, Skipped};
+use muster_import::{Address, Damage, Progress, Skipped};
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::domains::DomainState;
 use muster_proto::hooks::FEATURES;
@@ -59,7 +58,6 @@ use muster_proto::store::{FieldRange, Select, StoreError};
 use muster_proto::upload::FileLocation;
 use tokio::sync::mpsc::Receiver;
 
-use self::damage::Damage;
 use self::jobs::JobKind;
 use self::parts::{Chunk, Part};
 use self::report::{Kind, Report};
@@ -310,7 +308,7 @@ impl Import<'_> {
     fn check_damage(&self, skipped: &[Skipped]) -> Result {
         let unreadable = skipped
             .iter()
-            .find(|skipped| Damage::of(skipped) == Damage::Unknown);
+            .find(|skipped| skipped.damage == Damage::Unknown);
         match unreadable.filter(|_| !self.settings.allows_damage) {
             None => Ok(()),
             Some(_) if self.settings.is_dry_run => {
@@ -453,9 +451,9 @@ impl Import<'_> {
 
     fn note_skipped(&self, skipped: &Skipped) {
         self.report.not_read(skipped);
-        match Damage::of(skipped) {
+        match &skipped.damage {
             Damage::None => {}
-            Damage::Of(owner) => drop(self.damaged.borrow_mut().insert(owner)),
+            Damage::Of(owner) => drop(self.damaged.borrow_mut().insert(owner.clone())),
             Damage::Unknown => self.is_damaged.set(true),
         }
     }

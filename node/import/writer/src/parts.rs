@@ -140,7 +140,7 @@ impl Chunk {
                 what,
                 place: owner.to_string(),
                 reason: reason.to_owned(),
-                cause: muster_import::SkipCause::Other,
+                damage: muster_import::Damage::of(owner),
             });
         };
         let too_much = "The owner has more than 48 MiB of this kind of data.";
