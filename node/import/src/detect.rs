@@ -84,7 +84,9 @@ impl Findings {
         for (name, kind) in &entries {
             let path = directory.join(name);
             let text = name.to_string_lossy();
-            if !kind.is_dir() {
+            if kind.is_symlink() {
+                self.others.push((path, Unread::Link));
+            } else if !kind.is_dir() {
                 if !["-wal", "-shm", "-journal", ".pid", ".sock"]
                     .iter()
                     .any(|suffix| text.ends_with(suffix))
@@ -149,18 +151,21 @@ pub enum Unread {
     File(io::Error),
     /// The directory cannot be listed.
     Directory(io::Error),
+    /// The path is a symbolic link, which can stand for a host or for an export.
+    Link,
     /// Another reason, as a text for the operator.
     Other(&'static str),
 }
 
 impl Unread {
-    /// A path that the operating system cannot read could hold anything. Other paths are not
-    /// part of the source.
+    /// A path that the operating system cannot read could hold anything, and so could a symbolic
+    /// link. Other paths are not part of the source.
     pub fn damage(&self) -> Damage {
         match self {
             Self::File(error) | Self::Directory(error) if error.raw_os_error().is_some() => {
                 Damage::Unknown
             }
+            Self::Link => Damage::UnknownOwner,
             Self::File(_) | Self::Directory(_) | Self::UnknownFormat | Self::Other(_) => {
                 Damage::None
             }
@@ -174,6 +179,7 @@ impl fmt::Display for Unread {
             Self::UnknownFormat => f.write_str("Its format is unknown."),
             Self::File(error) => write!(f, "{error}."),
             Self::Directory(error) => write!(f, "{error}"),
+            Self::Link => f.write_str(NOT_REGULAR),
             Self::Other(text) => f.write_str(text),
         }
     }

@@ -101,7 +101,10 @@ pub enum Damage {
     /// That of the account, room, group or service with this address, or of this name in any
     /// domain.
     Of(String),
-    /// Any data.
+    /// That of any owner, because the record or the symbolic link does not show its owner. The
+    /// import continues, and removes nothing.
+    UnknownOwner,
+    /// Any data, in any amount. The import refuses such a source unless the operator allows it.
     Unknown,
 }
 

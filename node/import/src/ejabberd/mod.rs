@@ -42,7 +42,9 @@ pub fn table_damage(table: &str, owner: Option<&str>) -> Damage {
     match (table, owner) {
         ("archive" | "archive_msg", _) => Damage::None,
         // These records show a member or an option, but belong to a group or a node.
-        ("sr_user" | "pubsub_node_option", _) | (_, None) => Damage::Unknown,
+        ("sr_user" | "pubsub_node_option", Some(_)) => Damage::UnknownOwner,
+        ("privacy", None) => Damage::UnknownOwner,
+        (_, None) => Damage::Unknown,
         (_, Some(owner)) => Damage::of(owner),
     }
 }

@@ -95,7 +95,7 @@ fn walk(host: &Path, visit: &mut dyn FnMut(Found<'_>) -> Result<(), Error>) -> R
                     let damage = if is_transient {
                         Damage::None
                     } else {
-                        Damage::Unknown
+                        Damage::UnknownOwner
                     };
                     visit(Found::Unreadable(damage, &path, NOT_REGULAR))?
                 }

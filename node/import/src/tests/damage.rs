@@ -40,11 +40,12 @@ fn a_bad_file_of_prosody_protects_its_owner() {
     }
 
     for (link, expected) in [
-        ("accounts/ada.dat", Damage::of(ADA)),
-        ("roster", Damage::Unknown),
+        ("a%2eexample/accounts/ada.dat", Damage::of(ADA)),
+        ("a%2eexample/roster", Damage::UnknownOwner),
+        ("b%2eexample", Damage::UnknownOwner),
     ] {
         let source = directory(&[account]);
-        symlink("missing", source.path().join("a%2eexample").join(link)).unwrap();
+        symlink("missing", source.path().join(link)).unwrap();
         assert_eq!(damage_in(&source), [expected], "{link}");
     }
 }
@@ -84,7 +85,7 @@ fn a_bad_element_protects_its_owner_or_everybody() {
     for (content, expected) in [
         (user("<presence type='subscribe'/>"), Damage::of(ADA)),
         (user("<archive><result/></archive>"), Damage::None),
-        ("<user/>".to_owned(), Damage::Unknown),
+        ("<user/>".to_owned(), Damage::UnknownOwner),
         ("<extension/>".to_owned(), Damage::None),
     ] {
         let export = format!("{host}{content}</host></server-data>");

@@ -70,7 +70,8 @@ impl Container {
         match self {
             Self::Document | Self::Server | Self::Host(_) => {
                 match tag.and_then(|tag| tag.rsplit(|byte| *byte == b':').next()) {
-                    None | Some(b"server-data" | b"host" | b"user" | b"include") => Damage::Unknown,
+                    None => Damage::Unknown,
+                    Some(b"server-data" | b"host" | b"user" | b"include") => Damage::UnknownOwner,
                     // An extension of the format has no data that Muster imports.
                     Some(_) => Damage::None,
                 }

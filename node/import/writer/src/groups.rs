@@ -245,6 +245,7 @@ impl Import<'_> {
             if self.groups.borrow().contains(&id)
                 || old.format != self.settings.format
                 || !self.is_complete(domain)
+                || !self.is_complete(&Address::new(&id.id, domain).to_string())
             {
                 continue;
             }

@@ -454,7 +454,7 @@ impl Import<'_> {
         match &skipped.damage {
             Damage::None => {}
             Damage::Of(owner) => drop(self.damaged.borrow_mut().insert(owner.clone())),
-            Damage::Unknown => self.is_damaged.set(true),
+            Damage::UnknownOwner | Damage::Unknown => self.is_damaged.set(true),
         }
     }
 

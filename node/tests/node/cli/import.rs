@@ -624,6 +624,39 @@ fn a_damaged_file_changes_nothing() {
 
 #[test]
 #[ignore = "slow: make test-all"]
+fn a_later_run_removes_a_missing_group_but_not_an_unreadable_one() {
+    let server = Server::new(Scene::new(""));
+    let _node = server.start_with_users();
+    let groups_after_import = |groups: &[(&str, &str)]| {
+        let mut dump = format!(
+            "INSERT INTO users (username, server_host, password) VALUES ('bo', '{DOMAIN}', '{PASSWORD}');\n"
+        );
+        for (name, options) in groups {
+            let values = format!("'{name}', '{DOMAIN}', '{options}'");
+            writeln!(
+                dump,
+                "INSERT INTO sr_group (name, server_host, opts) VALUES ({values});"
+            )
+            .unwrap();
+        }
+        let file = server.scene.file("old.sql", &dump);
+        server.scene.says(&["import", text(&file)], "");
+
+        let list = server
+            .scene
+            .says(&["group", "list", "--domain", DOMAIN], "");
+        ["cooks", "guards"].map(|group| list.contains(group))
+    };
+
+    assert_eq!(
+        groups_after_import(&[("cooks", "[]"), ("guards", "[]")]),
+        [true, true]
+    );
+    assert_eq!(groups_after_import(&[("cooks", "[{")]), [true, false]);
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
 fn a_cancellation_erases_the_new_accounts_and_stops_a_paused_command() {
     let server = Server::new(Scene::new(""));
     let _node = server.start_with_users();
