@@ -9,7 +9,7 @@ use jid::BareJid;
 use muster_cluster::map::HashSet;
 use muster_cluster::{Incarnation, Role, Slot, State};
 use muster_proto::hooks::Features;
-use muster_proto::machine::{Effect, Machine, OpenRequest, Order, Timestamp};
+use muster_proto::machine::{Effect, Machine, OpenRequest, Order};
 use muster_proto::options::Limits;
 use muster_proto::session::Session;
 use muster_proto::stanza::Stanza;
