@@ -73,7 +73,9 @@ async fn save(
     now: Timestamp,
 ) -> Result<(), StoreError> {
     let storage = providers.storage();
-    // A login does not wait for the end of an outage.
+    // A login does not wait for the end of an outage to store tokens, because it can continue
+    // without a new token. A removal is always attempted, because the token would otherwise stay
+    // valid. If a removal that the client has requested fails, the stream ends with an error.
     if tokens.is_some() && storage.queue_state() != QueueState::Normal {
         return Err(StoreError::Unavailable("it accepts no writes".to_owned()));
     }
@@ -84,7 +86,9 @@ async fn save(
         return Ok(());
     }
 
-    // A token that was revoked during the login must not be exchanged for a new token.
+    // A token that was revoked during the login must not be exchanged for a new token. If `tokens`
+    // is `Some`, the login's later check finds no entry and refuses the session. If it is `None`,
+    // the login does not check its token again.
     if has_used_token && stored.iter().all(|(name, _)| *name != client) {
         return Ok(());
     }

@@ -28,10 +28,15 @@ const STALE_WAIT: Duration = Duration::from_secs(3);
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(10);
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Removes pending effects that have become safe. The replica learns that later,
-    /// and forgets them too.
+    /// Removes pending effects that have become safe. The replica learns that later, and forgets
+    /// them too.
+    ///
+    /// Effects are *safe* when their receivers or the store have confirmed them, so a new owner
+    /// need not repeat them.
     pub(super) fn on_effects_safe(&mut self, number: u32, ctx: &mut Context<Self>) {
         self.tracker.done(number);
+        // A repeated input is confirmed to its sender only after the effects that were pending at
+        // its arrival. This confirms the repeated inputs that have nothing left to wait for.
         self.settle_repeated();
         self.replica.defer_done(number);
 

@@ -248,6 +248,7 @@ impl Quarantine {
             .collect();
 
         for (id, json) in fields {
+            // A damaged record decodes to `None`. It is removed from the store, like an old one.
             match CRASHES.decode_value(CLUSTER, &id, json)? {
                 Some(crash) if is_recent(crash.at, now) => {
                     drop(self.deaths.lock().crashes.insert(id, crash))

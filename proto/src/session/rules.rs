@@ -42,7 +42,9 @@ pub(super) struct SeparationChanges {
 impl Session {
     /// Decides on traffic from or to this account.
     pub fn decide(&self, traffic: Traffic<'_>, env: &Env<'_>) -> Decision {
-        // The user has caused an answer, so its sender is no stranger.
+        // The user has caused an answer, so its sender is no stranger: `Some(false)` becomes
+        // `None`. With `None`, neither the rules for strangers nor those for contacts match. The
+        // rules without a `contact` condition still apply.
         let is_contact = self
             .is_contact(&traffic, env)
             .filter(|is| *is || !traffic.stanza.is_some_and(Stanza::is_answer));

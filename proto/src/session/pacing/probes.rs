@@ -138,6 +138,9 @@ impl Session {
         {
             let next = next.clone();
             let is_available = client.is_available();
+            // The probe waits while the client has too many unacknowledged bytes. Without stream
+            // management, the bytes that its connection has not reported as written count. The next
+            // acknowledgement or report continues the work.
             if !self.has_read_enough(sid, step) {
                 return;
             }

@@ -219,6 +219,10 @@ impl Roster {
     }
 
     /// Applies a change of the shared contacts.
+    ///
+    /// The indices in `updates` refer to the replicated lists in `self.shared`.
+    /// `Session::follow_groups` computes updates only while the account has a client. Binding a
+    /// client calls `set_online(true)`, which drops the offline lists, so no index refers to them.
     pub(in crate::session) fn share(&mut self, own: &BareJid, updates: Vec<ListUpdate>) {
         let old = self
             .shared
