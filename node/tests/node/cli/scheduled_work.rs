@@ -346,3 +346,19 @@ fn an_unreachable_webhook_is_a_failing_task() {
         Some("the receiver shop does not accept events"),
     );
 }
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn the_samples_of_the_traffic_are_printed_with_their_units() {
+    let scene = Scene::new("");
+    let _node = scene.start_process();
+
+    let table = scene.says(&["cluster", "traffic"], "");
+    let rows = Vec::from_iter(table.lines().map(|row| {
+        let name_and_unit = row.split_whitespace().take(2);
+        Vec::from_iter(name_and_unit).join(" ")
+    }));
+    for expected in ["METRIC UNIT", "messages stanzas/s", "memory bytes"] {
+        assert!(rows.iter().any(|row| row == expected), "{table}");
+    }
+}
