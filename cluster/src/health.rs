@@ -477,8 +477,15 @@ impl Peers {
                 .all(|seen| !self.is_up(seen) || fitness_of(seen).is_some())
     }
 
-    /// Whether, for each role, the accepted peers that are up make at least half of the running
-    /// nodes. Withdrawn nodes still gossip.
+    /// Whether, for each role of this node, more than half of the running peers with that role are
+    /// up and satisfy `accepts`. A role without a running peer gives `false`.
+    ///
+    /// A peer is running if the view has it as up or draining (`is_active`). A peer that is joining
+    /// or down is running only while gossip reports it as alive. So a peer that has withdrawn, and
+    /// still gossips, counts in the total but is never accepted.
+    ///
+    /// A peer can take over sessions or rooms only if it can own slots (`can_own`), which needs a
+    /// weight above zero. The edge role accepts client connections and needs no slots.
     fn suffice(&self, accepts: impl Fn(&MemberStatus) -> bool) -> bool {
         self.roles.iter().all(|role| {
             let counts = |seen: &&MemberStatus| {

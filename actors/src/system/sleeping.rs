@@ -284,8 +284,11 @@ async fn check_account(
 
     if !context.is_account(account) || !context.options.load().is_here(account) {
         registry.forget_sleeping(slot, account);
-        // A move to another site or the removal of the domain erases the account,
-        // but not its entry.
+        // A move to another site or the removal of the domain erases the account, but not its entry
+        // in the index. So this check removes the entry once the stored state is gone.
+        //
+        // During a move between sites, `is_here` can be false although this site will run the
+        // account afterwards. So the entry stays while the account is moving.
         if !context.options.load().is_moving(account)
             && !FEATURES
                 .contains(account, sleeping::STATE_NAME)

@@ -123,7 +123,11 @@ impl Room {
             return Err(Condition::NotAllowed.text(text));
         }
 
-        // Administrators of the service own the room, also if no list names them.
+        // Administrators of the service own the room, also if no list names them. A lower
+        // affiliation would not remove these rights, so nobody else may give them one.
+        //
+        // They may lower their own affiliation, for example to leave the list of owners. They still
+        // act as owners whenever they log in with a credential that has administrative rights.
         let owns_all = env
             .options
             .is_administrator(target, self.address.domain().as_str())

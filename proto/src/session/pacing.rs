@@ -190,6 +190,9 @@ impl Session {
     }
 
     /// Removes the stanza at `index` from the deferred work, and handles it.
+    ///
+    /// A stanza is deferred before its normal handling begins. So `handle_admitted` now charges it
+    /// to the rate limits, applies the filters, and routes or answers it. It can still be refused.
     fn handle_deferred(&mut self, sid: SessionId, index: usize, step: &mut Step<'_, Self>) {
         let stanza = self
             .deferred(sid)

@@ -260,7 +260,13 @@ impl Session {
         }
     }
 
-    /// Sends a contact the presence of all available resources, after a new subscription (§3.1.5).
+    /// Sends a contact the presence of all available resources. This follows a new subscription
+    /// (§3.1.5), or another change that lets the contact see the user, such as the end of a block.
+    /// The caller checks the subscription.
+    ///
+    /// Nothing is sent if the user has blocked the contact, or if a rule of the server forbids
+    /// presence between them (`hides_presence`). If the user has blocked only some resources of the
+    /// contact, `route_presence` keeps those from seeing the user as available.
     pub fn send_presence_to(&mut self, contact: &Jid, step: &mut Step<'_, Self>) {
         if self.hides_presence(&contact.to_bare(), step) {
             return;

@@ -325,6 +325,11 @@ impl Session {
     }
 
     /// Tells the connection its session, with the answers to the requests that came with the login.
+    ///
+    /// If the connection repeats its bind request, `negotiate` executes these requests again for
+    /// the existing session. That is safe: stream management keeps its queue and its resumption id,
+    /// and the other requests set the same values again. The range of the archive is computed
+    /// again, so it can include newer messages.
     fn confirm_bind(
         &mut self,
         socket: SocketId,

@@ -250,7 +250,9 @@ impl Session {
 
             let UnackedStanza { stanza, at, .. } = queued;
             let stanza = if stanza.facts.contains(Facts::CARBON) {
-                // The client that the copy was addressed to has ended too.
+                // No other client has the original message or has it queued, so this carbon copy is
+                // the last one. The message inside it is delivered again. `carbon_original` gives
+                // `None` for a copy of a message that the user has sent, which needs no delivery.
                 match carbon_original(&stanza, &self.address) {
                     Some(original) => original,
                     None => continue,
