@@ -121,8 +121,15 @@ impl Part {
     }
 }
 
+/// The reason for an entry of a list that lacks its address.
+pub const NO_ADDRESS: &str = "It has no address.";
+
 /// A roster item with this value of the attribute `subscription` (RFC 6121 §2.1.2.5).
 pub fn contact(jid: &str, name: Option<&str>, subscription: &str) -> Parsed<Contact> {
+    if jid.is_empty() {
+        return Err(NO_ADDRESS);
+    }
+
     let (to, from) = match subscription {
         "none" => (false, false),
         "to" => (true, false),

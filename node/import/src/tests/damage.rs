@@ -87,6 +87,16 @@ fn a_bad_element_protects_its_owner_or_everybody() {
         (user("<archive><result/></archive>"), Damage::None),
         ("<user/>".to_owned(), Damage::UnknownOwner),
         ("<extension/>".to_owned(), Damage::None),
+        (format!("<extension>{}", user("")), Damage::Unknown),
+        ("<usr name='ada'></user>".to_owned(), Damage::Unknown),
+        (
+            user("<query xmlns='jabber:iq:roster'><item/></query>"),
+            Damage::of(ADA),
+        ),
+        (
+            user("<blocklist xmlns='urn:xmpp:blocking'><item/></blocklist>"),
+            Damage::of(ADA),
+        ),
     ] {
         let export = format!("{host}{content}</host></server-data>");
         assert_damage("a.xml", &export, expected);

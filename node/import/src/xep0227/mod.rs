@@ -66,14 +66,16 @@ impl Container {
     }
 
     /// The damage if a child with this tag is left out. `None` stands for an unreadable tag.
-    fn damage(&self, tag: Option<&[u8]>) -> Damage {
+    /// `is_whole` says whether the parser has read the child up to its end tag.
+    fn damage(&self, tag: Option<&[u8]>, is_whole: bool) -> Damage {
         match self {
             Self::Document | Self::Server | Self::Host(_) => {
                 match tag.and_then(|tag| tag.rsplit(|byte| *byte == b':').next()) {
-                    None => Damage::Unknown,
                     Some(b"server-data" | b"host" | b"user" | b"include") => Damage::UnknownOwner,
                     // An extension of the format has no data that Muster imports.
-                    Some(_) => Damage::None,
+                    Some(_) if is_whole => Damage::None,
+                    // The search for the end of a broken element can pass any number of users.
+                    _ => Damage::Unknown,
                 }
             }
             Self::Archive(_) => Damage::None,
@@ -215,6 +217,7 @@ impl Document<'_> {
                     head.and_then(|head| Ok(self.container().child(&head)?.map(|it| (it, head))));
                 // The parser has reached the end of the window inside the element.
                 let mut is_unfinished = false;
+                let mut is_whole = false;
                 let result = match opened {
                     Ok(Some((container, head))) => {
                         if let Container::User(owner) = &container {
@@ -237,6 +240,7 @@ impl Document<'_> {
                             .and_then(|_| {
                                 let element = Element::read(&mut input, &mut self.scope);
                                 is_unfinished = element.is_err() && input.0.is_empty();
+                                is_whole = element.is_ok();
                                 element
                             })
                             .and_then(|element| {
@@ -261,7 +265,7 @@ impl Document<'_> {
                     let is_cut = is_unfinished && !self.window.shows_all();
                     let reason = if is_cut { input::TOO_LARGE } else { reason };
                     out.skip(
-                        self.container().damage(Some(tag)),
+                        self.container().damage(Some(tag), is_whole),
                         self.container().describe(&String::from_utf8_lossy(tag)),
                         self.place(),
                         reason,
@@ -279,7 +283,7 @@ impl Document<'_> {
             Some(_) => {}
             None => {
                 out.skip(
-                    self.container().damage(None),
+                    self.container().damage(None, false),
                     self.container().describe("?"),
                     self.place(),
                     MALFORMED,

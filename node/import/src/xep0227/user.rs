@@ -1,7 +1,7 @@
 //! The records within a `<user/>` (XEP-0227 §4.2 to §4.11).
 
 use super::Container;
-use crate::account::{self, Part, Rule, filled};
+use crate::account::{self, NO_ADDRESS, Part, Rule, filled};
 use crate::collector::{Collector, Fact};
 use crate::input::Parsed;
 use crate::model::{
@@ -95,15 +95,14 @@ fn of_user(owner: &Address, element: &Element, out: &mut Collector<'_>) -> Parse
         }
         ("query", "jabber:iq:privacy") => privacy(owner, element, out),
         ("blocklist", "urn:xmpp:blocking") => {
-            out.part(
-                owner,
-                Part::Blocked(
-                    element
-                        .all("item")
-                        .filter_map(|it| filled(it.attribute("jid")))
-                        .collect(),
-                ),
-            );
+            let mut blocked = Vec::new();
+            for item in element.all("item") {
+                match filled(item.attribute("jid")) {
+                    Some(jid) => blocked.push(jid),
+                    None => out.skip(Damage::of(owner), "blocked address", owner, NO_ADDRESS),
+                }
+            }
+            out.part(owner, Part::Blocked(blocked));
         }
         ("prefs", ns) if ns.starts_with("urn:xmpp:mam:") => {
             let jids = |name| {
