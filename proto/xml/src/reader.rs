@@ -264,10 +264,12 @@ impl Reader {
                 self.grow(new);
             }
             let bytes = if before > 0 { &self.buffer } else { new };
+            let mut is_too_large = false;
             let read =
                 parse_part(self.state, parser, bytes, &bounds, &self.tag).and_then(|found| {
                     let end = found.as_ref().map_or(bytes.len(), |(end, _)| *end);
-                    if end > bounds.bytes_max() {
+                    is_too_large = end > bounds.bytes_max();
+                    if is_too_large {
                         Err(bounds.too_large())
                     } else {
                         Ok(found)
@@ -275,7 +277,7 @@ impl Reader {
                 });
             let found = match read {
                 Ok(found) => found,
-                Err(error) if self.may_skip(parser, bytes, &error) => {
+                Err(error) if self.may_skip(parser, bytes, &error, is_too_large) => {
                     return self.begin_to_skip(parser, before, error, input);
                 }
                 Err(error) => return Err(error),
@@ -295,15 +297,21 @@ impl Reader {
         }
     }
 
-    /// Whether the stream continues after this error in the present child.
-    fn may_skip(&self, parser: &ElementParser, bytes: &[u8], error: &StreamError) -> bool {
+    /// Whether the stream continues after this error in the present child. `is_too_large` says
+    /// that the child's size is its only fault so far.
+    fn may_skip(
+        &self,
+        parser: &ElementParser,
+        bytes: &[u8],
+        error: &StreamError,
+        is_too_large: bool,
+    ) -> bool {
         if error.condition != StreamCondition::PolicyViolation {
             return self.bounds().is_shared()
                 && matches!(bytes, [b'<', first, ..] if first.is_ascii_alphabetic());
         }
         // A client loses its stream for a start tag with too many attributes.
-        let has_head =
-            parser.elements > 0 || *error == self.bounds.too_large() || self.bounds.is_shared();
+        let has_head = parser.elements > 0 || is_too_large || self.bounds.is_shared();
         self.bounds().source != Source::Unauthenticated && has_head && !bytes.starts_with(b"</")
     }
 
