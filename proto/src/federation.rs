@@ -59,7 +59,7 @@ pub struct Route {
 }
 
 crate::with_defaults! {
-    /// The rules for a remote domain. Every limit is for the whole cluster.
+    /// The rules for a remote domain. Every limit applies to each partition of its traffic.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct Rule {
         /// Whether the domain needs a valid certificate. Otherwise dialback is accepted too.

@@ -138,7 +138,9 @@ impl Drop for FlushTaskGuard {
             coalescer.is_busy = false;
             coalescer.take_due(Instant::now())
         });
-        all.into_iter().for_each(Waker::wake);
+        for waker in all {
+            waker.wake();
+        }
     }
 }
 
@@ -154,7 +156,9 @@ async fn flush_due_acks(_watch: FlushTaskGuard) {
             (due, coalescer.waiting.is_empty())
         });
 
-        due.into_iter().for_each(Waker::wake);
+        for waker in due {
+            waker.wake();
+        }
         if is_over {
             return;
         }

@@ -160,6 +160,15 @@ pub enum RoutedInput {
     Other,
 }
 
+/// The socket from which an input came, and the input's number there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InputOrigin {
+    /// The socket. It keeps a copy of the input until the entity reports the input as handled.
+    pub socket: SocketId,
+    /// The number of the input among those of that socket.
+    pub number: u64,
+}
+
 /// The context that accompanies an input.
 #[derive(Clone, Debug, Default)]
 pub struct DeliveryContext {
@@ -168,7 +177,7 @@ pub struct DeliveryContext {
     /// Identifies the input if it can be repeated.
     pub key: Option<IdempotencyKey>,
     /// The socket from which the input came, and its number there.
-    pub origin: Option<(SocketId, u64)>,
+    pub origin: Option<InputOrigin>,
     /// The number of queries to the store that were answered on the way.
     pub replies: u32,
     /// The number of earlier effects with each name, shared by concurrent continuations.
@@ -205,7 +214,7 @@ impl DeliveryContext {
     /// The context of a client's input.
     pub fn of_socket(socket: SocketId, number: u64) -> Self {
         Self {
-            origin: Some((socket, number)),
+            origin: Some(InputOrigin { socket, number }),
             ..Self::default()
         }
     }

@@ -10,6 +10,7 @@ use muster_proto::machine::{SocketId, ToSocket};
 use muster_proto::stream::{StreamCondition, StreamError};
 
 use crate::context::NodeContext;
+use crate::delivery::completion::InputOrigin;
 use crate::kinds::KindId;
 use crate::message::batch::BatchHead;
 use crate::message::{NodeMessage, ReplicaError};
@@ -49,12 +50,14 @@ impl NodeContext {
                 for socket in sockets {
                     self.interrupt(socket);
                 }
-                numbers.into_iter().for_each(refuse_delivery);
+                for number in numbers {
+                    refuse_delivery(number);
+                }
                 super::handle_acks(self, from, &acks);
             }
             "Input" => {
-                let Some((_epoch, Some((socket, _)))) =
-                    message.head::<(Epoch, Option<(SocketId, u64)>)>()
+                let Some((_epoch, Some(InputOrigin { socket, .. }))) =
+                    message.head::<(Epoch, Option<InputOrigin>)>()
                 else {
                     return;
                 };

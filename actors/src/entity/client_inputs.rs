@@ -13,14 +13,14 @@ use actix::{AsyncContext, Context};
 use muster_cluster::reached;
 use muster_proto::archive::Preference;
 use muster_proto::classify::classify;
-use muster_proto::machine::{Input, SessionId, SocketId, Step, ToSocket};
+use muster_proto::machine::{Input, SessionId, Step, ToSocket};
 use muster_proto::stanza::{IqType, Kind, MessageType, Stanza};
 use muster_proto::stream::StreamError;
 
 use super::ack_requests::ACK_WAIT_MAX;
 use super::{Call, EntityActor, EntityKind, State, input, resumptions};
 use crate::context::NodeContext;
-use crate::delivery::completion::{CompletionState, DeliveryContext};
+use crate::delivery::completion::{CompletionState, DeliveryContext, InputOrigin};
 use crate::delivery::exactly_once::{self, Connection, Treatment, Turn};
 use crate::delivery::input::ClientInput;
 use crate::delivery::tracker::TrackerTime;
@@ -55,7 +55,7 @@ impl<M: EntityKind> EntityActor<M> {
 
         match (turn, kind, delivery.origin) {
             (Turn::AfterRelocation, ..) => self.inbox.for_turn.push((input, delivery)),
-            (Turn::Never, _, Some((socket, _))) => {
+            (Turn::Never, _, Some(InputOrigin { socket, .. })) => {
                 // The step that has ended the session can still wait for the backup node. Its
                 // stream error tells the reason.
                 let end = ToSocket::Interrupt(StreamError::session_ended());
@@ -238,10 +238,13 @@ impl<M: EntityKind> EntityActor<M> {
         input: Input,
         sid: SessionId,
         number: Option<u32>,
-        origin: (SocketId, u64),
+        origin: InputOrigin,
         ctx: &mut Context<Self>,
     ) {
-        let (socket, input_number) = origin;
+        let InputOrigin {
+            socket,
+            number: input_number,
+        } = origin;
         let is_alone = self.context.membership.is_alone();
         let is_closing = input::is_closing(&input);
 
@@ -362,14 +365,14 @@ impl<M: EntityKind> EntityActor<M> {
     /// inputs all the same.
     fn extend_window(&mut self, sid: SessionId, ctx: &mut Context<Self>) {
         if self.context.store_outage.is_ongoing()
-            && let Some(((socket, origin), bytes)) = self.unacked.take_new(sid)
+            && let Some((InputOrigin { socket, number }, bytes)) = self.unacked.take_new(sid)
             && self
                 .context
                 .store_outage
                 .read_ahead(self.unacked.bytes(), bytes)
         {
             self.step(ctx, DeliveryContext::default(), |_, step| {
-                step.socket(socket, ToSocket::Received(origin))
+                step.socket(socket, ToSocket::Received(number))
             });
         }
     }
@@ -497,7 +500,7 @@ pub(super) fn report<M: EntityKind>(
         machine.count(done.sid, number, step);
     }
     if socket_too {
-        let (socket, origin) = done.origin;
-        step.socket(socket, ToSocket::Handled(origin));
+        let InputOrigin { socket, number } = done.origin;
+        step.socket(socket, ToSocket::Handled(number));
     }
 }

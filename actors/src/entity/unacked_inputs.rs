@@ -15,7 +15,7 @@ use muster_cluster::Incarnation;
 use muster_proto::machine::{SessionId, SocketId};
 use muster_proto::sm_queue::is_ahead;
 
-use crate::delivery::completion::CompletionState;
+use crate::delivery::completion::{CompletionState, InputOrigin};
 
 /// A socket is informed after this number of handled stanzas. It is a fraction of
 /// the socket's window.
@@ -48,7 +48,7 @@ struct ClientQueue<I> {
 }
 
 struct Entry<I> {
-    origin: (SocketId, u64),
+    origin: InputOrigin,
     number: Option<u32>,
     /// The [digest](super::resumptions::digest) of its stanza, or 0.
     digest: u64,
@@ -74,7 +74,7 @@ pub struct SafePrefix {
     /// The number of the stanza in the managed stream.
     pub number: Option<u32>,
     /// The number of the input at the socket.
-    pub origin: (SocketId, u64),
+    pub origin: InputOrigin,
     /// Whether the socket should be informed now.
     pub is_due: bool,
 }
@@ -106,12 +106,12 @@ impl<I> UnackedInputs<I> {
     pub fn open(
         &mut self,
         sid: SessionId,
-        origin: (SocketId, u64),
+        origin: InputOrigin,
         number: Option<u32>,
         bytes: usize,
         open: Arc<CompletionState>,
     ) {
-        let is_due = is_due(origin.1) || bytes >= LARGE_STANZA_BYTES;
+        let is_due = is_due(origin.number) || bytes >= LARGE_STANZA_BYTES;
         self.push(
             sid,
             Entry {
@@ -151,8 +151,8 @@ impl<I> UnackedInputs<I> {
 
     /// Adds an input that waits until all earlier ones are safe. Returns its index for
     /// [`UnackedInputs::release_overdue`].
-    pub fn wait(&mut self, sid: SessionId, origin: (SocketId, u64), input: I) -> u64 {
-        let is_due = is_due(origin.1);
+    pub fn wait(&mut self, sid: SessionId, origin: InputOrigin, input: I) -> u64 {
+        let is_due = is_due(origin.number);
         self.push(
             sid,
             Entry {
@@ -191,7 +191,7 @@ impl<I> UnackedInputs<I> {
             && queue
                 .entries
                 .back()
-                .is_some_and(|last| last.origin.0 != entry.origin.0)
+                .is_some_and(|last| last.origin.socket != entry.origin.socket)
         {
             queue.forget_repeated();
         }
@@ -214,7 +214,7 @@ impl<I> UnackedInputs<I> {
     pub fn hasten_report(&mut self, sid: SessionId, index: u64, me: Incarnation) {
         let is_last = self.entry(sid, index + 1).is_none();
         if let Some(entry) = self.entry(sid, index) {
-            entry.is_due |= is_last && entry.origin.0.node != me;
+            entry.is_due |= is_last && entry.origin.socket.node != me;
         }
     }
 
@@ -276,7 +276,7 @@ impl<I> UnackedInputs<I> {
             if is_managed {
                 entry.number
             } else {
-                Some(entry.origin.1 as u32)
+                Some(entry.origin.number as u32)
             }
         })
     }
@@ -289,7 +289,7 @@ impl<I> UnackedInputs<I> {
     /// The socket and the number of the newest stanza of each managed stream that
     /// has unsafe stanzas.
     pub fn newest_stanzas(&self) -> impl Iterator<Item = (SocketId, u32)> {
-        let numbered = |entry: &Entry<I>| Some((entry.origin.0, entry.number?));
+        let numbered = |entry: &Entry<I>| Some((entry.origin.socket, entry.number?));
         self.queues
             .iter()
             .filter_map(move |queue| queue.entries.iter().rev().find_map(numbered))
@@ -303,7 +303,7 @@ impl<I> UnackedInputs<I> {
     /// The newest input of a session and the bytes since the last call, if its socket waits for a
     /// report of new inputs.
     /// Called during an outage of the store, to extend the window by these bytes.
-    pub fn take_new(&mut self, sid: SessionId) -> Option<((SocketId, u64), usize)> {
+    pub fn take_new(&mut self, sid: SessionId) -> Option<(InputOrigin, usize)> {
         let queue = self.queues.iter_mut().find(|queue| queue.sid == sid)?;
         let is_due = queue.new_bytes > 0 && queue.entries.iter().any(|entry| entry.is_due);
         let origin = queue.entries.back().filter(|_| is_due)?.origin;
@@ -450,18 +450,25 @@ mod tests {
         number: 1,
     };
 
+    fn origin_at(number: u64) -> InputOrigin {
+        InputOrigin {
+            socket: SOCKET,
+            number,
+        }
+    }
+
     fn done(sid: SessionId, origin: u64) -> SafePrefix {
         SafePrefix {
             sid,
             number: u32::try_from(origin).ok(),
-            origin: (SOCKET, origin),
+            origin: origin_at(origin),
             is_due: is_due(origin),
         }
     }
 
     fn said(unacked: &mut UnackedInputs<&'static str>, sid: SessionId, number: u32) -> Completion {
         let (completion, open) = CompletionState::new();
-        unacked.open(sid, (SOCKET, u64::from(number)), Some(number), 100, open);
+        unacked.open(sid, origin_at(number.into()), Some(number), 100, open);
         completion
     }
 
@@ -503,7 +510,7 @@ mod tests {
         let bytes = unacked.bytes();
         assert_eq!(
             [unacked.take_new(SID), unacked.take_new(SID)],
-            [Some(((SOCKET, 300), bytes)), None]
+            [Some((origin_at(300), bytes)), None]
         );
         for (socket, number) in
             (2..9).flat_map(|socket| (1..=300).map(move |number| (socket, number)))
@@ -511,13 +518,13 @@ mod tests {
             let (completion, open) = CompletionState::new();
             unacked.open(
                 SID,
-                (
-                    SocketId {
+                InputOrigin {
+                    socket: SocketId {
                         node: Incarnation(1),
                         number: socket,
                     },
-                    number.into(),
-                ),
+                    number: number.into(),
+                },
                 Some(number),
                 100,
                 open,
@@ -536,14 +543,14 @@ mod tests {
     fn a_large_stanza_is_reported_at_once() {
         let mut unacked = UnackedInputs::<&str>::default();
         let (completion, open) = CompletionState::new();
-        unacked.open(SID, (SOCKET, 1), None, LARGE_STANZA_BYTES, open);
+        unacked.open(SID, origin_at(1), None, LARGE_STANZA_BYTES, open);
         assert!(matches!(
             next(&mut unacked, SID),
             Some(NextAction::Await(_))
         ));
         completion.settle();
         assert!(
-            matches!(next(&mut unacked, SID), Some(NextAction::Report(told)) if told.origin == (SOCKET, 1))
+            matches!(next(&mut unacked, SID), Some(NextAction::Report(told)) if told.origin == origin_at(1))
         );
     }
 
@@ -552,7 +559,7 @@ mod tests {
         let mut unacked = UnackedInputs::default();
         let one = said(&mut unacked, SID, 1);
         assert!(next(&mut unacked, SID).is_none(), "nobody waits");
-        let asks = unacked.wait(SID, (SOCKET, 2), "asks");
+        let asks = unacked.wait(SID, origin_at(2), "asks");
         let three = said(&mut unacked, SID, 3);
         assert!(matches!(
             next(&mut unacked, SID),
@@ -575,7 +582,7 @@ mod tests {
     fn an_expired_request_does_not_delay_others() {
         let mut unacked = UnackedInputs::default();
         let _one = said(&mut unacked, SID, 1);
-        let asks = unacked.wait(SID, (SOCKET, 2), "asks");
+        let asks = unacked.wait(SID, origin_at(2), "asks");
         said(&mut unacked, OTHER, 16).settle();
         assert!(
             matches!(next(&mut unacked, OTHER), Some(NextAction::Report(told)) if told == done(OTHER, 16))

@@ -15,7 +15,7 @@ use muster_proto::wire;
 use muster_proto::write_queue::QueueState;
 use serde::{Deserialize, Serialize};
 
-use crate::delivery::completion::IdempotencyKey;
+use crate::delivery::completion::{IdempotencyKey, InputOrigin};
 use crate::delivery::input;
 use crate::kinds::KindId;
 use crate::message::body::DecodedBody;
@@ -29,7 +29,7 @@ pub enum NodeMessage {
         /// The epoch of the sender's view.
         epoch: Epoch,
         /// The socket from which the input came, and its number there.
-        origin: Option<(SocketId, u64)>,
+        origin: Option<InputOrigin>,
         /// See
         /// [`DeliveryContext::first_epoch`](crate::delivery::completion::DeliveryContext::first_epoch).
         /// `None`: it equals `epoch`.

@@ -140,7 +140,7 @@ impl FairSemaphore {
         async move {
             let (sender, permit) = oneshot::channel();
             shared.lock().push(key, sender);
-            grant(&shared, key.0);
+            grant(&shared, key.domain);
             shared.lock().evict_if_over(waiting_max, key);
 
             permit.await.ok()
@@ -179,7 +179,7 @@ impl Pool {
 
     fn push(&mut self, key: ShareKey, request: oneshot::Sender<FairPermit>) {
         if !self.waiting.contains_key(&key) {
-            self.turns.entry(key.0).or_default().push_back(key);
+            self.turns.entry(key.domain).or_default().push_back(key);
         }
         self.waiting.entry(key).or_default().push_back(request);
         self.waiting_count += 1;
@@ -210,10 +210,10 @@ impl Pool {
 
         if requests.is_empty() {
             self.waiting.remove(&key);
-            let mut keys = self.turns.remove(&key.0).unwrap_or_default();
+            let mut keys = self.turns.remove(&key.domain).unwrap_or_default();
             keys.retain(|other| *other != key);
             if !keys.is_empty() {
-                self.turns.insert(key.0, keys);
+                self.turns.insert(key.domain, keys);
             }
         }
     }
@@ -281,7 +281,7 @@ fn grant(shared: &Arc<Mutex<Pool>>, changed: u64) {
 
 impl Drop for FairPermit {
     fn drop(&mut self) {
-        let ShareKey(domain, _) = self.key;
+        let domain = self.key.domain;
         self.pool.lock().shares.add(self.key, -1);
         grant(&self.pool, domain);
     }
@@ -311,16 +311,30 @@ mod tests {
     fn greedy_accounts_leave_permits_for_their_domain_and_a_greedy_domain_for_others() {
         let semaphore = FairSemaphore::shared(512);
         let take = |key| Vec::from_iter(std::iter::from_fn(|| semaphore.try_acquire(key)));
-        let mut held = Vec::from_iter((0..500).map(|account| take(ShareKey(1, account))));
+        let mut held =
+            Vec::from_iter((0..500).map(|account| take(ShareKey { domain: 1, account })));
         assert_eq!(
             [0, 1, 90, 499].map(|account| held[account].len()),
             [96, 48, 2, 0]
         );
-        assert_eq!(take(ShareKey(2, 0)).len(), 24);
+        assert_eq!(
+            take(ShareKey {
+                domain: 2,
+                account: 0
+            })
+            .len(),
+            24
+        );
 
         // The first account is over its share, the second cancels, and the others take turns.
-        let mut waiting =
-            Vec::from([0, 600, 601, 601, 602].map(|it| semaphore.acquire(ShareKey(1, it)).boxed()));
+        let mut waiting = Vec::from([0, 600, 601, 601, 602].map(|it| {
+            semaphore
+                .acquire(ShareKey {
+                    domain: 1,
+                    account: it,
+                })
+                .boxed()
+        }));
         assert!(waiting.iter_mut().all(|it| it.now_or_never().is_none()));
         drop(waiting.remove(1));
         held[0].truncate(94);
@@ -340,10 +354,24 @@ mod tests {
     #[test]
     fn a_full_queue_refuses_the_newest_request_of_the_key_with_the_most() {
         let semaphore = FairSemaphore::new(1, 1);
-        let held = semaphore.try_acquire(ShareKey(1, 0)).unwrap();
+        let held = semaphore
+            .try_acquire(ShareKey {
+                domain: 1,
+                account: 0,
+            })
+            .unwrap();
 
-        let mut waiting =
-            [1, 1, 2, 3, 4].map(|it| semaphore.acquire_bounded(ShareKey(1, it), 3).boxed());
+        let mut waiting = [1, 1, 2, 3, 4].map(|it| {
+            semaphore
+                .acquire_bounded(
+                    ShareKey {
+                        domain: 1,
+                        account: it,
+                    },
+                    3,
+                )
+                .boxed()
+        });
         assert!(
             waiting[..4]
                 .iter_mut()
@@ -372,8 +400,20 @@ mod tests {
     #[test]
     fn a_cancelled_request_does_not_use_the_turn_of_its_key() {
         let semaphore = FairSemaphore::new(1, 1);
-        let held = semaphore.try_acquire(ShareKey(1, 0)).unwrap();
-        let mut waiting = Vec::from([1, 1, 2].map(|it| semaphore.acquire(ShareKey(1, it)).boxed()));
+        let held = semaphore
+            .try_acquire(ShareKey {
+                domain: 1,
+                account: 0,
+            })
+            .unwrap();
+        let mut waiting = Vec::from([1, 1, 2].map(|it| {
+            semaphore
+                .acquire(ShareKey {
+                    domain: 1,
+                    account: it,
+                })
+                .boxed()
+        }));
         assert!(waiting.iter_mut().all(|it| it.now_or_never().is_none()));
 
         drop(waiting.remove(0));

@@ -21,21 +21,32 @@ const RESERVES: usize = 256;
 
 /// The hashes of the domain and the account of a [`Share`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ShareKey(pub u64, pub u64);
+pub struct ShareKey {
+    /// The hash of the domain.
+    pub domain: u64,
+    /// The hash of the account, or the network of a client that has not logged in.
+    pub account: u64,
+}
 
 impl ShareKey {
     /// The share of a client that has not logged in to the domain yet. Its network takes the
     /// place of the account.
     pub fn of_network(domain: &str, address: IpAddr) -> Self {
         let (network, _) = network_and_address(address);
-        Self(hash64(domain.as_bytes()), network)
+        Self {
+            domain: hash64(domain.as_bytes()),
+            account: network,
+        }
     }
 }
 
 impl<'a, T: Into<Share<'a>>> From<T> for ShareKey {
     fn from(share: T) -> Self {
         let Share { domain, account } = share.into();
-        Self(hash64(domain.as_bytes()), hash64(account.as_bytes()))
+        Self {
+            domain: hash64(domain.as_bytes()),
+            account: hash64(account.as_bytes()),
+        }
     }
 }
 
@@ -48,7 +59,7 @@ pub struct Shares {
 
 impl Shares {
     /// Adds units, or removes them if the number is negative.
-    pub fn add(&mut self, ShareKey(domain, account): ShareKey, units: isize) {
+    pub fn add(&mut self, ShareKey { domain, account }: ShareKey, units: isize) {
         let change = |held: usize| held.saturating_add_signed(units);
         self.ranking.resize(ROOT, domain, change);
         self.ranking.resize(domain, account, change);
@@ -56,7 +67,7 @@ impl Shares {
     }
 
     /// The units of the domain and of the account.
-    pub fn held(&self, ShareKey(domain, account): ShareKey) -> [usize; 2] {
+    pub fn held(&self, ShareKey { domain, account }: ShareKey) -> [usize; 2] {
         [
             self.ranking.size(ROOT, domain),
             self.ranking.size(domain, account),
@@ -86,6 +97,9 @@ impl Shares {
     /// unit of this account.
     pub fn largest(&self) -> Option<ShareKey> {
         let domain = self.ranking.largest(ROOT)?;
-        Some(ShareKey(domain, self.ranking.largest(domain)?))
+        Some(ShareKey {
+            domain,
+            account: self.ranking.largest(domain)?,
+        })
     }
 }

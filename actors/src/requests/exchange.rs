@@ -110,6 +110,9 @@ impl Requests {
     }
 
     /// Asks these nodes at once. The results have the order of the nodes.
+    ///
+    /// # Errors
+    /// Each result can have the errors of [`Self::ask`]. One failure does not affect the others.
     pub fn ask_each<R: Request>(
         &self,
         nodes: Vec<Incarnation>,
@@ -165,6 +168,9 @@ impl Requests {
     }
 
     /// Asks this node and all other running members at once.
+    ///
+    /// # Errors
+    /// Each result can have the errors of [`Self::ask`]. One failure does not affect the others.
     pub fn ask_all<R: Request>(
         &self,
         request: &R,

@@ -29,7 +29,7 @@ use muster_proto::site::entry::Content;
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
 
 use crate::context::NodeContext;
-use crate::delivery::completion::{Completion, DeliveryContext};
+use crate::delivery::completion::{Completion, DeliveryContext, InputOrigin};
 use crate::delivery::key_source::KeySource;
 use crate::kinds::{EntityKind, KindId};
 use crate::message::batch::ClientAck;
@@ -522,7 +522,11 @@ impl NodeContext {
 
         let origin = delivery.origin;
         self.refuse(input, condition, delivery);
-        if let Some((socket, handled)) = origin {
+        if let Some(InputOrigin {
+            socket,
+            number: handled,
+        }) = origin
+        {
             self.send_to_socket(socket, ToSocket::Handled(handled));
         }
     }

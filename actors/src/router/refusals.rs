@@ -14,7 +14,7 @@ use muster_proto::stanza::{Condition, Stanza};
 use muster_proto::stream::{StreamCondition, StreamError};
 
 use crate::context::NodeContext;
-use crate::delivery::completion::DeliveryContext;
+use crate::delivery::completion::{DeliveryContext, InputOrigin};
 use crate::delivery::key_source::KeySource;
 use crate::other_sites::NodeEvent;
 use crate::overload::RefusalCause;
@@ -130,7 +130,7 @@ impl NodeContext {
                 self.send_to_socket(socket, ToSocket::NotEnabled(condition));
             }
             Input::Client { stanza, .. } => {
-                let Some((socket, _)) = delivery.origin else {
+                let Some(InputOrigin { socket, .. }) = delivery.origin else {
                     return;
                 };
                 match stanza.from {
@@ -185,7 +185,9 @@ impl NodeContext {
                 },
                 _,
             ) => (sid, socket, Some(number), stanza),
-            (Input::Client { sid, stanza }, Some((socket, _))) => (sid, socket, None, stanza),
+            (Input::Client { sid, stanza }, Some(InputOrigin { socket, .. })) => {
+                (sid, socket, None, stanza)
+            }
             (Input::Stanza(stanza), _) => {
                 self.refuse_poison(&stanza, delivery);
                 return None;

@@ -5,10 +5,6 @@
 //! names and bytes, and knows nothing about XMPP sessions. `muster_actors` and the commands of
 //! `muster` are its callers.
 //!
-//! Begin with [`Storage`], and then read `memory`, the simplest back end. `contract` has the tests
-//! that each back end must pass. `remote` has the parts that PostgreSQL and Redis share, and
-//! `retrying` repeats writes during an outage.
-//!
 //! Requests take effect in the order in which [`Storage::query`] and [`Storage::write`]
 //! are *called*. When their answers are awaited does not matter.
 //!

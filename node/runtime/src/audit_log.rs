@@ -114,10 +114,10 @@ fn author_in(id: &str) -> ShareKey {
     let mut hashes = id
         .rsplit('-')
         .map(|it| u64::from_str_radix(it, 16).unwrap_or_default());
-    ShareKey(
-        hashes.next().unwrap_or_default(),
-        hashes.next().unwrap_or_default(),
-    )
+    ShareKey {
+        domain: hashes.next().unwrap_or_default(),
+        account: hashes.next().unwrap_or_default(),
+    }
 }
 
 impl AuditEntry {
@@ -198,7 +198,7 @@ impl Queue {
         self.sequence = self.sequence.wrapping_add(1);
         let id = format!(
             "{:016x}{:08x}-{node}-{:x}-{:x}",
-            !at, !self.sequence, key.1, key.0
+            !at, !self.sequence, key.account, key.domain
         );
         self.entries.push_back(AuditEntry {
             id,

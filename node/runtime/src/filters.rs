@@ -345,8 +345,17 @@ mod tests {
     async fn a_flood_does_not_delay_another_sender_of_the_same_share() {
         let permits = &Permits::new();
         let ask = |sender: &'static str| async move {
-            let permit =
-                tokio::time::timeout(QUEUE_TIME_MAX, permits.acquire(sender, ShareKey(1, 1))).await;
+            let permit = tokio::time::timeout(
+                QUEUE_TIME_MAX,
+                permits.acquire(
+                    sender,
+                    ShareKey {
+                        domain: 1,
+                        account: 1,
+                    },
+                ),
+            )
+            .await;
             tokio::time::sleep(Duration::from_secs(1)).await;
             permit.is_ok()
         };

@@ -56,7 +56,7 @@ export async function logOut() {
   Object.assign(session, { name: null, scopes: [], csrf: null });
 }
 
-/** Moves the page to an available node. The session is valid there, too. */
+/** Moves the page to an available node. The session is valid there too, if that node has the same host name. */
 export async function moveOn() {
   for (const other of session.others) {
     try {

@@ -4,6 +4,8 @@
 //! The first byte of an input selects the kind of stream and the size of reads. The rest is
 //! XML, in which `{Ntext}` repeats the text 2^N times for a hexadecimal digit N. So short
 //! inputs reach the limits.
+//!
+//! Begin with `fuzz_target!`, and then read `stream`. `make fuzz-xml` runs this program.
 
 #![no_main]
 

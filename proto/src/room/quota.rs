@@ -100,9 +100,10 @@ impl Room {
     }
 
     /// Continues when it is known that the account can have another persistent room. Otherwise the
+    /// request is refused.
     ///
     /// The room then remembers for which account it counts. Administrators of the service have no
-    /// limit. request is refused.
+    /// limit.
     pub(super) fn with_quota(
         &mut self,
         user: &Requester,

@@ -11,18 +11,18 @@ use super::stream_management::{self, ExpiredResource, GUEST_SEPARATOR, SmEvent};
 use super::{Change, Session, pacing};
 use crate::hooks::{Event, FeatureChange, Responder};
 use crate::machine::{
-    ClusterTime, Incarnation, Machine, SessionId, SocketId, Step, Timestamp, ToSocket,
+    ClusterTime, Incarnation, Machine, SessionId, SocketId, Step, Timestamp, ToSocket, millis,
 };
 use crate::sasl::device_passwords::{ID_START, id_of};
 use crate::sm_queue::{self, AckTooHigh, Detached, SmQueue, UnackedStanza};
 use crate::stanza::{Facts, Kind, Stanza};
 use crate::stream::error::{StreamCondition, StreamError};
 
-/// Timeouts of at least this many seconds get up to 10 % jitter, so that sessions lost together do
+/// Timeouts of at least this length get up to 10 % jitter, so that sessions lost together do
 /// not expire together.
-const JITTER_FROM_SECONDS: u64 = 60;
-/// The maximum jitter, in milliseconds.
-const JITTER_MILLIS_MAX: u64 = 60_000;
+const JITTER_FROM: Duration = Duration::from_secs(60);
+/// The maximum jitter.
+const JITTER_MAX: Duration = Duration::from_secs(60);
 /// The time in which a guest can resume. It is short, because anybody can leave
 /// such sessions behind.
 const GUEST_SECONDS_MAX: u32 = 120;
@@ -410,14 +410,14 @@ impl Session {
             return self.close(sid, step);
         }
 
-        let seconds = u64::from(managed.resume_seconds_max);
-        let jitter_millis = if seconds < JITTER_FROM_SECONDS {
-            0
+        let timeout = Duration::from_secs(managed.resume_seconds_max.into());
+        let jitter = if timeout < JITTER_FROM {
+            Duration::ZERO
         } else {
-            step.random % JITTER_MILLIS_MAX.min(seconds * 100)
+            Duration::from_millis(step.random % millis(JITTER_MAX.min(timeout / 10)))
         };
         let detached = Detached {
-            until: ClusterTime(step.now.0 + seconds * 1_000 + jitter_millis),
+            until: step.now.after(timeout + jitter),
             sent: managed.sent,
         };
 

@@ -45,7 +45,7 @@ pub const PARTITIONS: u8 = 16;
 pub struct SiteId(pub u8);
 
 impl SiteId {
-    /// The first site. It owns the table of sites, the settings and the publish-subscribe services.
+    /// The first site. It owns the table of sites and the publish-subscribe services.
     pub const PRIMARY: Self = Self(0);
 }
 

@@ -262,9 +262,9 @@ impl OutboxTask {
                 () = self.until(|| !self.can_connect()) => Ok(()),
             };
             if let Err(error) = ended {
-                let site = self.logs.site_label(self.id.0);
-                let partition = self.id.1.0;
-                tracing::debug!(site, partition, %error, "the connection of an outbox has ended");
+                let (site, partition) = self.id;
+                let site = self.logs.site_label(site);
+                tracing::debug!(site, partition = partition.0, %error, "the connection of an outbox has ended");
             }
 
             failures = if began.elapsed() > REDIAL.max {
@@ -351,8 +351,8 @@ impl OutboxTask {
             {
                 repaired_at = Some(Instant::now());
                 let slots = status.lost_slots.iter().copied().collect();
-                self.logs
-                    .report_lost_room_traffic(self.id.0, self.id.1, slots);
+                let (site, partition) = self.id;
+                self.logs.report_lost_room_traffic(site, partition, slots);
                 self.tell_outbox(Input::LossReported(status.lost_slots));
             }
         }

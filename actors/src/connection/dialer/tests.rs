@@ -283,11 +283,25 @@ async fn a_sender_to_many_dead_domains_leaves_attempts_and_waiting_places_for_ot
         let since = tokio::time::Instant::now();
         (dialer.share(sender).await, since.elapsed())
     };
-    let flooder = ShareKey(1, 1);
+    let flooder = ShareKey {
+        domain: 1,
+        account: 1,
+    };
     let flood = futures_util::future::join_all((0..5_000).map(|_| admit(flooder)));
     let others = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        [admit(ShareKey(1, 2)).await, admit(ShareKey(2, 1)).await]
+        [
+            admit(ShareKey {
+                domain: 1,
+                account: 2,
+            })
+            .await,
+            admit(ShareKey {
+                domain: 2,
+                account: 1,
+            })
+            .await,
+        ]
     };
     let (mut flood, others) = futures_util::future::join(flood, others).await;
     assert!(

@@ -23,7 +23,7 @@ use muster_proto::machine::{Effect, Input, Machine, SessionId, SocketId, StanzaK
 use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Facts, IqType, Kind, MessageType, Stanza};
 
-use super::completion::{DeliveryContext, IdempotencyKey, RoutedInput};
+use super::completion::{DeliveryContext, IdempotencyKey, InputOrigin, RoutedInput};
 use super::input::{self, ClientInput, is_response};
 use super::key_source::KeySource;
 use super::tracker::{DeliveryTracker, Item, Sequence, TrackerTime};
@@ -222,7 +222,7 @@ pub fn identity(input: &Input, delivery: &DeliveryContext) -> Option<u64> {
             },
             _,
         ) => [0, sid.0, u64::from(*number)],
-        (_, Some((socket, number))) => [socket.node.0, socket.number, number],
+        (_, Some(InputOrigin { socket, number })) => [socket.node.0, socket.number, number],
         _ => delivery
             .key
             .map(|key| [1, key.source, u64::from(key.number)])?,

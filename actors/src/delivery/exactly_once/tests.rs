@@ -363,7 +363,14 @@ fn a_refusal_frees_only_the_key_of_an_api_client() {
     let single = Some(IdempotencyKey::single(7));
     for (key, origin, expected) in [
         (single, None, single),
-        (single, Some((SOCKET, 1)), None),
+        (
+            single,
+            Some(InputOrigin {
+                socket: SOCKET,
+                number: 1,
+            }),
+            None,
+        ),
         (Some(KEY), None, None),
     ] {
         assert_eq!(
@@ -537,7 +544,10 @@ fn a_replicated_step_keeps_the_key_of_an_input_that_it_passes_on_or_answers() {
     for (delivery, names, expected) in [
         (
             DeliveryContext {
-                origin: Some((SOCKET, 1)),
+                origin: Some(InputOrigin {
+                    socket: SOCKET,
+                    number: 1,
+                }),
                 ..routed(0)
             },
             "private",
@@ -575,7 +585,10 @@ fn a_further_presence_does_not_take_the_key_of_a_private_message() {
 #[test]
 fn a_socket_keeps_a_step_only_if_a_repetition_can_complete_it() {
     let of_client = DeliveryContext {
-        origin: Some((SOCKET, 1)),
+        origin: Some(InputOrigin {
+            socket: SOCKET,
+            number: 1,
+        }),
         ..routed(0)
     };
     for (delivery, seen, is_whole_response, expected) in [

@@ -10,6 +10,7 @@ use jid::BareJid;
 use muster_cluster::{Epoch, Incarnation, reached};
 use muster_proto::machine::{Input, SocketId};
 
+use crate::delivery::completion::InputOrigin;
 use crate::kinds::KindId;
 use crate::message::call::Call;
 
@@ -82,12 +83,15 @@ fn order_events(calls: impl Iterator<Item = ParkedCall>) -> Vec<ParkedCall> {
 
     for parked in calls {
         let origin = match &parked.call {
-            Call::Input(Input::Login { socket, .. }, _) => Some((*socket, 0)),
+            Call::Input(Input::Login { socket, .. }, _) => Some(InputOrigin {
+                socket: *socket,
+                number: 0,
+            }),
             Call::Input(Input::Client { .. } | Input::SmEvent { .. }, delivery) => delivery.origin,
             _ => None,
         };
         match origin {
-            Some((socket, number)) => {
+            Some(InputOrigin { socket, number }) => {
                 events.entry(socket).or_default().insert(number, parked);
                 positions.push(Err(socket));
             }

@@ -35,7 +35,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::Record;
-use crate::delivery::completion::IdempotencyKey;
+use crate::delivery::completion::{IdempotencyKey, InputOrigin};
 use crate::delivery::tracker::{DeliveryTracker, Difference, Item, PendingEffects, TrackerDelta};
 use crate::kinds::EntityKind;
 use crate::message::batch::{Acks, Batch, ClientAck};
@@ -716,7 +716,10 @@ fn without_body() -> Vec<NodeMessage> {
         first_epoch: Some(Epoch(2)),
         epoch,
         kind: Session::ID,
-        origin: Some((SOCKET, 2)),
+        origin: Some(InputOrigin {
+            socket: SOCKET,
+            number: 2,
+        }),
         address: address(),
         input,
     }));
