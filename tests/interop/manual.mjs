@@ -1,6 +1,7 @@
 // Opens each page of the manual in Chromium. Each picture must be drawn, and each link must lead to a page and its heading.
 // Usage: node manual.mjs DIR PORT [SCREENSHOTS]   (the directory of the cluster that `browser` starts; the HTTP port of node-0)
 import assert from "node:assert/strict";
+import { readFileSync, readdirSync } from "node:fs";
 import { chromium } from "playwright-core";
 import { inspectPage } from "./inspect.mjs";
 
@@ -49,7 +50,12 @@ for (const [path, { links, images }] of visited) {
 assert.deepEqual(faults, []);
 
 // The manual replaces a picture that is not built in by its description, so the loop above would not see it.
-for (const file of ["failover.png", "cluster.svg", "performance/capacity.svg", "performance/real-use.svg", "performance/recovery.svg"]) {
+const docs = new URL("../../docs/", import.meta.url);
+const sources = ["../README.md", ...readdirSync(docs).filter((name) => name.endsWith(".md"))];
+const markdown = sources.map((name) => readFileSync(new URL(name, docs), "utf8")).join("\n");
+const referenced = [...markdown.matchAll(/!\[[^\]]*\]\((?:docs\/)?([^)]+)\)/g)].map(([, file]) => file);
+assert.ok(referenced.includes("cluster.svg"), "the references to pictures were not found");
+for (const file of referenced) {
   assert.ok(drawn.has(`/manual/${file}`), `no page shows ${file}`);
 }
 console.log(`${visited.size} pages have working links, and ${drawn.size} pictures are drawn`);

@@ -453,7 +453,7 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "cluster status" ["", "--json"] uses: "GET /status";
     /// List the warnings of all nodes, with their fixes
     "cluster health" [""] call: "GET /cluster/health", list: "warnings", columns: "level check what fix",
-        empty: doctor::HEALTHY;
+        empty: doctor::NO_WARNINGS;
     /// List the nodes that recently joined, left or failed, newest first
     "cluster events" [""] call: "GET /cluster/events", list: "events", columns: "at node what took_ms";
     /// Show the present load of each node. Rates are per second, and --json has the last hour

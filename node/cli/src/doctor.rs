@@ -18,6 +18,9 @@ use muster_runtime::escape;
 const RESPONSE_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(30);
 /// The report of a health page without warnings.
 pub(super) const HEALTHY: &str = "All nodes are ready and report no problem.";
+/// The same for `muster cluster health`, which says what it has not checked.
+pub(super) const NO_WARNINGS: &str = "All nodes are ready and report no problem. \
+    `muster doctor` also checks DNS, the ports and the links to other sites.";
 
 #[derive(Args)]
 pub(super) struct Doctor {

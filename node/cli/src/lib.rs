@@ -80,7 +80,7 @@ const DESCRIPTION: &str = "An XMPP server in which many nodes act as one domain.
 `muster init --domain chat.example.org` sets a server up, and `muster up` starts a cluster for development. \
 The configuration is /etc/muster/muster.toml, and data is in /var/lib/muster. A running server shows its manual at /manual.
 
-Exit codes: 64 for an error in the configuration, 69 for an unavailable port, file or store, \
+Exit codes: 64 for an error in the configuration, 65 for a damaged source of an import, 69 for an unavailable port, file or store, \
 75 if another process has taken the name of the node, 2 for wrong arguments, and 1 for other errors and for a partial result.";
 
 /// An XMPP server in which many nodes act as one domain.

@@ -311,9 +311,10 @@ async fn save(
             )));
         }
     }
+    let role = serde_json::json!(new.role);
     caller.record_change(format!(
-        "group {id}: role {:?}, {} rooms",
-        new.role,
+        "group {id}: role {}, {} rooms",
+        role.as_str().unwrap_or("none"),
         new.rooms.len()
     ));
     groups::put(&host, &id, &new).await?;

@@ -224,6 +224,7 @@ Run `muster` on the machine of any node, as root or as the user of the service. 
 - If a node or a site does not answer, the command prints the rest, and exits with code 1.
 
 Other exit codes are 2 for wrong arguments, 64 for an error in the configuration, and 69 for an unavailable port, file or store.
+An import exits with 65 if its source is unreadable or damaged.
 A node exits with 75 if another process has taken its name.
 ";
 

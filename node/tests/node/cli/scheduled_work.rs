@@ -15,7 +15,7 @@ use super::*;
 use crate::make_private;
 
 const DAY_MILLIS: u64 = 86_400_000;
-const HEALTHY: &str = "All nodes are ready and report no problem.\n";
+const HEALTHY: &str = "All nodes are ready and report no problem.";
 
 impl Scene {
     /// Starts the node as a process, because the nodes inside a test share their metrics.
@@ -109,7 +109,7 @@ fn each_node_reports_a_failed_backup_also_after_the_death_of_the_node_that_ran_i
     poll_until(
         "the cluster is healthy",
         || a.health_report(),
-        |report| report == HEALTHY,
+        |report| report.starts_with(HEALTHY),
     );
     a.wait_for_metric("muster_backup_failed 0");
 
