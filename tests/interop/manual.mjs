@@ -1,5 +1,6 @@
 // Opens each page of the manual in Chromium. Each picture must be drawn, and each link must lead to a page and its heading.
 // Usage: node manual.mjs DIR PORT [SCREENSHOTS]   (the directory of the cluster that `browser` starts; the HTTP port of node-0)
+// DOCS names the directory of the manual's sources.
 import assert from "node:assert/strict";
 import { readFileSync, readdirSync } from "node:fs";
 import { chromium } from "playwright-core";
@@ -50,9 +51,9 @@ for (const [path, { links, images }] of visited) {
 assert.deepEqual(faults, []);
 
 // The manual replaces a picture that is not built in by its description, so the loop above would not see it.
-const docs = new URL("../../docs/", import.meta.url);
+const docs = process.env.DOCS;
 const sources = ["../README.md", ...readdirSync(docs).filter((name) => name.endsWith(".md"))];
-const markdown = sources.map((name) => readFileSync(new URL(name, docs), "utf8")).join("\n");
+const markdown = sources.map((name) => readFileSync(`${docs}/${name}`, "utf8")).join("\n");
 const referenced = [...markdown.matchAll(/!\[[^\]]*\]\((?:docs\/)?([^)]+)\)/g)].map(([, file]) => file);
 assert.ok(referenced.includes("cluster.svg"), "the references to pictures were not found");
 for (const file of referenced) {
