@@ -50,6 +50,10 @@ const SOCKET: SocketId = SocketId {
     node: Incarnation(1_700_000_000_000_001),
     number: 300,
 };
+const ORIGIN: InputOrigin = InputOrigin {
+    socket: SOCKET,
+    number: 2,
+};
 const DATE: Timestamp = Timestamp(1_700_000_000_000);
 const AT: ClusterTime = ClusterTime::from_millis(1_700_000_000_000);
 
@@ -716,10 +720,7 @@ fn without_body() -> Vec<NodeMessage> {
         first_epoch: Some(Epoch(2)),
         epoch,
         kind: Session::ID,
-        origin: Some(InputOrigin {
-            socket: SOCKET,
-            number: 2,
-        }),
+        origin: Some(ORIGIN),
         address: address(),
         input,
     }));

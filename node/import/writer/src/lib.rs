@@ -515,14 +515,18 @@ impl Import<'_> {
             }
             return Ok(jid);
         }
+        let name_service = |key: &str| {
+            format!(
+                "Set {key} = \"{host}\" in its [[domain]], or add the domain with \
+                 `muster domain add DOMAIN --set {key}={host}`"
+            )
+        };
         let fix = match kind {
             HostKind::Users => {
                 format!("Add it with `muster domain add {host}`, or as a [[domain]]")
             }
-            HostKind::Rooms => format!("Set conference = \"{host}\" in its [[domain]]"),
-            HostKind::PubSub | HostKind::Upload => {
-                format!("Set pubsub = \"{host}\" in its [[domain]]")
-            }
+            HostKind::Rooms => name_service("conference"),
+            HostKind::PubSub | HostKind::Upload => name_service("pubsub"),
         };
         self.report.note_unknown_host();
         Err(format!(

@@ -14,7 +14,7 @@ const PARTIAL: [(&str, &str); 9] = [
     ),
     ("XEP-0124", "One stream for each session."),
     ("XEP-0133", "No commands that restart or stop the service."),
-    ("XEP-0227", "Export only, without passwords."),
+    ("XEP-0227", "Import and export by the operator."),
     (
         "XEP-0355",
         "Admin mode only. Service discovery is not nested.",
