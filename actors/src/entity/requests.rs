@@ -24,6 +24,8 @@ use crate::poison::Fingerprint;
 pub(super) struct RequestUpdates {
     pub(super) all: Vec<(RunningRequest, ReplicaUpdate)>,
     /// The step has no change of its own, and the replica gets an open request.
+    /// The tracker then omits the data of the step's `Effect::Store` writes, because a new owner
+    /// runs the request again.
     pub(super) is_only_change: bool,
 }
 
@@ -37,7 +39,11 @@ pub(super) fn finish_step<M: EntityKind>(
     let has_own_changes = step.out.changed;
     // Anybody can write to many addresses that do not exist.
     let exists = || M::HAS_HOME && machine.exists() && !machine.is_unknown_account();
-    // A new owner could accept an entry of another site that this step has ignored.
+    // Another site (a cluster that shares the domains) sends its inputs as numbered *entries*, and
+    // repeats them after a failover. A new owner drops the repetitions that the replica knows. If
+    // the replica did not know an ignored entry, the new owner could accept it after later ones. A
+    // client could then be told that it has left a room that it has just entered. Only accounts
+    // with client sessions replicate such a step.
     let is_ignored =
         || exactly_once::ignores_site_entry(delivery, &step.out.effects) && machine.sessions() > 0;
     if !has_own_changes

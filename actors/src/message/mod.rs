@@ -326,6 +326,9 @@ impl NodeMessage {
 /// Whether the stanza is one that a local entity sends to many receivers. Only the tracker of that
 /// entity waits for its confirmation, which is therefore not urgent. For other stanzas, a
 /// connection can wait for the confirmation before it reads more.
+///
+/// A room's message with only a chat state does not count, because the tracker does not record it.
+/// The confirmation of the sender's input waits for it instead.
 pub(crate) fn is_broadcast(stanza: &Stanza, options: &Options) -> bool {
     let Some(from) = &stanza.from else {
         return false;

@@ -14,6 +14,8 @@ use crate::message::call::Call;
 impl System {
     /// Ends the sessions and empties the rooms of all inactive domains, as far as this node owns
     /// them. Called when the domains have changed, and after snapshots were restored.
+    ///
+    /// This function does not wait for the entities, so sessions and rooms close in no fixed order.
     pub fn close_inactive_domains(&self) {
         let domains = &self.options().domains;
         if !domains.has_inactive() {
@@ -27,8 +29,10 @@ impl System {
         };
 
         self.context.kinds.of::<Session>().call_each(close);
-        // An account whose devices stay in rooms without a session has no entity. It must be loaded
-        // before it can be closed.
+        // A *sleeping* account has devices that stay in rooms without a session. It needs no
+        // entity, so the calls above can miss it. `reload_sleeping` discards its summary in memory,
+        // and makes the hourly check due now. That check later loads the account and sends it a
+        // request. The account then sees the inactive domain, and its devices leave their rooms.
         self.context
             .kinds
             .of::<Session>()

@@ -190,6 +190,9 @@ pub(super) struct EncryptedSocket {
 }
 
 impl EncryptedSocket {
+    /// Wraps a bound UDP socket as the transport for chitchat. The receive buffer stays empty here,
+    /// because chitchat receives only on the clone that `open` returns. That clone shares `fanout`,
+    /// which limits how many exchanges this node begins.
     pub(super) fn new(
         socket: Arc<UdpSocket>,
         cipher: DatagramCipher,

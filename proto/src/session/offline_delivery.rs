@@ -155,7 +155,10 @@ impl Session {
     /// Continues the delivery from memory if no waiting message is in the store yet. So a user who
     /// returns during an outage of the store gets messages without delay.
     ///
-    /// `finish_step` calls this at the end of each step.
+    /// `deliver_offline_to` only sets `reads_unwritten`, and `finish_step` calls this function at
+    /// the end of each step. So the page follows the step's other output, as a page from the store
+    /// does. `page_read` can set the flag again, and the loop then delivers the next page without
+    /// recursion.
     pub(super) fn deliver_unwritten(&mut self, step: &mut Step<'_, Self>) {
         while std::mem::take(&mut self.transient.delivery.reads_unwritten)
             && let Some(PausedDelivery { first, until }) = self.transient.delivery.paused.take()

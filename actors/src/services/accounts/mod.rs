@@ -229,6 +229,7 @@ impl AccountEnvironment for AccountService {
         change: Change<'_>,
         mut related: Vec<Write>,
     ) -> Outcome {
+        // The data of an account must not change while the account moves to another site.
         if self.options().is_moving(address) {
             return Err(AccountError::moving());
         }
@@ -254,6 +255,8 @@ impl AccountEnvironment for AccountService {
                 .await
         };
 
+        // Both changes create an account. The second field of `Mirror` has the credentials that the
+        // store must have before the change, and `None` means that it has no such account.
         if matches!(change, Change::Create(_) | Change::Mirror(_, None)) {
             let was_site = self.options().sites.is_enabled();
             self.claim_name(address).await?;

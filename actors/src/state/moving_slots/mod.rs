@@ -122,7 +122,15 @@ pub(crate) struct MovingSlot {
 }
 
 impl MovingSlot {
-    /// Begins the next action: see [`Conditions`] for both epochs.
+    /// Begins the next action of the slot's oldest move. `None`: the move waits, an action is
+    /// running, or all moves have finished.
+    ///
+    /// `applied_epoch` is the last epoch that this node has applied completely. A move waits until
+    /// that epoch includes the view that has caused the move.
+    ///
+    /// `acknowledged_epoch` is the last epoch that this node and all active members have
+    /// acknowledged. A move also waits until that epoch reaches the move's `barrier` epoch. No
+    /// message of an older view is then on its way to this node.
     pub(crate) fn next(
         &mut self,
         applied_epoch: Epoch,
