@@ -138,7 +138,9 @@ impl PeerStatus {
         domain: &ExternalDomain<P>,
         clocks: Clocks,
     ) -> Option<(String, Self)> {
-        // The holder of a socket counts its connection and the relayed stanzas.
+        // Several partitions can share one socket. The partition that has it counts the connection
+        // and the relayed stanzas, so the others skip it. A queue that is not *attached* has no
+        // connection, and counts as waiting.
         let counted = domain
             .connections
             .iter()

@@ -195,6 +195,7 @@ fn trim(records: &mut Vec<LoginRecord>) {
     for index in (0..records.len()).rev() {
         let record = &records[index];
         let newer = &records[index + 1..];
+        // `network` is the address itself for IPv4, and its network of 64 bits for IPv6.
         let is_neighbour = |other: &&LoginRecord| network(other.address) == network(record.address);
         if newer.len() >= PER_ACCOUNT_MAX
             || record.failure.is_some()
@@ -249,6 +250,8 @@ impl LoginTable {
             self.accounts.insert(name.clone(), entry);
         }
 
+        // `first` is the account with the oldest last attempt in the domain with the most records.
+        // It loses all its records in this table.
         while self.len > max
             && let Some(oldest) = self.by_age.first()
         {
@@ -448,6 +451,7 @@ impl LoginHistory {
     }
 
     /// Marks all records as not copied.
+    /// Called when the other members have changed, because the node with the copies may be gone.
     pub(super) fn copy_again(&self) {
         for table in self.tables.lock().iter_mut() {
             for entry in table.accounts.values_mut() {

@@ -177,7 +177,7 @@ impl Diagnostics {
         }
     }
 
-    /// Ends the traces that have expired, and those of inactive domains.
+    /// Ends the traces that have expired, and those of domains that are suspended or being removed.
     fn end_traces(&self, registries: &Registries) {
         let is_inactive = |trace: &Trace| {
             trace
@@ -193,6 +193,7 @@ impl Diagnostics {
             stopped: true,
             ..trace
         });
+        // `merge` also ends the expired traces, even if this list is empty.
         self.tracer.merge(stopped.collect(), now);
     }
 
@@ -253,7 +254,9 @@ impl Diagnostics {
             .collect()
     }
 
-    /// Copies records to the first successor that takes them.
+    /// Copies records to the first successor that takes them. `tell` only says that the message
+    /// was sent, and nobody confirms it. Without a successor, the records count as copied until
+    /// the members change.
     fn copy_logins(&self, successors: &[Incarnation]) {
         let copies = self.logins.take_uncopied();
         if !copies.is_empty() && !successors.is_empty() {

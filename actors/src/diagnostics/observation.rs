@@ -188,6 +188,7 @@ impl Observation {
             return None;
         }
 
+        // `routed` has the stanzas from another entity, and is empty for the input of a connection.
         if let Some(stanza) = input.and_then(|input| input::routed(input).last()) {
             observation.expects_delivery = is_message(stanza);
             if is_blocked(stanza) {
@@ -238,6 +239,9 @@ impl Observation {
 
     /// Ends after the step, and records the events.
     #[cold]
+    ///
+    /// `queue` is the state of this node's queue of writes. `is_unknown_account` says that the
+    /// entity's account does not exist.
     pub(crate) fn finish<M: Machine>(
         mut self,
         peers: &[Peer<'_>],
@@ -348,6 +352,7 @@ impl Observation {
     /// refusal, and one that it passes on from another server or a component is a bounce.
     fn add_routed(&mut self, stanza: &Stanza, is_unknown_account: bool) {
         let is_relayed = self.origin(stanza).is_some_and(Stanza::is_answer);
+        // A domain whose connections have queues is another server or a component.
         let is_external = self.entity.node().is_none() && !self.sent.is_empty();
         let is_from_peer = is_external
             && stanza
@@ -364,6 +369,8 @@ impl Observation {
                 );
             }
             (true, false) => {
+                // If the input is itself an answer, the text can come from another
+                // party, and is left out.
                 let may_be_foreign = self.input.as_ref().is_some_and(Stanza::is_answer);
                 self.add(
                     stanza,

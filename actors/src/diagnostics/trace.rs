@@ -299,6 +299,9 @@ impl Tracer {
 
     /// The next events of a trace after the reader's position. `None`: this node does
     /// not know the trace.
+    ///
+    /// `positions` has the reader's last `TracePage::next` for each `TracePage::buffer`.
+    /// Without an entry, the page begins at the oldest kept event.
     pub(crate) fn page(&self, id: &str, positions: &HashMap<u32, u64>) -> Option<TracePage> {
         let buffer = self
             .all

@@ -1,5 +1,9 @@
 //! Receives the messages of other nodes, and passes each at once to an entity, a socket, a replica
 //! or the handover. The links of `muster_cluster` call it on their threads.
+//!
+//! A node is *dead* if the view lists it as down, or no longer lists it. Its process can still run
+//! and send. `call_if_running` drops a call if this node has no entity at the address, whereas
+//! `call` routes it to the owner.
 
 mod unreadable;
 
@@ -123,6 +127,8 @@ impl NodeContext {
                 address,
                 input,
             } => {
+                // The epoch of the first routing orders the inputs that wait for a moving slot.
+                // Forwarding keeps it.
                 let first_epoch = first_epoch.or(Some(epoch));
                 let delivery = DeliveryContext {
                     origin,
@@ -199,6 +205,8 @@ impl NodeContext {
             } => self
                 .handover()
                 .handle_slots_moved(from, role, &slots, transfer, may_lack_state),
+            // A link keeps its order. So the answer shows that this node has passed on all earlier
+            // messages of the sender.
             NodeMessage::Flush { .. } => self.send_essential(from, NodeMessage::Flushed),
             NodeMessage::Flushed => self.handover().handle_flushed(from),
             NodeMessage::RevokeReplica { kind, address, .. } => {
@@ -213,6 +221,7 @@ impl NodeContext {
             } => {
                 self.call_if_running(kind, &address, Call::ReplicaNack(from, Lsn(lsn), why));
             }
+            // The other node could not decode that delivery, so its sender gets an error.
             NodeMessage::Unreadable { number } => self.undelivered(from, number),
             NodeMessage::Request(message) => self.requests.receive(from, message),
             #[cfg(feature = "next-version")]
@@ -220,6 +229,7 @@ impl NodeContext {
             NodeMessage::ViewAck { epoch } => self.handover().handle_view_ack(from, epoch),
             NodeMessage::LostState(lost) => self.handover().handle_lost_state(lost),
             NodeMessage::WriteQueue(state) => drop(self.store_outage.report(from, state)),
+            // The password of the account has changed, or the account was removed.
             NodeMessage::KeysChanged { account } => self.providers.cache.evict(&account),
             NodeMessage::DropReplica { kind, address } => self.drop_replica(from, kind, &address),
         }
@@ -326,10 +336,13 @@ impl NodeContext {
         }
         // If the slot is leaving this node again, the entity follows it.
         self.handover().forward_entity(registry, slot, address);
+        // The entity begins its takeover with this call.
         registry.call_if_running(slot, address, Call::Resume);
     }
 
-    /// Receives the replica of a dead owner from another node.
+    /// Receives the replica of a dead owner from another node. A new owner asks all members
+    /// for such replicas. It keeps this one until all have answered, and drops it if it has no
+    /// such request open.
     fn receive_orphan(self: &Arc<Self>, kind: KindId, body: DecodedBody) {
         let Some((registry, (address, snapshot))) = self.unpack(kind, body) else {
             return;
@@ -357,6 +370,8 @@ impl NodeContext {
             return;
         }
 
+        // `insert` refuses the snapshot if this node has a replica from another owner
+        // with a higher epoch.
         if registry
             .replicas
             .insert(owner, epoch, lsn, address.clone(), snapshot)
@@ -395,6 +410,8 @@ fn receive_changes(
             body,
             time,
         ) {
+            // The body has nothing new, so the owner needs no answer. Otherwise the flag says
+            // whether the changes could be applied.
             None => {}
             Some((address, true)) => context.link(owner).confirm_replica(kind, address, lsn),
             // Without an answer the owner would wait without end.

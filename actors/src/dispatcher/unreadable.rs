@@ -44,6 +44,9 @@ impl NodeContext {
                 else {
                     return;
                 };
+                // The head of a batch is readable. It has the acknowledgements, of clients and of
+                // nodes, which are handled as usual. It also names the sockets and the deliveries
+                // whose contents are lost.
                 for input in acks.take_inputs() {
                     super::handle_or_defer(self, from, input);
                 }

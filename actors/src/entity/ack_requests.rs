@@ -2,7 +2,7 @@
 //! inputs are not safe yet.
 //!
 //! The early answer counts only safe inputs. The request keeps waiting, and gets a second answer
-//! when all are safe.
+//! when all are safe. An input is *safe* when the death of a node can no longer lose its effects.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -53,6 +53,9 @@ impl<M: EntityKind> EntityActor<M> {
             .0
             .pop_front_if(|it| it.at <= now || !self.unacked.is_waiting(it.sid, it.index))
         {
+            // The machine gets a copy of the request, and answers with the count that it has.
+            // The original stays in `unacked`. With `false`, the step does not first count
+            // further safe inputs.
             if let Some(input) = self
                 .unacked
                 .release_overdue(sid, index, input::copy_ack_request)

@@ -11,6 +11,10 @@
 //!
 //! The *tracker* records the idempotency keys of handled inputs, and a *source* is one sender's
 //! sequence of keys. The input waits in `questions` during the search.
+//!
+//! A tracker's records are complete only from a certain time on. `is_before_records` is true for a
+//! repetition whose first attempt is not later than that. `may_have_missed` also requires that the
+//! tracker has nothing of the source, or only later inputs.
 
 use std::time::Duration;
 
@@ -57,6 +61,9 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// The tracker is about to record this input. Notes whether later repetitions of its
     /// source need a search.
+    ///
+    /// A searchable message gets here only if it counts as new, so the later messages of its
+    /// source are new too.
     pub(super) fn verify_source(&mut self, input: &Input, key: IdempotencyKey) {
         if !M::IS_ACCOUNT || !self.tracker.is_before_records(key) {
             return;
@@ -84,6 +91,8 @@ impl<M: EntityKind> EntityActor<M> {
 
         // The search begins at the date of the first attempt, less the possible skew of the clocks.
         let earliest = clocks.date.before(age + SKEW_MAX);
+        // The ids of an archive derive from the time of their entries, so this is the
+        // first id of that date.
         let after = next_id(0, earliest);
 
         // After this write, the store refuses the late writes of the former owner. No entry

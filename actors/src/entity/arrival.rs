@@ -26,17 +26,22 @@ pub(super) fn finish_step<M: EntityKind>(
         return;
     };
 
+    // `record` adds the id to the batch that stores the message. It returns `false` if this step
+    // stores no message.
     if receipts::record(&mut out.effects, address.as_str(), &arrival) {
         // The steps that follow the write concern other messages.
         delivery.arrival = None;
     }
 
+    // `replies` is above zero in the later steps of an input, which handle answers of the store.
+    // Only the first step adds a pause.
     if !arrival.is_backlog || delivery.replies > 0 {
         return;
     }
 
     let pause = machine.backlog_pause(&context.env(&context.options.load()));
     if !pause.is_zero() {
+        // The input is confirmed when all clones of its completion are settled.
         let completion = delivery.completion.clone();
         actix_rt::spawn(async move {
             tokio::time::sleep(pause).await;

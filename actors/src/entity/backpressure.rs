@@ -4,6 +4,10 @@
 //!
 //! A *link* is the connection to another node. The *pacer* gives out credit only as fast as the
 //! nodes complete their work. A *fan-out* is an effect that sends one stanza to many receivers.
+//!
+//! "Room" stands for each kind with `FANS_OUT`, which includes publish-subscribe nodes. A link
+//! is *loaded* if its queue is half full. It also counts as loaded if the unconfirmed deliveries to
+//! its node have reached half of their limit, or some of them could not be sent yet.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -203,6 +207,8 @@ impl<M: EntityKind> EntityActor<M> {
         let cost = std::mem::take(&mut postponed.copies) / COPIES_PER_UNIT;
         let pacer = &self.context.overload.pacer;
         let membership = &self.context.membership;
+        // `None`: the pacer has credit now. Otherwise the future ends when it has credit, or
+        // after a time limit.
         let admitted = if membership.is_alone() {
             pacer.pace(cost).map(Either::Left)
         } else {
@@ -249,6 +255,7 @@ impl<M: EntityKind> EntityActor<M> {
             return false;
         }
 
+        // With so many unconfirmed steps, the links to all nodes count: see `PENDING_STEPS_MAX`.
         if self.tracker.all_pending().nth(PENDING_STEPS_MAX).is_some() {
             return context.is_congested();
         }
@@ -273,6 +280,9 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Whether inputs must wait now. An entity that has left forwards its inputs at once, because
     /// its actor is about to stop.
+    ///
+    /// If a link is loaded or the snapshot is at its size limit, this also starts the wait, after
+    /// which the postponed inputs continue.
     pub(super) fn must_wait(&mut self, ctx: &mut Context<Self>) -> bool {
         if matches!(self.state, State::Gone) {
             return false;

@@ -6,6 +6,12 @@
 //!
 //! An input's *turn* is the moment at which it may run: see `Turn`. A *relocation* is the order
 //! that ends the streams of an account, for example before it moves to another site.
+//!
+//! An input is *safe* when its effects are replicated, stored or answered, so that the death of a
+//! node cannot lose them. Settling its completion confirms it to its sender.
+//!
+//! `feed` passes an input to the machine. If its third argument is `true`, the same step first
+//! counts the safe inputs of all clients, because this input can change their sessions.
 
 use std::time::Duration;
 
@@ -55,6 +61,7 @@ impl<M: EntityKind> EntityActor<M> {
 
         match (turn, kind, delivery.origin) {
             (Turn::AfterRelocation, ..) => self.inbox.for_turn.push((input, delivery)),
+            // The machine has no session for this connection, so the stream must end.
             (Turn::Never, _, Some(InputOrigin { socket, .. })) => {
                 // The step that has ended the session can still wait for the backup node. Its
                 // stream error tells the reason.
@@ -63,6 +70,9 @@ impl<M: EntityKind> EntityActor<M> {
                     step.socket(socket, end)
                 });
             }
+            // Earlier stanzas of this stream are missing, and the machine asks the socket to repeat
+            // them. The input is not added to `unacked`, because its report would make the socket
+            // discard the missing ones.
             (Turn::AfterRepetition, ..) => {
                 reached!("client-event-after-gap");
                 self.feed(input, DeliveryContext::default(), false, ctx)
@@ -78,6 +88,8 @@ impl<M: EntityKind> EntityActor<M> {
                     self.limit_ack_wait(sid, index, ctx);
                 }
             }
+            // A resumption waits until the inputs of all sessions are safe, but at most for
+            // `ACK_WAIT_MAX`. If a relocation waits by then, its own end releases the resumption.
             (Turn::AfterAllInputs, ..) => {
                 reached!("resumption-waits-for-inputs");
                 self.inbox.for_turn.push((input, delivery));
@@ -93,7 +105,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Returns the state of the connection that has sent an input.
+    /// Returns the state of the connection that has sent an input. `Connection::None`: the input is
+    /// no numbered event of a socket. `AfterGap`: earlier stanzas of its stream are missing.
     fn connection_of(&self, input: &Input, delivery: &DeliveryContext) -> Connection {
         let (Some(_), Input::Client { sid, .. } | Input::SmEvent { sid, .. }) =
             (delivery.origin, input)
@@ -143,10 +156,15 @@ impl<M: EntityKind> EntityActor<M> {
         self.keys.outlast_sessions = self.keys.outlast_sessions || input::outlasts_sessions(&input);
         self.verify_source(&input, key);
 
+        // A message of the API can be sent again with the same key after a refusal. The machine
+        // knows when it must handle such a known key.
         let is_new_attempt = || match (&self.state, &input) {
             (State::Ready(machine), Input::Stanza(stanza)) => machine.is_new_attempt(stanza),
             _ => false,
         };
+        // The effects of a step without a change exist only on this node. So the key of such a
+        // stanza is recorded together with this node's name. A later owner ignores that record, and
+        // handles a repetition again.
         let passing = input::stanza(&input).filter(|it| self.may_pass_on(it));
         let owner = passing.map(|_| self.context.membership.me());
         let (treatment, record) =
@@ -156,6 +174,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
 
         if treatment != Treatment::Skip {
+            // The effects derive their keys from this key. Its *watermark* tells receivers which
+            // earlier inputs are confirmed, so it must not pass effects that are still pending.
             if let Some(stanza) = passing {
                 delivery.routed = exactly_once::routed_input(stanza, M::IS_ACCOUNT);
                 delivery.key = Some(self.limit_watermark(key));
@@ -179,6 +199,8 @@ impl<M: EntityKind> EntityActor<M> {
         match stanza.kind {
             // An external domain replicates each stanza.
             _ if M::SHARES_CONNECTIONS => false,
+            // The response can go to a client without stream management, for which the
+            // machine queues nothing.
             Kind::Iq(IqType::Result | IqType::Error) if M::IS_ACCOUNT => machine
                 .session_ids()
                 .any(|sid| machine.queue(sid).is_none()),
@@ -303,6 +325,8 @@ impl<M: EntityKind> EntityActor<M> {
             delivery.is_request = input::stanza(&input).is_some_and(Stanza::is_request);
             delivery.is_query =
                 input::stanza(&input).is_some_and(|it| it.kind == Kind::Iq(IqType::Get));
+            // `Run`: the input is new. `RunAgain`: an owner has begun this request, and its
+            // continuation may be lost. `Skip`: the input has had its effect.
             let record;
             (treatment, record) = exactly_once::treat_event(&input, key, &self.tracker);
             if let Some(key) = record {
@@ -315,6 +339,8 @@ impl<M: EntityKind> EntityActor<M> {
             self.await_first_attempt(sid, &delivery.completion);
         }
 
+        // The number of a skipped stanza of a managed stream must still be counted, so the machine
+        // gets that number alone. For other skipped inputs, the result is `None`.
         let input = if treatment == Treatment::Skip {
             input::without_stanza(input)
         } else {
@@ -363,6 +389,10 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// During an outage of the store no input becomes safe. The socket may read more
     /// inputs all the same.
+    ///
+    /// `read_ahead` reserves memory for them, and fails at the limit of the account or of the
+    /// node. `Received` lets the socket read on, but it keeps the inputs until they are
+    /// reported as handled.
     fn extend_window(&mut self, sid: SessionId, ctx: &mut Context<Self>) {
         if self.context.store_outage.is_ongoing()
             && let Some((InputOrigin { socket, number }, bytes)) = self.unacked.take_new(sid)
@@ -391,6 +421,8 @@ impl<M: EntityKind> EntityActor<M> {
             match next {
                 NextAction::Report(done) => self.report_safe(done, true, ctx),
                 NextAction::Await(open) => self.await_safe(sid, &open),
+                // All earlier inputs are safe now, so this request for an
+                // acknowledgement gets its answer.
                 NextAction::Handle(index, input, done) => {
                     let (completion, open) = CompletionState::new();
                     self.unacked.begin(sid, index, open);
@@ -489,7 +521,8 @@ fn tracker_time<M: EntityKind>(context: &NodeContext) -> TrackerTime {
     context.tracker_time().with_fanout(M::FANS_OUT)
 }
 
-/// Reports safe inputs to the machine and, if requested, to the socket.
+/// Reports safe inputs to the machine and, if requested, to the socket. `count` raises the number
+/// of handled stanzas that the machine acknowledges to the client (XEP-0198).
 pub(super) fn report<M: EntityKind>(
     machine: &mut M,
     done: SafePrefix,

@@ -16,7 +16,8 @@
 //! later effects wait.
 //!
 //! The *lease* is this node's permission to act as an owner. Without it the node is *fenced*. An
-//! `Lsn` is the number of a change in the entity's replication.
+//! `Lsn` is the number of a change in the entity's replication. A change is *committed* when the
+//! backup node has confirmed it, or when no replica that lacks it can take over.
 
 use std::collections::VecDeque;
 
@@ -132,6 +133,8 @@ impl<M: EntityKind> EntityActor<M> {
                 return self.commits.steps.push_front(held);
             }
             self.commits.blocked_checks = 0;
+            // As `perform_all`, but a crash during this work is attributed to the
+            // input of the step.
             self.perform_recorded(held, ctx);
         }
 
@@ -158,6 +161,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Checks again soon whether effects can be performed, and whether the entity can move.
+    /// At most one such timer runs. The check for the move is part of `after_step`.
     pub(super) fn release_later(&mut self, ctx: &mut Context<Self>) {
         if !std::mem::replace(&mut self.commits.is_blocked, true) {
             let pause =

@@ -91,6 +91,9 @@ struct RepeatedEvent {
 impl<M: EntityKind> EntityActor<M> {
     /// The key of an input, with a watermark that passes no pending effects of its source.
     /// Only the effects of a former owner matter, because this owner keeps their inputs unsafe.
+    ///
+    /// The *watermark* tells receivers that all earlier inputs of the source are confirmed, and
+    /// will not be repeated.
     pub(super) fn limit_watermark(&self, key: IdempotencyKey) -> IdempotencyKey {
         let last_inherited = self
             .duplicates
@@ -133,6 +136,7 @@ impl<M: EntityKind> EntityActor<M> {
             .all_pending()
             .next()
             .map(|pending| pending.number);
+        // The numbers wrap around. `is_ahead(a, b)` says that `a` is later than `b`.
         let is_safe = |event: &mut RepeatedEvent| {
             oldest.is_none_or(|oldest| is_ahead(oldest, event.last_effects))
         };

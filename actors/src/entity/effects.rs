@@ -6,6 +6,11 @@
 //! Each effect gets a `DeliveryContext`. Its idempotency key lets the receiver drop a repetition,
 //! and its completion is settled when the effect is safe. A *long fan-out* is a stanza for hundreds
 //! of occupants. The `Bundler` joins stanzas for one entity into one input.
+//!
+//! An effect is *safe* when its receiver or the store has confirmed it. A completion is done when
+//! all its clones are settled. `EffectNumbering` counts the effects of a step for each receiver. An
+//! effect's key derives from that count, so a repeated step gives the same keys.
+//! `Item::receiver_of` is `Some` for routed stanzas, fan-outs and orders.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -97,6 +102,8 @@ fn answer(
         Ask::CountOnlineUsers(domain, to) => reply(to, context.online_users_of_sites(domain)),
         Ask::Gather(read, to) => reply(to, context.clone().gather(read)),
         Ask::Push(push, to) => {
+            // The outcome of a push reaches the entity later, as a routed response. The `Ask`
+            // itself is answered at once.
             let context = context.clone();
             actix_rt::spawn(async move {
                 let outcome = match context.clients.push_sender.get() {
@@ -147,10 +154,13 @@ impl<M: EntityKind> EntityActor<M> {
             .filter(|effect| has_continuation(effect))
             .nth(1)
             .is_some();
+        // Without `fork`, the later steps would give equal keys to their effects for one receiver,
+        // which would drop all but the first.
         if has_several_continuations {
             delivery.fork();
         }
 
+        // This only informs the checks of a simulation.
         if commits {
             simulation::commits(M::NAME, self.address.as_str(), || {
                 self.context.membership.epoch()
@@ -176,6 +186,8 @@ impl<M: EntityKind> EntityActor<M> {
 
         let mut fanouts = None;
         let mut names = EffectNumbering::default();
+        // The key of an input's first response must not depend on the number of queries before it,
+        // because a repetition can need another number.
         let is_first_response = !delivery.has_responded;
         delivery.has_responded |= effects
             .iter()
@@ -249,9 +261,13 @@ impl<M: EntityKind> EntityActor<M> {
         match message {
             // A step that skips the backup node has its second copy on the node of the socket.
             ToSocket::Unreplicated(output) => self.send_unreplicated(socket, output, delivery),
+            // A response that `record_step` has given a key. It stays pending until the node of
+            // the socket has it.
             ToSocket::KeyedStanza(..) => {
                 self.send_response(socket, message, &pending.unwrap_or(delivery).completion)
             }
+            // The socket drops a second stanza with the same key. A single node has no failover,
+            // and needs no keys.
             ToSocket::Stanza(stanza) if !self.context.membership.is_alone() => {
                 // The confirmation of a client's own request follows the response on the same link.
                 let is_passed_on = is_response(&stanza) && !delivery.is_request;
@@ -291,6 +307,8 @@ impl<M: EntityKind> EntityActor<M> {
             shares_connections: M::SHARES_CONNECTIONS,
         };
         let is_local = |to: &BareJid| is_local(to, &self.context.options);
+        // The input stays unconfirmed until some effects are safe, for example a chat message that
+        // its receiver may store. For other effects it is enough that the replica has them.
         let waits = exactly_once::awaits_effects(sender, delivery, step.key, effects, is_local);
 
         let input = waits.then(|| delivery.completion.clone());
@@ -375,6 +393,7 @@ impl<M: EntityKind> EntityActor<M> {
                     ctx,
                 );
             }
+            // Unlike `Store`, this write must succeed, so it is retried without a time limit.
             Effect::Persist(writes, then) => {
                 let next = AfterWrite::Input(delivery.for_reply(), then);
                 let bytes = std::mem::take(&mut step.held_bytes);
@@ -437,6 +456,8 @@ impl<M: EntityKind> EntityActor<M> {
             self.replicate();
             reached!("inputs-wait-for-pending-effects", if !self.tracker.is_settled() && envelopes.iter().any(|it| matches!(it.body, Call::Input(..))));
             self.replay_pending(ctx);
+            // `recovered` is the work that the machine has left for a step when it took the copies.
+            // `takeover_delivery` gives `None` if that step has crashed a node before.
             if let Some(then) = recovered
                 && let Some(delivery) = self.takeover_delivery("recovery")
             {
@@ -485,6 +506,9 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Repeats the pending effects of a previous owner.
+    ///
+    /// Open IQ requests are among them. These run again at the end, after the
+    /// machine's `on_takeover`.
     fn replay_pending(&mut self, ctx: &mut Context<Self>) {
         let context = self.context.clone();
         let mut requests = Vec::new();
@@ -501,10 +525,14 @@ impl<M: EntityKind> EntityActor<M> {
                 continue;
             }
 
+            // These effects have the key of their input. While they are pending, the watermark of
+            // later keys from that source must not pass them: see `limit_watermark`.
             if key.is_some() {
                 self.duplicates.set_last_inherited(number);
             }
             let mut delivery = self.pending_delivery(number, key, Completion::default());
+            // The key gets the time of the first attempt. A receiver can then tell whether its own
+            // records reach back that far.
             delivery.key = delivery.key.map(|key| key.repeated(at));
 
             let mut names = EffectNumbering::default();
@@ -538,6 +566,8 @@ impl<M: EntityKind> EntityActor<M> {
                     }
                     Item::Route(stanza) => bundler.route(&context, stanza, effect_delivery),
                     Item::Fanout(stanza, to) => self.context.fanout(stanza, to, effect_delivery),
+                    // Neither is expected here: `to_repeat` turns a `LongFanout` into a `Fanout`,
+                    // and a request is the only item of its entry.
                     Item::LongFanout(..) | Item::Request(_) => effect_delivery.completion.settle(),
                     Item::Response(socket, key, stanza) => {
                         let key = StanzaKey {

@@ -60,6 +60,7 @@ impl<M: EntityKind> EntityActor<M> {
             context.tracker_time(),
             context.clocks().date,
         );
+        // `remove_single` drops the keys of messages of the API.
         // Only this machine knows which messages of the API were refused. Its successor would drop
         // their next attempts.
         if expects_new_attempts {
@@ -95,6 +96,8 @@ impl<M: EntityKind> EntityActor<M> {
         // The next entity at this address knows of no replica, and would commit
         // without revoking it.
         self.replica.revoke_all::<M>(&self.context, &self.address);
+        // This calls `finish_eviction` if no revocation or snapshot is unconfirmed. Otherwise the
+        // confirmation of a revocation calls it again.
         self.continue_ending(ctx);
     }
 
@@ -105,6 +108,7 @@ impl<M: EntityKind> EntityActor<M> {
         };
 
         match call {
+            // `STORE` as the destination means that the last nodes of the cluster are stopping.
             // The last node applies no further view, so it would wait for a dead holder of
             // a replica for ever.
             Call::Leave(STORE) => {
@@ -145,6 +149,8 @@ impl<M: EntityKind> EntityActor<M> {
             .calls
             .iter()
             .any(|call| matches!(call, Call::Leave(_)));
+        // The iterator is lazy. Inputs that the registry does not take stay in `calls`, and
+        // `forward_held_calls` routes them again.
         let inputs = eviction
             .calls
             .extract_if(.., |call| matches!(call, Call::Input(..)));

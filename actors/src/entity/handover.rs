@@ -4,6 +4,10 @@
 //! The *tracker* moves with the machine. It has the handled inputs, and the *pending effects*,
 //! which are not safe yet. The destination `STORE` means that the last nodes of a cluster are
 //! stopping, and store their entities.
+//!
+//! Work is *safe* when the death of a node cannot lose it. `report_left` tells the handover of the
+//! slot that it need not wait for this entity any more. `release_later` sets a timer that calls
+//! `try_leave` again.
 
 use std::time::Duration;
 
@@ -82,6 +86,8 @@ impl<M: EntityKind> EntityActor<M> {
             return;
         }
 
+        // No write is unconfirmed, no effect is pending, and all inputs of clients are safe.
+        // `for_answer` has the inputs that wait for a filter or for a search of the archive.
         let is_safe = self.writes.is_none() && self.tracker.is_settled() && self.unacked.is_clear();
         if (!is_safe || self.inbox.for_answer.is_some()) && Instant::now() < deadline {
             return;
@@ -89,7 +95,9 @@ impl<M: EntityKind> EntityActor<M> {
 
         self.report_all_safe(ctx);
         // The deadline does not end these waits: for writes that could land after those of the next
-        // owner, and for an input that cannot be forwarded.
+        // owner, and for an input that cannot be forwarded. Nor does it end the wait for a *quiet*
+        // replica, for which no snapshot or revocation is on its way. A late one would replace the
+        // replica of the next owner.
         if self.awaits_writes(to) || self.holds_local_input() {
             self.release_later(ctx);
         } else if skips_commits
@@ -122,6 +130,7 @@ impl<M: EntityKind> EntityActor<M> {
         let mut tracker = self.tracker_with_writes();
         // The machine contains all deferred changes.
         tracker.copies = None;
+        // An idle machine can be loaded from the store without a difference, so it is not sent.
         let is_nothing = machine.is_idle() && tracker.is_empty();
 
         // The next owner starts only after all nodes have this node's earlier messages (the flush).
@@ -139,6 +148,7 @@ impl<M: EntityKind> EntityActor<M> {
                     address: self.address.clone(),
                     is_replica: false,
                 };
+                // The node collects the snapshots here, and writes them later in its stop.
                 let unwritten = &self.context.lifecycle.stops.unwritten;
                 unwritten.lock().push((name, value));
             }
@@ -218,6 +228,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Routes an input that this entity has received, and will not handle. It precedes all inputs
     /// that are still on their way.
     pub(super) fn forward_input(&self, input: Input, delivery: DeliveryContext) {
+        // Inputs that wait for a slot are ordered by `first_epoch`, so zero puts this one first.
         let delivery = DeliveryContext {
             first_epoch: Some(Epoch::ZERO),
             ..delivery

@@ -6,6 +6,9 @@
 //!
 //! A *sleeping* account has devices that stay in rooms without a session. The registry keeps it
 //! as compressed data.
+//!
+//! `retire_or_reload` ends an entity that was not loaded, and returns its calls. If further calls
+//! are in the mailbox, it returns none, and the load begins again.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -38,6 +41,8 @@ impl<M: EntityKind> EntityActor<M> {
     /// Finds the state of the entity. A sleeping account is in memory already. Any other entity is
     /// read from the store; at a site, its home is looked up first.
     pub(super) fn begin_loading(&mut self, ctx: &mut Context<Self>) {
+        // `take_sleeping` removes the data from the registry. It is dropped if this site cannot be
+        // sure that it is still the account's home.
         if let Some(machine) = self
             .context
             .kinds
@@ -52,6 +57,7 @@ impl<M: EntityKind> EntityActor<M> {
             return self.load(ctx);
         }
 
+        // Only a room claims its name. The only other kind with a home is the account.
         let lookup = if M::CLAIMS_NAME {
             Lookup::Room
         } else {
@@ -82,12 +88,16 @@ impl<M: EntityKind> EntityActor<M> {
         let providers = self.context.providers.clone();
         let address = self.address.clone();
         let queries = M::load(&address);
+        // The index of the reply with the stored states of features, among which a
+        // maintenance puts its mark.
         let states = maintenance::position::<M>(&queries);
 
         let replies = async move {
+            // For an account, an additional first reply says whether it exists.
             if M::IS_ACCOUNT {
                 return providers.read_account(&address, queries).await;
             }
+            // Adjacent queries for the records of one address share a request to the store.
             let requests = queries.chunk_by(|one, next| one.key().owner == next.key().owner);
             let parts = try_join_all(
                 requests.map(|queries| providers.storage().query_all(queries.to_vec())),
@@ -251,6 +261,7 @@ impl<M: EntityKind> EntityActor<M> {
         match found {
             Ok(Residence::Moved(machine)) => self.load_moved(machine, ctx),
             Ok(Residence::Here) => self.load(ctx),
+            // The home is another site, or the address is moving. The lookup has told the router.
             Ok(Residence::Elsewhere) => self.pass_on(None, ctx),
             Ok(Residence::Unknown) if M::CLAIMS_NAME => self.answer_as_missing(asked, ctx),
             // A guest has no record.
@@ -299,6 +310,8 @@ impl<M: EntityKind> EntityActor<M> {
 
         if asked > 0 {
             self.locate(Lookup::Registrar { creates }, asked, ctx);
+        // The answers have started writes. The entity checks again until the store
+        // has confirmed them.
         } else if self.writes.is_some() {
             ctx.run_later(RELEASE_RETRY.first, |owner, ctx| {
                 owner.answer_as_missing(0, ctx)
@@ -322,6 +335,7 @@ impl<M: EntityKind> EntityActor<M> {
         let options = self.context.options.load();
         let mut step = Step::new(self.context.env(&options));
         step.env.arrival = delivery.arrival.as_deref();
+        // The machine is dropped, so its changes need not be kept for a replica.
         step.out.is_unrecorded = true;
         let exists = self.context.panic_guard.guard(self.address.as_str(), || {
             let mut machine = M::new(self.address.clone());
@@ -329,6 +343,7 @@ impl<M: EntityKind> EntityActor<M> {
             machine.exists()
         });
 
+        // Any other effect can need the machine later, so it counts as creating the room.
         let continues = |effect: &Effect<M>| {
             !matches!(
                 effect,
@@ -342,8 +357,9 @@ impl<M: EntityKind> EntityActor<M> {
         stays_missing.then_some(step.out.effects)
     }
 
-    /// Ends the entity. Its stanzas and orders go to their home in order, or are
-    /// refused with this error.
+    /// Ends the entity. Its stanzas and orders go to their home in order, or are refused with this
+    /// error. An order is refused with `resource-constraint` instead of that error. All other
+    /// inputs always get that condition.
     fn pass_on(&mut self, error: Option<StanzaError>, ctx: &mut Context<Self>) {
         let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else {
             return;

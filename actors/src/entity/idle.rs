@@ -6,6 +6,10 @@
 //!
 //! A *sleeping* account has devices that stay in rooms without a session. After its entity ends,
 //! the registry keeps it as compressed data.
+//!
+//! The replica is *quiet* when no snapshot and no revocation is unconfirmed. The tracker
+//! is *settled* when no effect waits for its confirmation. `unacked` is *clear* when no input of a
+//! client waits for that.
 
 use std::any::Any;
 use std::time::Duration;
@@ -96,6 +100,7 @@ impl<M: EntityKind> EntityActor<M> {
         // The next entity at this address knows of no replica, and would commit
         // without revoking it.
         self.replica.revoke_all::<M>(&self.context, &self.address);
+        // `continue_ending` tries again when a holder has confirmed.
         if !self.replica.is_quiet() {
             self.exit = Exit::Idle;
             return false;
@@ -127,6 +132,8 @@ impl<M: EntityKind> EntityActor<M> {
     /// Whether the tracker is still needed. A sleeping account does not wait for inputs that only
     /// its ended sessions took.
     fn expects_repetitions(&self) -> bool {
+        // After an outage of the store, a failover can still repeat the messages of that time, so
+        // each account waits.
         let waits = self.keys.outlast_sessions
             || self.sessions.sleeping_devices == 0
             || self.context.store_outage.is_recent();

@@ -91,6 +91,8 @@ impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
                 self.try_take_over(ctx);
                 return self.after_step(ctx);
             }
+            // `Resume` starts the takeover, and `Discard` ends the entity at
+            // once, so neither waits.
             State::Inherited(_, envelopes)
                 if !matches!(envelope.body, Call::Resume | Call::Discard(_)) =>
             {

@@ -71,6 +71,7 @@ impl<M: EntityKind> EntityActor<M> {
     ///
     /// If the mailbox has further calls, the entity keeps all calls and loads again. Otherwise
     /// newer calls could reach its successor first.
+    /// The result is empty in that case.
     pub(super) fn retire_or_reload(
         &mut self,
         envelopes: VecDeque<Envelope<Call>>,
@@ -95,8 +96,10 @@ impl<M: EntityKind> EntityActor<M> {
     /// Ends an entity that has unfinished work. Its writes continue, and its waiting inputs go to
     /// the next entity at this address.
     pub(super) fn retire_and_forward(&mut self, ctx: &mut Context<Self>) {
+        // A task waits for the unconfirmed writes, and confirms their inputs.
         self.detach_writes();
         self.retire(ctx);
+        // The state is `Gone` now, so `dispatch` routes each input again.
         for call in self.inbox.take_all() {
             self.dispatch(call, ctx);
         }

@@ -23,6 +23,7 @@ use crate::state::maintenance::MaintenanceRequest;
 use crate::storage::Retry;
 
 /// The position of the reply that can have the mark, among the replies to the load of an entity.
+/// An account has one reply more than queries: the first says whether it exists.
 pub(super) fn position<M: EntityKind>(queries: &[Query]) -> Option<usize> {
     let is_states =
         |query: &Query| matches!(query, Query::Map(key) if key.collection == FEATURES.name);
@@ -66,6 +67,8 @@ impl<M: EntityKind> EntityActor<M> {
             drop(self.write(vec![request.removal()], Retry::UntilTimeout));
         }
 
+        // Some keys count only together with the node that has handled their inputs. Without stored
+        // keys, this node's name is stored with the refusals.
         let former_owner = keys
             .as_ref()
             .map_or_else(|| self.context.membership.me(), |keys| keys.owner);
@@ -91,6 +94,7 @@ impl<M: EntityKind> EntityActor<M> {
                 .filter(|_| !is_handled)
                 .and_then(|key| refusal_key(input, key))
             {
+                // `record` returns whether the key was known already.
                 has_new_refusal |= !tracker.record(refusal, time);
             }
             are_handled.push(is_handled);
@@ -172,8 +176,10 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Whether no other node can have this entity, or can send it here.
+    /// A *fenced* node has no lease, so another node may have taken its slots.
     fn is_only_owner(&self) -> bool {
         !self.context.is_fenced()
+            // `awaits` is true while the slot is still moving to this node.
             && self.context.membership.owns(M::ROLE, self.slot)
             && !self.context.handovers.awaits(M::ROLE, self.slot)
     }

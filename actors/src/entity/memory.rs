@@ -76,7 +76,9 @@ impl MemoryShare {
         })
     }
 
-    /// The state of the domain's share in the queue of writes.
+    /// The state of the domain's share in the queue of writes. It is `Full` from `WRITE_BYTES_MAX`
+    /// on, and `Overfull` from twice that. Machines refuse new messages at `Full`, and nearly all
+    /// that can cause a write at `Overfull`.
     pub(super) fn queue_state(&self) -> QueueState {
         match self.total.writes.load(Ordering::Relaxed) / WRITE_BYTES_MAX {
             0 => QueueState::Normal,

@@ -16,6 +16,11 @@
 //! records the idempotency keys of handled inputs, and the effects that a new owner must repeat.
 //! The *quarantine* has the fingerprints of inputs that have crashed a node, and these are refused.
 //! An *awaited* stanza was sent through the API, whose caller waits for the outcome.
+//!
+//! Work is *safe* when it is replicated, stored or answered, so that the death of a node cannot
+//! lose it. Settling the *completion* of an input confirms it to its sender, once all clones are
+//! settled. To *revoke* a replica is to make its holder drop it. `release` performs the effects
+//! whose changes are committed by now.
 
 mod ack_requests;
 mod archive_lookup;
@@ -238,6 +243,7 @@ impl<M: EntityKind> EntityActor<M> {
             }
         };
 
+        // If further calls are in the mailbox, this returns none, and the load begins again.
         let refused = self.retire_or_reload(envelopes, ctx);
         self.refuse_all(refused, condition);
     }
@@ -289,6 +295,8 @@ impl<M: EntityKind> EntityActor<M> {
             Call::InputSafe(sid) => self.on_input_safe(sid, ctx),
             Call::EffectsSafe(number) => self.on_effects_safe(number, ctx),
             Call::Resume => self.take_over(Instant::now(), ctx),
+            // Only a takeover reads copies, from the calls that wait for it. This one
+            // is late or repeated.
             Call::SocketCopy(..) => {}
             Call::Leave(to) => self.begin_leaving(to, ctx),
             Call::ReplicaRevoked(holder) => {
@@ -311,6 +319,8 @@ impl<M: EntityKind> EntityActor<M> {
                 self.release(ctx);
             }
             Call::Replicate => {
+                // After a new view, the nodes of sockets may no longer be good places for the
+                // second copy of steps.
                 self.check_copy_holders(ctx);
                 self.replicate();
                 self.release(ctx);
@@ -348,6 +358,8 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Returns the input, unless this entity must refuse it now.
     fn admit(&self, input: Input, delivery: DeliveryContext) -> Option<(Input, DeliveryContext)> {
+        // Stanzas that nobody would repeat after an error, such as presence and responses,
+        // have a higher limit.
         let held_max = || {
             if !M::FANS_OUT && input::is_owed(&input) {
                 MUST_DELIVER_MAX
@@ -356,6 +368,8 @@ impl<M: EntityKind> EntityActor<M> {
             }
         };
 
+        // Steps count as blocked only while their effects wait for the lease of this node
+        // or for a full link.
         let is_backlogged = || {
             self.commits
                 .blocked_steps()
@@ -372,6 +386,7 @@ impl<M: EntityKind> EntityActor<M> {
         {
             // This address has panicked too often.
             Condition::InternalServerError
+        // Overdue: changes have waited too long for a replica that cannot be made.
         } else if is_backlogged() || self.replica.is_replica_overdue() {
             Condition::ResourceConstraint
         } else {
@@ -400,6 +415,7 @@ impl<M: EntityKind> EntityActor<M> {
             self.context.report_awaited_refusal(error);
         }
 
+        // Only a message of the API with a key of its caller has a `retry_key`.
         let retry_key = exactly_once::retry_key(&delivery).filter(|_| is_awaited);
         let Some((input, delivery)) = self.admit(input, delivery) else {
             // The sender may try a refused message again. That attempt must not
@@ -431,6 +447,8 @@ impl<M: EntityKind> EntityActor<M> {
         };
         reached!("input-skips-served-session", if !delivered.is_empty());
 
+        // A client's message counts for the usage of its domain, and the step is shown
+        // to running traces.
         let new_message = self.new_message(&input, &delivery);
         let observation = self.observe(Some(&input));
         let stepped = self.observed_step(ctx, delivery, observation, |machine, step| {
@@ -440,6 +458,7 @@ impl<M: EntityKind> EntityActor<M> {
             // Counting is not a change by the input. The effects of the input must get the same
             // keys at another owner, where nothing may be left to count.
             step.out.counted = std::mem::take(&mut step.out.changed);
+            // Only tests use this, to crash the node with a marked stanza.
             input::abort_if_marked(M::NAME, &input);
 
             step.env.queue = queue;
@@ -484,6 +503,7 @@ impl<M: EntityKind> EntityActor<M> {
         // If the process dies during the step, this record names the input for the quarantine.
         let _in_progress = context.quarantine.record(delivery.fingerprint);
         let out = Out {
+            // A single node without a replica need not keep the list of changes.
             is_unrecorded: self.replica.is_unreplicated(&context),
             ..Out::default()
         };
@@ -501,6 +521,8 @@ impl<M: EntityKind> EntityActor<M> {
             .guard(self.address.as_str(), || run(machine, &mut step))
             .is_ok();
         let updates = if stepped {
+            // This finds the open IQ requests that the replica must record or forget. It can add an
+            // empty change, so that the step is replicated.
             requests::finish_step(machine.as_mut(), &delivery, &mut step)
         } else {
             Default::default()
@@ -515,7 +537,8 @@ impl<M: EntityKind> EntityActor<M> {
 
         if !stepped {
             self.send_batch();
-            // The step may have changed the machine without recording the changes.
+            // The step may have changed the machine without recording the changes. So the replica
+            // counts as outdated, and the next change or the repair sends a snapshot.
             self.replica.fail::<M>(&context, self.slot, &self.address);
             delivery.completion.settle();
             return false;
@@ -563,6 +586,8 @@ impl<M: EntityKind> EntityActor<M> {
         if M::FANS_OUT {
             self.charge_pacer(&out.effects, ctx);
         }
+        // The effects will load the links after their commit. Their bytes count for the congestion
+        // of links until then.
         let _reserved = (M::FANS_OUT && !context.membership.is_alone())
             .then(|| context.backpressure.reserve(&out.effects));
 
@@ -580,6 +605,8 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// After a step: moves to the new owner if requested, and ends if the machine is idle.
     fn after_step(&mut self, ctx: &mut Context<Self>) {
+        // Steps without changes are remembered until their stanzas are safe. This forgets
+        // the finished ones.
         self.remove_finished_steps(ctx);
         self.passivate_later(ctx);
         self.count_sessions();
@@ -636,6 +663,8 @@ impl<M: EntityKind> Drop for EntityActor<M> {
         self.state = State::Gone;
         self.count_sessions();
 
+        // After a panic of the actor, nothing else frees its address or releases
+        // a waiting handover.
         if std::thread::panicking() {
             self.context
                 .kinds

@@ -6,6 +6,12 @@
 //!
 //! The *transient* state of a machine is the part that its snapshot lacks. A *sleeping* account has
 //! devices that stay in rooms without a session. Its *summary* decides which stanzas need an actor.
+//!
+//! A machine is a *candidate* if its kind allows compression in its present state, and it has
+//! not too many records. An account with a session is no candidate. A machine is *idle* if it could
+//! be loaded from the store without a difference. An entity is *at rest* if it has no
+//! sessions and no unfinished work. A replica is at rest if nothing must be sent to the
+//! backup node or confirmed by it.
 
 use std::any::Any;
 use std::time::Duration;
@@ -75,8 +81,9 @@ impl<M: EntityKind> EntityActor<M> {
     fn on_quiet_timer(&mut self, ctx: &mut Context<Self>) {
         let is_quiet =
             std::mem::replace(&mut self.timers.quiet, QuietTimer::Off) == QuietTimer::Quiet;
-        // A sleeping account in a busy room is never quiet. Its summary drops
-        // most of these stanzas.
+        // A sleeping account in a busy room is never quiet. Its summary drops most of these
+        // stanzas. `outlast_sessions` means that the tracker has keys for which the entity
+        // must stay in memory.
         let is_due = is_quiet
             || self.keys.outlast_sessions && self.sessions.sleeping_devices > 0 && self.is_idle();
 
@@ -98,6 +105,7 @@ impl<M: EntityKind> EntityActor<M> {
         let timer = machine.next_timer().map(|due| due.since(now));
         let timer = timer.map(|wait| wait.saturating_sub(TIMER_LEAD));
         let end = machine.is_idle().then(|| self.linger_time());
+        // `shrink` frees memory now, and returns the time after which another call can free more.
         let shrink = self
             .tracker
             .shrink(self.context.tracker_time().with_fanout(M::FANS_OUT));
@@ -129,6 +137,8 @@ impl<M: EntityKind> EntityActor<M> {
         let summary =
             session.and_then(|session| (context.features.sleep_hooks()?.summary)(session));
 
+        // `None`: the machine cannot give up that state yet. Otherwise the result is a function
+        // that puts it back.
         let mut transient = machine.take_transient(context.now());
         if transient.is_none() {
             return self.passivate_later(ctx);

@@ -30,6 +30,8 @@ impl<M: EntityKind> EntityActor<M> {
             return Some((input, delivery));
         }
 
+        // The stanza of a socket has a replacement: an event that the machine gets in its place.
+        // Other inputs have none.
         let Some(replacement) = self
             .context
             .refuse_quarantined(&self.address, input, &delivery)
@@ -56,6 +58,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// The fingerprint of a pending effect. `place` is the number of its step in the tracker, and
     /// its index in that step.
+    /// `None`: the quarantine is not active.
     pub(super) fn effect_fingerprint(
         &self,
         item: &Item,

@@ -91,6 +91,8 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Runs a step as soon as the answer has come. Without an answer, the step is dropped.
+    ///
+    /// The completion in `delivery` is then never settled, so the input is not confirmed.
     pub(super) fn continue_at_once<A: 'static>(
         &mut self,
         answer: impl Future<Output = Option<A>> + 'static,

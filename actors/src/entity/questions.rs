@@ -91,6 +91,9 @@ fn queue_of(input: &Input, delivery: &DeliveryContext) -> Option<u64> {
 
 impl<M: EntityKind> EntityActor<M> {
     /// Adds an input to the queue of its sender, and asks its first question.
+    ///
+    /// The entity takes the held inputs out of its inbox while it works on them.
+    /// `release_answered` puts them back.
     pub(super) fn hold(&mut self, sender: u64, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
         let Call::Input(input, delivery) = &envelope.body else {
             unreachable!("only inputs wait for answers")
@@ -156,6 +159,9 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Sends the next question about an input, if there is one.
+    ///
+    /// The archive is asked first, and then one filter after the other. After a failed search,
+    /// `is_archived` stays `None`, so the next call searches again.
     fn ask(&self, sender: u64, held: &mut HeldInput, open: &mut Shares, ctx: &mut Context<Self>) {
         let Call::Input(_, delivery) = &held.envelope.body else {
             return;
@@ -184,6 +190,8 @@ impl<M: EntityKind> EntityActor<M> {
             .as_ref()
             .map_or("", |from| from.as_bare_str());
         let share = ShareKey::from(Share::of(from, &self.context.options.load()));
+        // The sender's share is used up. The filter counts as unavailable, and
+        // `is_open` stays `false`.
         if !open.admits(share, OPEN_MAX) {
             RefusalCause::Filter.report(&question.filter);
             return self.apply_answer(held, &FilterAnswer::Unavailable);
@@ -225,6 +233,7 @@ impl<M: EntityKind> EntityActor<M> {
         let number = held.number;
 
         ctx.spawn(answer.into_actor(self).map(move |answer, owner, ctx| {
+            // An entity that has ended has passed its held inputs on.
             let Some(mut all) = owner.inbox.for_answer.take() else {
                 return;
             };
@@ -246,6 +255,8 @@ impl<M: EntityKind> EntityActor<M> {
         }));
     }
 
+    /// Writes a filter's answer into the message. A refusal or a drop only adds a mark to it, on
+    /// which the later step acts.
     fn apply_answer(&self, held: &mut HeldInput, answer: &FilterAnswer) {
         if let Some(message) = input::stanza_mut(&mut held.answered) {
             answer.apply(message, &self.context.options.load().limits.xml());

@@ -4,6 +4,9 @@
 //! the *pending effects*, which a new owner would repeat. A *batch* has changes that wait for the
 //! next message to the backup node. A *deferred* change has its second copy on the nodes of
 //! sockets. The replica is *stale* if too much is deferred.
+//!
+//! A step is *changed* if its input has changed the machine, and *counted* if it has first raised
+//! the numbers of handled stanzas of clients. A step with neither is not replicated.
 
 use std::time::Duration;
 
@@ -102,7 +105,11 @@ impl<M: EntityKind> EntityActor<M> {
                     .extend(self.replicate_open_steps(now, ctx));
             }
 
+            // If the step only passes its input on or answers it, its effects keep the key of that
+            // input. An earlier attempt without a change has used the same key.
             let key = exactly_once::inherited_key(delivery, &out.effects);
+            // `is_only_request`: the step's only change is an open request. A new owner runs that
+            // again, so the tracker omits the data of its `Store` writes.
             delta.pending = if is_only_request {
                 self.tracker.add_pending_of_request(&out.effects, key, now)
             } else {
@@ -116,6 +123,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
 
         let was_stale = self.replica.is_stale();
+        // Nothing goes to the backup node now if there is no change, or if `defer_step` has given
+        // the changes to the nodes of sockets. The effects then wait only for the earlier changes.
         if !(out.changed || out.counted)
             || !has_requests && self.defer_step(out, delivery, delta.seen).is_some()
         {
@@ -139,6 +148,8 @@ impl<M: EntityKind> EntityActor<M> {
     /// Removes the writes of that step from the tracker. The removal is an entry of the log, so
     /// later effects wait for its commit.
     pub(super) fn append_write_removal(&mut self, number: u32, ctx: &mut Context<Self>) {
+        // `writes_of` gives the number that names only the writes of the step. Its
+        // messages stay pending.
         self.on_effects_safe(writes_of(number), ctx);
         self.append(Vec::new(), TrackerDelta::default(), ctx);
     }
@@ -160,7 +171,9 @@ impl<M: EntityKind> EntityActor<M> {
 
         let had_batch = self.replica.has_batch();
         let is_in_flight = self.replica.is_in_flight();
-        // An entity moves only while no effects wait, and a batch makes them wait longer.
+        // An entity moves only while no effects wait, and a batch makes them wait longer. The
+        // changes may join a batch if further calls are in the mailbox. They may also join one if
+        // earlier changes are unconfirmed and this step has no pending effects.
         let may_wait = !self.exit.is_handover()
             && (self.mailbox.has_more() || is_in_flight && delta.pending.is_none());
         let state = (&self.address, machine.as_ref(), &self.tracker);
@@ -223,6 +236,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
 
         let state = (&self.address, machine.as_ref(), &self.tracker);
+        // `is_behind`: this node owns the slot, and has not sent a snapshot to its
+        // present backup node.
         let may_wait = nobody_waits
             && !self.exit.is_handover()
             && self.replica.is_behind(&self.context, M::ROLE, self.slot);

@@ -46,6 +46,9 @@ pub(super) fn finish_step<M: EntityKind>(
     // with client sessions replicate such a step.
     let is_ignored =
         || exactly_once::ignores_site_entry(delivery, &step.out.effects) && machine.sessions() > 0;
+    // `must_replicate` is true for three kinds of steps: one answers a client's request and has
+    // further effects, one passes a `set` request on, and one refuses a message or a change at an
+    // existing address. After a failover, their effects could otherwise be lost or differ.
     if !has_own_changes
         && (exactly_once::must_replicate(delivery, &step.out.effects, exists) || is_ignored())
     {
@@ -57,6 +60,8 @@ pub(super) fn finish_step<M: EntityKind>(
     let mut updates = Vec::new();
     // One request can cause the change for which another one needs its record.
     for _ in 0..2 {
+        // `update` gives `None` if the replica's record of the request can stay as it is. In a
+        // replicated step, each open request needs a record.
         let update =
             |request: &RunningRequest| Some((request.clone(), request.update(step.out.changed)?));
         for request in &requests {
@@ -104,6 +109,8 @@ impl<M: EntityKind> EntityActor<M> {
         entries
     }
 
+    /// The link from a running request to its entry in the tracker. `on_loss` removes that entry if
+    /// the request loses its continuations, for example in a panic.
     fn replica_entry(&self, number: u32) -> ReplicaEntry {
         let mailbox = self.mailbox.clone();
         let on_loss = Box::new(move || drop(mailbox.send(Call::EffectsSafe(number), usize::MAX)));
@@ -184,6 +191,7 @@ impl<M: EntityKind> EntityActor<M> {
                 socket,
                 message: ToSocket::Unreplicated(Box::new(output)),
             };
+            // No receipt will come, so this node settles the completion itself.
             if context.send(socket.node, message).is_err() {
                 context.confirmed(socket.node, std::iter::once(number));
             }

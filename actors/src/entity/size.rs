@@ -90,11 +90,16 @@ impl<M: EntityKind> EntityActor<M> {
 
         let is_full = size.bytes > max || self.tracker.pending_receivers() > PENDING_RECEIVERS_MAX;
         size.full_since = is_full.then(|| size.full_since.unwrap_or_else(Instant::now));
+        // `grace` is the additional time that the removal of a dead node can take. It is zero
+        // unless a node has lacked processor time lately.
         size.full_since
             .is_some_and(|since| since.elapsed() < WAIT_MAX + self.context.grace())
     }
 
     /// Whether the entity is too large for this input.
+    ///
+    /// It uses the last result of `waits_at_size_limit`. At either limit, each groupchat message is
+    /// too much. Other stanzas depend only on the measured bytes.
     pub(super) fn is_too_large_for(&self, input: &Input) -> bool {
         let Some(full) = self
             .inbox

@@ -117,10 +117,14 @@ impl<M: EntityKind> EntityActor<M> {
         let (State::Ready(machine), Some(holders)) = (&self.state, &self.tracker.copies) else {
             return None;
         };
+        // `may_defer` is false if a changed step has effects that a new owner would have to repeat,
+        // because only the backup node keeps those.
         if self.exit.is_handover() || !exactly_once::may_defer(out.changed, &out.effects) {
             return None;
         }
 
+        // `None`: one of the changes must reach the backup node now, for example a queued stanza of
+        // a client that is no holder.
         let mut outputs = machine.unreplicated_outputs(out, &holders.clients)?;
         let is_only_output = outputs.len() == 1;
         for ((sid, _), output) in outputs
@@ -129,6 +133,8 @@ impl<M: EntityKind> EntityActor<M> {
         {
             let is_whole_response =
                 || is_only_output && output.stanzas.iter().any(|it| is_response(&it.1));
+            // `None`: the next owner could not complete this step if it reached only
+            // some of the sockets.
             let key = exactly_once::copy_key(delivery, seen, *sid, is_whole_response)?;
             output.key = Some((key.source, key.number));
         }
@@ -137,7 +143,10 @@ impl<M: EntityKind> EntityActor<M> {
         let bytes = bytes.filter(|bytes| *bytes <= DEFERRED_BYTES_MAX)?;
 
         let replicated = self.replica.appended().0;
+        // `None`: too much is deferred already, or the backup node has not confirmed its snapshot.
         let unsent = self.replica.room_to_defer()?;
+        // The changes move into the net change for the backup node. The closure returns the bytes
+        // of acknowledged stanzas that the replica still has.
         unsent.defer(seen, bytes, |deferred| {
             let removed = out
                 .changes
@@ -182,6 +191,8 @@ impl<M: EntityKind> EntityActor<M> {
                 stanza,
                 &delivery.completion,
             );
+            // The receipt is urgent unless only the tracker of a local sender waits for it, as for
+            // presence and messages of rooms.
             output.receipt = number.map(|number| {
                 let is_urgent =
                     !is_broadcast(stanza, &context.options.load()) || delivery.arrival.is_some();
@@ -195,6 +206,7 @@ impl<M: EntityKind> EntityActor<M> {
         };
         if context.send(socket.node, message).is_err() {
             count_dropped("client_output");
+            // The socket's node has no copy of this step, so the backup node must get the changes.
             self.flush_changes();
         }
     }
@@ -230,6 +242,8 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Requests the missing copies. Returns whether the links have taken all requests.
+    /// `tracker.copies` names the holders of the former owner. Without that list there is nothing
+    /// to request, and the result is `false`.
     pub(super) fn request_copies(&mut self) -> bool {
         let Some(dead_owner) = self.tracker.copies.as_ref().map(|it| it.owner) else {
             return false;
@@ -250,6 +264,9 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Adds the copies to the inherited machine and its tracker. Returns the work for a later step.
+    ///
+    /// The caller has checked that no copy is missing. So the machine gets `None` only for a socket
+    /// whose node has died.
     pub(super) fn apply_copies(&mut self) -> Option<Then<M, ()>> {
         let holders = self.tracker.copies.take()?;
 

@@ -45,6 +45,8 @@ pub(super) fn is_handled(
 ) -> bool {
     let is_message =
         matches!(input, Input::Stanza(stanza) if matches!(stanza.kind, Kind::Message(_)));
+    // The key of a stanza that a step passed on without a change is recorded with the name of the
+    // owner, as `Received`. Other owners normally ignore such a record.
     tracker.contains(key)
         || is_message && tracker.contains(key.derive(KeySource::Received { owner }))
 }
@@ -124,7 +126,8 @@ impl<M: EntityKind> EntityActor<M> {
         }));
     }
 
-    /// Whether the node that has stored the keys has passed this message on.
+    /// Whether the node that has stored the keys has passed this message on. A key that the tracker
+    /// has in its plain form gives `false`, because the usual check for duplicates finds it.
     pub(super) fn was_handled_before_maintenance(
         &self,
         input: &Input,

@@ -63,6 +63,7 @@ impl<M: EntityKind> EntityActor<M> {
         };
         // The presences that a room sends in steps wait for a loaded link. The timer is set again.
         // A stop waits for the work of entities, so their timers continue after the restart.
+        // A link is loaded if it is half full. `Stage::Closed` is a stage of this node's stop.
         if M::FANS_OUT && self.is_congested()
             || self.context.lifecycle.stops.has_reached(Stage::Closed)
         {

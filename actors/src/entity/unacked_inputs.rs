@@ -7,6 +7,10 @@
 //! An `origin` is a socket and its number for the input. A `number` is that of stream
 //! management (XEP-0198). A request for an acknowledgement *waits* in the queue until the
 //! earlier inputs are safe.
+//!
+//! An input is *safe* when the death of a node can no longer lose its effects. A report is *due* if
+//! the socket should get it at once; other reports wait for a later step or a timer. The function
+//! `again` copies a waiting request.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -239,7 +243,8 @@ impl<I> UnackedInputs<I> {
             .is_some_and(|entry| matches!(entry.state, State::Waits(_)))
     }
 
-    /// Returns a waiting input although earlier ones are not safe. A copy continues to wait.
+    /// Returns a copy of a waiting input although earlier ones are not safe. The input
+    /// continues to wait.
     pub fn release_overdue(
         &mut self,
         sid: SessionId,
@@ -259,6 +264,9 @@ impl<I> UnackedInputs<I> {
     }
 
     /// The next action for a session. Called until there is none.
+    ///
+    /// After `Handle`, the caller must call `begin`, and after `Await` it must watch the
+    /// completion. Otherwise the same action comes again.
     pub fn next(
         &mut self,
         sid: SessionId,
@@ -329,7 +337,8 @@ impl<I> UnackedInputs<I> {
             .collect()
     }
 
-    /// The due reports of all clients. For one client nothing is allocated.
+    /// Takes the reports of all clients, whether they are due or not. For one client
+    /// nothing is allocated.
     pub fn take_reports(&mut self) -> impl Iterator<Item = SafePrefix> + use<I> {
         let mut done = self.queues.iter_mut().filter_map(|queue| {
             queue.collect();
@@ -364,6 +373,9 @@ impl<I> UnackedInputs<I> {
 
 impl<I> ClientQueue<I> {
     /// Removes the requests of the old connection, and its safe repetitions.
+    ///
+    /// Called when a long queue gets its first input from a new socket. An entry stays if it is
+    /// unsafe, or if it is the first with its stanza's number.
     fn forget_repeated(&mut self) {
         // Indexes of the removed requests must not name later entries.
         self.first += self.entries.len() as u64;
@@ -419,6 +431,7 @@ impl<I> ClientQueue<I> {
             .any(|entry| entry.is_due || entry.waits());
 
         match &self.entries.front()?.state {
+            // `is_watched`: the entity has already asked to be woken when this input is safe.
             State::Open(open) if somebody_waits && !open.is_watched() => {
                 Some(NextAction::Await(open.clone()))
             }

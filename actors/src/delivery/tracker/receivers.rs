@@ -30,7 +30,8 @@ pub(super) fn log_of(stanza: &Stanza) -> usize {
     }
 }
 
-/// Whether a tracker keeps the receivers of this fan-out as a difference.
+/// Whether a tracker keeps the receivers of this fan-out as a difference. That needs a long list,
+/// and a groupchat message or a stanza with the `muc#user` element (XEP-0045).
 pub fn is_long(stanza: &Stanza, to: &[Jid]) -> bool {
     to.len() >= LONG_MIN && (log_of(stanza) == MESSAGES || stanza.facts.contains(Facts::MUC_USER))
 }
@@ -137,6 +138,7 @@ impl ReceiverLog {
     }
 
     /// Marks the fan-outs of this step as safe. Safe lists at the front are merged into `base`.
+    /// A fan-out is *safe* when all its receivers have confirmed it.
     pub(super) fn done(&mut self, number: u32) {
         for (step, _) in &mut self.entries {
             if *step == Some(number) {

@@ -37,8 +37,10 @@ impl StoredKeys {
         let is_valid =
             age_seconds <= u64::from(VALID_SECONDS.saturating_add(time.retention_seconds));
 
+        // `horizon` is the present cluster time less the retention, in seconds.
         self.sources
             .retain(|source| is_valid && source.at >= time.horizon());
+        // The cluster time can have begun again, so a stored time can be in the future.
         for source in &mut self.sources {
             source.at = source.at.min(seconds(time.now));
         }
@@ -59,6 +61,7 @@ impl DeliveryTracker {
         time: TrackerTime,
         date: Timestamp,
     ) -> StoredKeys {
+        // `large` has the further sources of an entity that fans out, beyond `SOURCES_MAX`.
         let all = self
             .sources
             .iter()
@@ -78,6 +81,8 @@ impl DeliveryTracker {
     /// complete for that earlier time.
     pub fn restore_keys(&mut self, keys: StoredKeys) {
         self.sources = keys.sources;
+        // The tracker finds a source by this order. `range_of` is equal for adjacent sources, which
+        // can share an entry.
         self.sources.sort_by_key(|source| range_of(source.name));
     }
 }
