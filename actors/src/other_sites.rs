@@ -343,6 +343,8 @@ impl SiteHandle {
             .exchange(site, R::NAME, request, R::TIME_MAX)
             .await?;
 
+        // Another site has sent the response, so only addresses in their prepared
+        // form are accepted.
         jid::untrusted(|| serde_json::from_value(response)).map_err(invalid)
     }
 }

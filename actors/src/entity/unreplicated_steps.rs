@@ -10,7 +10,7 @@
 //! key of their input, so their receivers drop the sender's repetition.
 //!
 //! *Pending effects* are those that the replica has until they are safe. An input is *open* until
-//! all its effects are safe.
+//! all its effects are safe, which means that their receivers or the store have confirmed them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -62,6 +62,8 @@ impl UnreplicatedSteps {
 
     /// Remembers a step without changes, if later stanzas must not overtake its own.
     pub(super) fn add<M: EntityKind>(&mut self, delivery: &DeliveryContext, effects: &[Effect<M>]) {
+        // There is a key only if the input has an idempotency key, and the step passes on a stanza
+        // of a client or an occupant.
         let Some(key) = exactly_once::ordered_key(delivery, effects) else {
             return;
         };
@@ -119,6 +121,7 @@ impl<M: EntityKind> EntityActor<M> {
             .is_some()
         {}
         while let Some((number, _)) = steps.pending.pop_front_if(|(_, input)| !input.is_open()) {
+            // This removes the step from the tracker, and later from the replica.
             self.on_effects_safe(number, ctx);
         }
 
@@ -142,6 +145,7 @@ impl<M: EntityKind> EntityActor<M> {
             if let Some(steps) = &mut owner.unreplicated.0 {
                 steps.has_timer = false;
             }
+            // `after_step` calls `remove_finished_steps`.
             owner.after_step(ctx);
             owner.check_open_steps_later(ctx);
         });

@@ -19,12 +19,14 @@ pub(super) struct NewMessage {
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Examines an input before its step. Receipts, chat states and the like are no messages here.
+    /// Examines an input before its step. Returns it if it is a client's message that is not
+    /// counted yet. Receipts, chat states and the like are no messages here.
     pub(super) fn new_message(
         &self,
         input: &Input,
         delivery: &DeliveryContext,
     ) -> Option<NewMessage> {
+        // `is_repeated`: a former owner has already begun to handle this input.
         if !M::IS_ACCOUNT || delivery.is_repeated {
             return None;
         }
@@ -34,6 +36,8 @@ impl<M: EntityKind> EntityActor<M> {
         let stanza = input::stanza(input)?;
 
         let is_counted = matches!(stanza.kind, Kind::Message(_)) && has_content(stanza);
+        // The machine has taken this number before if the client repeats the stanza after a
+        // resumption. A stream without XEP-0198 has no numbers.
         let is_known = || number.is_some_and(|number| self.has_accepted(sid, number));
         (is_counted && !is_known()).then_some(NewMessage { sid, number })
     }
@@ -52,6 +56,10 @@ impl<M: EntityKind> EntityActor<M> {
 
 /// Whether a message has a body, an encrypted payload or a file. No further element can
 /// change that answer.
+///
+/// The facts are flags for the children of the stanza. `VISIBLE` is content that a client shows
+/// although it is no body, such as a file. `KEY_TRANSPORT` is an OMEMO element without a payload.
+/// `ENCRYPTED` is any element of end-to-end encryption, also a mere marker.
 fn has_content(message: &Stanza) -> bool {
     let facts = message.facts;
     if facts.contains(Facts::VISIBLE) {

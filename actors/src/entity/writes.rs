@@ -10,6 +10,10 @@
 //!
 //! Each write has an epoch as its *fencing token*. The store refuses it as `Stale` if a newer owner
 //! has written to the slot. A node without its lease is *fenced*, and must not act as an owner.
+//!
+//! The queue of the store has four states, in rising order. It is `Normal` while the store takes
+//! writes, and `Stalled` while it does not. It is `Full` at its limit, and `Overfull` at twice that
+//! limit. To *settle* a completion means to report that this part of an input's work is done.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -161,6 +165,7 @@ impl<M: EntityKind> EntityActor<M> {
             retry,
             ..Batch::fenced(self.slot, epoch, writes)
         };
+        // `memory` is set if the domain has a quota. The waiting write then counts for that domain.
         match &self.memory {
             Some(share) => share.write(&*self.context.storage, batch),
             None => self.context.storage.write(batch),
@@ -170,11 +175,14 @@ impl<M: EntityKind> EntityActor<M> {
     /// Whether the handover to that node waits for writes. While the store fails, it waits only for
     /// those that no fence would stop.
     pub(super) fn awaits_writes(&self, to: Incarnation) -> bool {
+        // A rejected write may never succeed, so it does not hold the handover. The next owner gets
+        // it with the tracker, and repeats it.
         let Some(writes) = self.writes.as_ref().filter(|writes| !writes.is_rejected) else {
             return false;
         };
 
-        // The owner after a stop needs a new view.
+        // `STORE` is no node: this node stops, and stores its entities. Their next owner then needs
+        // a new view, so its epoch is higher than that of these writes.
         let is_fenced = to == STORE || writes.epoch < self.context.membership.epoch();
         !is_fenced || self.context.storage.queue_state() == QueueState::Normal
     }
@@ -197,6 +205,7 @@ impl<M: EntityKind> EntityActor<M> {
             )
         };
 
+        // The report only lists the fault for the operator. The machine does the refusing.
         if state >= QueueState::Full && input::stanza(input).is_some() {
             cause.report(if cause == RefusalCause::Memory {
                 self.address.domain().as_str()
@@ -207,7 +216,8 @@ impl<M: EntityKind> EntityActor<M> {
         state
     }
 
-    /// The part of [`Self::queue_state`] that concerns the queues of writes.
+    /// The part of [`Self::queue_state`] that concerns the queues of writes. `is_of_client`: the
+    /// input comes from a socket, not from another entity.
     fn write_queue_state(&self, input: &Input, is_of_client: bool) -> QueueState {
         let own = self.context.storage.queue_state();
         let own = self
@@ -237,6 +247,9 @@ impl<M: EntityKind> EntityActor<M> {
             return QueueState::Overfull;
         }
 
+        // During an outage of the store, a stanza from a socket has two further limits. The first
+        // is the memory of unacknowledged inputs, of this account and of the whole node. The second
+        // is the last reported queue of the node that owns the receiver, if that is an account.
         let outage = &self.context.store_outage;
         match &stanza.to {
             _ if !is_of_client || !outage.is_ongoing() => own,
@@ -301,6 +314,8 @@ impl<M: EntityKind> EntityActor<M> {
                     // This node is stopping. The senders repeat their inputs.
                     Err(StoreError::Unavailable(_)) => return,
                     Err(_) if accepted.handover_key.is_some() => {
+                        // The order itself is not carried out, because its key
+                        // makes it a duplicate.
                         let delivery = DeliveryContext::new(written, accepted.handover_key);
                         context.call(
                             M::ID,
@@ -334,6 +349,8 @@ impl<M: EntityKind> EntityActor<M> {
 
         let (delivery, then): (_, OnReply<M>) = match next {
             AfterWrite::Input(delivery, None) => {
+                // If the replica must drop the step's writes, the input is confirmed only after
+                // that removal is committed.
                 if self.finish_write(done.step, ctx) {
                     let held = UncommittedEffects::without_change(
                         self.replica.appended(),
@@ -352,6 +369,8 @@ impl<M: EntityKind> EntityActor<M> {
             ),
             AfterWrite::Takeover => {
                 let left = self.replayed_writes();
+                // `None`: the takeover step of this entity is in quarantine, because it has
+                // crashed processes.
                 let Some(delivery) = self.takeover_delivery("takeover") else {
                     return done.effect.settle();
                 };
@@ -418,6 +437,8 @@ impl<M: EntityKind> EntityActor<M> {
                 )));
 
                 accepted.failures += 1;
+                // `Stale` only says that a newer owner has written to the slot. That is no fault of
+                // the write, so it blocks no stanzas.
                 accepted.is_rejected = error != StoreError::Stale;
                 // Work such as the trim of an archive has no sender who would get an error.
                 if accepted.is_rejected && accepted.failures >= FAILURES_FOR_REPORT {

@@ -30,7 +30,7 @@ pub struct PeerCertificates {
 }
 
 impl Pins {
-    /// Looks up the TLSA records of a server.
+    /// Looks up the TLSA records of a server. Records that DNSSEC does not protect are ignored.
     ///
     /// # Errors
     /// DNS does not answer. It is not safe to continue without the records, because an
@@ -61,6 +61,7 @@ impl Pins {
         domain: &str,
     ) -> Result<bool, LookupFailed> {
         let targets = srv::find(resolver, domain).await?;
+        // DANE applies only to the targets whose SRV answer DNSSEC protects (RFC 7673 §3.1).
         let validated = targets.iter().filter(|target| target.is_validated);
         let pins = validated.map(|target| Self::look_up(resolver, &target.host, target.port));
         let pins = futures_util::future::join_all(pins).await;

@@ -129,6 +129,8 @@ impl Targets {
         rules: &Rules,
     ) -> Result<DialedConnection, Failure> {
         let temporary = |error: std::io::Error| Failure::Temporary(error.to_string());
+        // The resolver of the system looks up a configured target. Neither DANE nor the check for
+        // private addresses applies to it.
         let (addresses, pins) = if self.is_configured {
             let addresses = lookup_host((&*target.host, target.port))
                 .await
@@ -167,6 +169,7 @@ async fn resolve(
     rules: &Rules,
 ) -> Result<(Vec<SocketAddr>, Pins), Failure> {
     let pins = async {
+        // DANE applies only if DNSSEC protects the SRV answer that has named the target.
         if target.is_validated {
             Pins::look_up(resolver, &target.host, target.port).await
         } else {
@@ -174,6 +177,7 @@ async fn resolve(
         }
     };
     let (addresses, pins) = try_join(resolver.addresses(&target.host), pins).await?;
+    // The rules allow public addresses, and those in `federation.private_networks`.
     let (allowed, refused): (Vec<_>, Vec<_>) = addresses
         .into_iter()
         .partition(|ip| rules.allows_address(*ip));

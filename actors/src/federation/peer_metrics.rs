@@ -72,7 +72,8 @@ pub(crate) fn failed(domain: &str) {
     muster_federation_failures_total(label(domain)).increment(1);
 }
 
-/// A domain is over one of its limits.
+/// Counts a stanza of a remote domain that is over one of its rate limits. `excess.account` is that
+/// domain. The domain's entity sets `is_logged` only if the log has no recent entry for it.
 pub(crate) fn limited(excess: &BudgetExcess) {
     let domain = excess.account.as_str();
     let limit = excess.limit;

@@ -3,7 +3,7 @@
 //!
 //! A *parked* call waits on this node until its slot has finished moving. A *flush* is a round of
 //! messages which proves that all nodes have this node's earlier messages. Each active member
-//! also *acknowledges* a view when it has applied it.
+//! also *acknowledges* a view when it has applied it. A member is *active* if it is up or draining.
 
 use std::collections::BTreeMap;
 
@@ -31,6 +31,8 @@ impl HandoverDriver<'_> {
     /// call this at any time.
     pub(super) fn advance_slots(&self, mut slots: Vec<SlotKey>) {
         loop {
+            // This begins a flush for the queued slots, and returns the slots
+            // whose flush has ended.
             slots.extend(self.advance_flush());
             if slots.is_empty() {
                 return;
@@ -57,6 +59,9 @@ impl HandoverDriver<'_> {
 
     /// Asks each state machine for its next action, and removes those that have finished.
     fn begin_actions(&self, moves: &mut Moves, slots: Vec<SlotKey>) -> Actions {
+        // A move waits for two epochs. This node must have completely applied the view that has
+        // caused the move. A departure, or an arrival during which a member was removed, also waits
+        // until this node and all active members have acknowledged that view or that removal.
         let applied_epoch = self.handovers.applied_epoch();
         let acknowledged_epoch = self.acknowledged_epoch(moves);
         let mut actions = Actions::default();
@@ -76,10 +81,12 @@ impl HandoverDriver<'_> {
     }
 
     /// Performs one action for these slots. Returns whether the action is complete. Otherwise a
-    /// later event finishes it.
+    /// later event finishes it. For `Flush` and `ReportLoss`, that event is the end of the flush.
     fn perform_action(&self, action: Action, slots: &[SlotKey]) -> bool {
         match action {
             Action::Promote(owner) => {
+                // `owner` is dead. Its replicas become entities, which then repeat
+                // its pending effects.
                 let promoted =
                     self.promote(&slots.iter().map(|slot_key| (*slot_key, owner)).collect());
                 self.resume_promoted(&promoted);
@@ -91,6 +98,8 @@ impl HandoverDriver<'_> {
                 return false;
             }
             Action::ReportLoss => {
+                // This tells all nodes which entities have survived. The flush proves that
+                // they have the report.
                 self.report_lost_state(slots);
                 self.handovers
                     .with(|moves| moves.barriers.queue_flush(slots));
@@ -107,6 +116,8 @@ impl HandoverDriver<'_> {
                 epoch,
                 may_lack_state,
             } => {
+                // The departure is complete, and the next owner is told so, with one
+                // message for each role.
                 for role in Role::ALL {
                     let slots = slots
                         .iter()
@@ -130,7 +141,8 @@ impl HandoverDriver<'_> {
     }
 
     /// Routes the parked calls of these slots that a view before the epoch `before` has routed.
-    /// With `to`, they follow their slot to that node.
+    /// With `to`, they follow their slot to that node. Otherwise they go to the owner by the
+    /// current view, which is usually this node.
     fn release_parked(&self, slots: &[SlotKey], before: Epoch, to: Option<Incarnation>) {
         for slot_key in slots {
             let calls = self
@@ -201,6 +213,7 @@ impl HandoverDriver<'_> {
                 };
                 moving.handover.receive(from, transfer);
                 if may_lack_state {
+                    // The slot's last owner will then tell all nodes which entities have survived.
                     moving.handover.suspect_loss();
                 }
             }

@@ -1,5 +1,5 @@
 //! The messages of the two [barriers](crate::state::moving_slots::barriers) of a handover. A
-//! barrier waits for a message from each active member.
+//! barrier waits for a message from each *active* member, which is one that is up or draining.
 //!
 //! A *view acknowledgement* tells this node that no message of an older view is on its way here.
 //! A *flush* tells this node that its own messages have arrived, so that those of the next owner
@@ -24,10 +24,15 @@ impl HandoverDriver<'_> {
     pub(super) fn send_view_ack(&self, epoch: Epoch) {
         let context = self.context.clone();
         actix_rt::spawn(critical::task("view-ack", async move {
+            // The first wait ends when all sockets have repeated their events. An
+            // executor's barrier is an empty job that runs after the work which is already
+            // queued on that thread.
             context.sockets.failovers_handled().await;
             join_all(context.link_executors.iter().map(Executor::barrier)).await;
             join_all(context.executors.iter().map(Executor::barrier)).await;
 
+            // `others` includes joining members. The report is queued behind the deliveries that
+            // wait for room on the link.
             for node in context.membership.others() {
                 #[cfg(feature = "next-version")]
                 drop(context.send(node, NodeMessage::Steps(epoch)));
@@ -43,6 +48,8 @@ impl HandoverDriver<'_> {
     /// was the last node.
     pub fn handle_view_ack(&self, node: Incarnation, epoch: Epoch) {
         let was_last = self.handovers.with(|moves| {
+            // The acknowledged epoch is the lowest one among the active members. It exceeds the
+            // previous epoch of `node` only if no other member is still at or below that epoch.
             let before = moves.barriers.acknowledged_by([node]);
             moves.barriers.acknowledge(node, epoch);
             self.acknowledged_epoch(moves) > before
@@ -82,6 +89,7 @@ impl HandoverDriver<'_> {
         let (asked, flushed) = self.handovers.with(|moves| {
             // The members are read under the lock, so that the flush does not miss their removal.
             let members = self.membership.active_others();
+            // No flush begins while one is running, or while no slot is queued.
             let asked = if moves.barriers.begin_flush(&members) {
                 members
             } else {

@@ -29,6 +29,7 @@ pub(crate) fn has_draining_owner(table: &RoutingTable) -> bool {
 /// the store has none.
 pub(super) fn expect(context: &NodeContext, old: &RoutingTable, new: &RoutingTable) -> bool {
     let stops = &context.lifecycle.stops;
+    // A member is active if it is up or draining.
     let was_active = old
         .member_of(context.membership.me())
         .is_some_and(Member::is_active);
@@ -37,6 +38,8 @@ pub(super) fn expect(context: &NodeContext, old: &RoutingTable, new: &RoutingTab
         stops.lacks_site_changes.store(true, Ordering::Release);
     }
 
+    // The task that restores snapshots clears both flags: the first when it has read the changes,
+    // and the second when the store has no snapshots.
     let is_expected = has_draining_owner(new)
         || stops.lacks_site_changes.load(Ordering::Acquire)
         || stops.expects_snapshots.load(Ordering::Acquire);

@@ -3,6 +3,9 @@
 //! If one view removes both nodes, every node sees the loss in its table. But while the
 //! [`Redundancy`] is reduced, the table can name a backup node that may have all replicas, some, or
 //! none. Only the next owner knows which, so it reports the entities that it has.
+//!
+//! A member is *active* if it is up or draining. A *role* is sessions or rooms, and each role has
+//! its own slots.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -46,12 +49,17 @@ impl HandoverDriver<'_> {
 
     /// Records the replicas that a view removes. Returns whether a node that it removes can have
     /// had the last copy of an entity.
+    ///
+    /// `ReducedHere` is the lowest level: entities of any node can lack a replica, also
+    /// those of this node. With `ReducedElsewhere`, only those of other nodes can. A view
+    /// never raises the level.
     pub(super) fn reduce_redundancy(
         &self,
         new: &RoutingTable,
         diff: &TableDiff,
         removes_owner: bool,
     ) -> bool {
+        // The last owner has a role for which no other member is up.
         let redundancy = if removes_owner || new.view().is_last_owner(self.membership.me()) {
             Redundancy::ReducedHere
         } else if lacks_backup_nodes(new) {
@@ -106,6 +114,7 @@ impl HandoverDriver<'_> {
 
         let mut survivors = vec![];
         for registry in self.context.kinds.iter() {
+            // The closure returns `None`, so this only lists the entities and calls none.
             registry.call_each(|address| {
                 let slot_key = (registry.kind.role, Slot::of(address.as_str().as_bytes()));
                 survivors.extend(slots.contains(&slot_key).then(|| hash_of(address)));
@@ -150,6 +159,8 @@ impl HandoverDriver<'_> {
                 .copied()
                 .filter(|(role, _)| *role == Role::Rooms),
         );
+        // A report of the current view needs no forwarding. The forwarded report has this node's
+        // epoch, so its receiver first applies that view.
         if lost.epoch >= epoch || slots.is_empty() {
             return;
         }

@@ -6,6 +6,8 @@
 //!
 //! A slot *arrives* at its new owner and *departs* from its old one. Calls for it are *parked*
 //! meanwhile. If the old owner is dead, its replicas are *promoted*: they become running entities.
+//!
+//! A member is *active* if it is up or draining. It is *dead* once a view has removed it.
 
 mod actions;
 mod barriers;
@@ -66,7 +68,8 @@ impl HandoverDriver<'_> {
     /// messages that other nodes have sent under a view which this node had not applied yet.
     pub fn apply_table(&self, new: Arc<RoutingTable>, handle: Handler) {
         let acted = self.membership.epoch();
-        // The next owners wait for the end of a node that stores its entities.
+        // `Frozen`: this node stops and stores its entities. It applies no further views, and the
+        // next owners wait for its end.
         if new.epoch() <= acted || self.context.lifecycle.stops.has_reached(Stage::Frozen) {
             return;
         }
@@ -74,11 +77,16 @@ impl HandoverDriver<'_> {
         let me = self.membership.me();
         let is_mine = |view: &View| view.member_of(me).is_some();
         let is_missed = |view: &View| view.epoch > acted && is_mine(view);
+        // A view carries the recent changes, from which `before` rebuilds the earlier
+        // views, newest first.
         let before = std::iter::successors(new.view().before(), View::before);
         let missed: Vec<View> = before.take_while(is_missed).collect();
 
         let is_active = |view: &View| view.member_of(me).is_some_and(|member| member.is_active());
         let oldest = missed.last().unwrap_or(new.view());
+        // Some views between the applied one and `oldest` are unknown. That matters only if this
+        // node was active by then, because a joining node has no entities. If the new view no
+        // longer has it as active, that view is applied directly.
         if oldest.epoch > acted.next() && is_active(oldest) {
             if !is_active(new.view()) {
                 return self.apply_next_table(new, handle);
@@ -106,6 +114,7 @@ impl HandoverDriver<'_> {
         let removes_owner = self.removes_owner(&diff);
         let may_lack_replicas = self.reduce_redundancy(&new, &diff, removes_owner);
 
+        // `lost_sessions` has a flag for each slot whose owner, or unfinished old owner, has died.
         // Sockets hold back new events, which would overtake those that they must repeat.
         let lost_sessions = self.track_old_owners(&diff, new.epoch());
         let is_failover = lost_sessions.is_some();
@@ -118,6 +127,8 @@ impl HandoverDriver<'_> {
         let taken = self.expect_slots(&old, &new, &diff, may_lack_replicas);
         let promoted = self.promote(&taken);
 
+        // The router uses the new table from here on. It first repeats the unconfirmed messages for
+        // dead nodes to the new owners.
         self.context.change_table(&new, &diff.dead);
         self.resume_promoted(&promoted);
 
@@ -156,7 +167,9 @@ impl HandoverDriver<'_> {
 
         self.context.replicate_to_new_backups(|role, slot| {
             let (owner, backup) = pair(new, role, slot);
-            // A machine that is about to leave may wait for a dead node.
+            // The selected entities check their backup node, and send it a snapshot if it
+            // has none. Those that are about to leave are selected too, because they may
+            // wait for a dead node.
             owner != Some(me) || (owner, backup) != pair(old, role, slot)
         });
         self.context.mark_stale_replicas();
@@ -166,7 +179,8 @@ impl HandoverDriver<'_> {
     /// with its dead owner.
     ///
     /// A dead owner may have reported that it had all its entities, and that its backup nodes had
-    /// all replicas. That is the usual failover, and it waits for no other node.
+    /// all replicas. It then counts as *settled*. If this node was its backup node, that is the
+    /// usual failover, and it waits for no other node.
     fn expect_slots(
         &self,
         old: &RoutingTable,
@@ -189,6 +203,8 @@ impl HandoverDriver<'_> {
             } in &diff.gained
             {
                 let can_start = !needs_snapshots && !moves.slots.contains(slot_key);
+                // `asked` has the members that must confirm that they have nothing more for the
+                // slot. A live previous owner is awaited without being listed there.
                 let (source, asked) = match previous_owner {
                     None if can_start => continue,
                     None => (Source::Nobody, vec![]),
@@ -199,6 +215,7 @@ impl HandoverDriver<'_> {
                         taken.insert(slot_key, owner);
                         continue;
                     }
+                    // The owner and the backup node are both dead, so no replica is promoted.
                     Some(_) if diff.state_lost.contains(&slot_key) => {
                         (Source::Nobody, others.clone())
                     }
@@ -208,6 +225,7 @@ impl HandoverDriver<'_> {
                 let handover = &mut moves.slots.add(slot_key).handover;
                 handover.arrive(new.epoch(), source, asked, needs_snapshots);
                 if matches!(source, Source::ReplicasOf(_)) && may_lack_replicas {
+                    // The arrival then ends with a report of the surviving entities to all nodes.
                     handover.suspect_loss();
                 }
             }
@@ -239,8 +257,13 @@ impl HandoverDriver<'_> {
                     handover.suspect_loss();
                 }
 
+                // An arrival now asks all active members again, and takes the replicas of
+                // its source if that has died. A departure to a dead node goes to the new
+                // owner, or stays here.
                 let owner = new.owner(role, slot).map(|owner| owner.incarnation);
                 handover.remove_members(new.epoch(), &others, owner.filter(|owner| *owner != me));
+                // This discards only those calls of dead nodes that other nodes
+                // will repeat in order.
                 moving.parked.discard_from(|node| diff.dead.contains(&node));
             }
         });
@@ -264,6 +287,7 @@ impl HandoverDriver<'_> {
             // A sleeping account has devices in rooms but no session. The registry keeps it as
             // data, and the next owner finds it in the store.
             registry.forget_sleeping_in(|slot| !self.membership.owns(registry.kind.role, slot));
+            // Only a new departure or a death can change where an entity must go.
             if leaving.is_empty() || diff.leaving.is_empty() && diff.dead.is_empty() {
                 continue;
             }
@@ -302,6 +326,7 @@ impl HandoverDriver<'_> {
             let Some(moving) = moves.slots.get_mut(slot_key) else {
                 return false;
             };
+            // `passed` keeps an arrival from promoting an older replica of this entity.
             moving.leaving.retain(|it| *it != entity);
             moving.passed.push(entity);
             moving.leaving.is_empty()
@@ -331,6 +356,7 @@ impl HandoverDriver<'_> {
         }
 
         if is_failover {
+            // The sockets of the lost slots now repeat their unconfirmed events to the new owners.
             self.context.sockets.finish_failover();
         }
 
@@ -344,9 +370,11 @@ impl HandoverDriver<'_> {
         }
     }
 
-    /// Handles the deferred messages that waited for the current view. The lock is not held,
+    /// Handles the deferred messages that waited for the current view, in their order. Those whose
+    /// sender had a still newer view stay deferred. The lock is not held during the handling,
     /// because receiving threads wait for it.
     fn catch_up(&self, handle: Handler) {
+        // While this flag is set, new messages queue behind the deferred ones.
         self.handovers.early.lock().is_catching_up = true;
         let mut later = VecDeque::new();
 

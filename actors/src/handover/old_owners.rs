@@ -43,10 +43,11 @@ impl Request for HandoverEnd {
 
 impl HandoverDriver<'_> {
     /// Records the handovers of a new view. Returns for each slot whether its sockets must fail
-    /// over, unless none must.
+    /// over, unless none must. Only the slots of sessions count, because rooms have no sockets.
     pub(super) fn track_old_owners(&self, diff: &TableDiff, epoch: Epoch) -> Option<Vec<bool>> {
         let mut interrupted = diff.owner_died.clone();
         self.handovers.with(|moves| {
+            // `moved` has the slots that any live node hands over, each with that old owner.
             for (slot, node) in &diff.moved {
                 let given = moves.old_owners.entry(*node).or_default();
                 given.epoch = epoch;

@@ -5,7 +5,9 @@
 //! new owner repeats its question until then. A live previous owner gets the same question, because
 //! it may have missed the view that moved the slot.
 //!
-//! An *orphan* is a replica of a dead owner. To *promote* it means to start the entity from it.
+//! An *orphan* is a replica of a dead owner. To *promote* it means to start the entity from it. A
+//! member is *active* if it is up or draining. A `Transfer` is the extent of a question and of its
+//! answer: all from before the view of an epoch, and perhaps also the replicas of a dead owner.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -70,6 +72,8 @@ impl HandoverDriver<'_> {
         }
 
         for registry in self.context.kinds.iter() {
+            // A replica is stale since the view in which its slot got another owner or
+            // another backup node.
             registry.replicas.drop_stale(UNCLAIMED_TIME_MAX);
         }
     }
@@ -140,6 +144,7 @@ impl HandoverDriver<'_> {
             slots.retain(|slot| !failed.contains(slot));
         }
 
+        // `false`: this answer does not claim that entities may have been lost.
         self.send_slots_moved(new_owner, role, slots, transfer, false);
     }
 
@@ -149,6 +154,7 @@ impl HandoverDriver<'_> {
         let (_, address) = &entity;
         let slot_key = (role, slot_of(address));
 
+        // The replica is dropped unless the slot still waits for the replicas of a dead owner.
         self.handovers.with_slot(slot_key, |moving| {
             if moving
                 .handover
@@ -182,6 +188,8 @@ impl HandoverDriver<'_> {
             }
         }
 
+        // The replicas that other members have sent follow those of this node. If an entity has
+        // several, the first one starts it.
         for slot_key in slots.keys() {
             self.handovers
                 .with_slot(*slot_key, |moving| replicas.append(&mut moving.orphans));

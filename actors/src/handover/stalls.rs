@@ -2,7 +2,8 @@
 //! remove this node from the view.
 //!
 //! A handover moves slots to another node. It waits for the nodes that it has asked for slots, and
-//! for its *barriers*: rounds of messages that every active member must answer.
+//! for its *barriers*: rounds of messages that every active member must answer. A member
+//! is *active* if it is up or draining.
 
 use std::time::Duration;
 
@@ -25,11 +26,15 @@ impl HandoverDriver<'_> {
             if moves.slots.is_empty() {
                 return None;
             }
+            // Other code clears this time whenever an entity has left, or a slot
+            // has finished moving.
             let since = moves.stalled_since.get_or_insert_with(Instant::now);
             (since.elapsed() >= WARN_AFTER).then(|| self.awaited_nodes(moves))
         });
 
         if let Some(nodes) = awaited.filter(|nodes| !nodes.is_empty()) {
+            // `begins` is true only at the first check of a stall, and `ends` only at the
+            // first check after it.
             if stall.begins() {
                 tracing::warn!(
                     ?nodes,

@@ -67,6 +67,8 @@ impl EntityInput for room::Input {
             Input::GroupsChanged => Some(Self::GroupsChanged),
             Input::Repair(repair) => Some(Self::Repair(repair)),
             Input::Order(Order::CheckArchive) => Some(Self::CheckArchive),
+            // This order ends an account's sessions before a move to another site or a reload. For
+            // a room it means a reload.
             Input::Order(Order::Relocate) => Some(Self::Reload),
             _ => None,
         }

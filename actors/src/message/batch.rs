@@ -6,7 +6,7 @@
 //!
 //! An *output* is a message for a socket. A *delivery* is a numbered message for an entity, which
 //! its receiver confirms. `draft.rs` fills a batch, and the dispatcher of the other node unpacks
-//! it.
+//! it. A delivery is *safe* when its effects are replicated, stored or answered.
 
 use jid::BareJid;
 use muster_cluster::Epoch;
@@ -73,7 +73,8 @@ impl Acks {
         }
     }
 
-    /// Removes the acknowledgements of clients, as single messages.
+    /// Removes the acknowledgements of clients, as single messages. They have no `origin`, so they
+    /// are not numbered among the inputs of their socket.
     pub(crate) fn take_inputs(&mut self) -> impl Iterator<Item = NodeMessage> {
         self.clients.drain(..).map(|ack| {
             let ClientAck {
@@ -171,7 +172,10 @@ fn is_copy(one: &Stanza, other: &Stanza) -> bool {
 
 impl Batch {
     /// The approximate bytes of a message. `None`: no batch takes the message, because its sender
-    /// must learn of an error.
+    /// must learn of an error, or because a batch has no place for its fields.
+    ///
+    /// A batch has no `first_epoch`, which marks a delivery that an earlier view has routed, and no
+    /// `arrival`, which marks one from another site.
     pub(super) fn bytes_of(message: &mut NodeMessage) -> Option<usize> {
         match message {
             NodeMessage::Socket {
@@ -205,6 +209,10 @@ impl Batch {
     }
 
     /// Adds a message. Gives the message back if it shares nothing with the others.
+    ///
+    /// A batch has either outputs, or deliveries for one entity in one epoch. It takes no
+    /// delivery that an earlier view has routed (`first_epoch`), or that comes from
+    /// another site (`arrival`).
     pub(crate) fn add(&mut self, message: NodeMessage) -> Option<NodeMessage> {
         let is_for = |epoch: Epoch, kind: KindId, address: &BareJid| {
             self.entity
@@ -246,6 +254,7 @@ impl Batch {
                 output.original.is_none()
                     && stanza_of(&mut output.message).is_some_and(|it| is_copy(it, stanza))
             })?;
+            // The presence is only a small placeholder that carries `to`. `unpack` replaces it.
             let mut copy = Stanza::presence(PresenceType::Available);
             copy.to.clone_from(&stanza.to);
             *stanza = copy;

@@ -29,6 +29,7 @@ struct BatchDraft {
 impl Draft for BatchDraft {
     fn flush(&mut self, link: &mut DraftLink<'_>, is_forced: bool) {
         self.is_timer_set &= !is_forced;
+        // The link also calls this without force, before it sends a message directly.
         // The end of a connection must not overtake the acknowledgement of its client.
         if self.is_urgent || is_forced || !self.batch.acks.clients.is_empty() {
             self.send(link);
@@ -52,6 +53,7 @@ impl BatchDraft {
         }
 
         if !is_sent {
+            // The label of the metric says which acknowledgements were lost.
             count_dropped(if self.batch.acks.replicas.is_empty() {
                 "delivery_ack"
             } else {
@@ -99,10 +101,14 @@ impl Link<'_> {
 
         let mut left = Some(message);
         self.edit(|draft, link| {
+            // The link's queue would be more than half full. The caller then sends directly, and
+            // learns of an error at once.
             if !link.has_room(draft.bytes + bytes) {
                 return;
             }
 
+            // A message that shares nothing with the draft sends the draft, and
+            // begins the next one.
             if let Some(unrelated) = left.take().and_then(|message| draft.batch.add(message)) {
                 draft.send(link);
                 left = draft.batch.add(unrelated);

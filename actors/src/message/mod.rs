@@ -277,6 +277,8 @@ impl NodeMessage {
                 routed: RoutedMessage::Input(_, _, Input::Order(_) | Input::Outbox(_)),
                 ..
             } => false,
+            // With a `first_epoch`, an earlier view has routed the delivery, so it is forwarded or
+            // repeated work. A fan-out is the result of a step that has already run.
             Self::Delivery {
                 first_epoch,
                 routed,
@@ -285,6 +287,7 @@ impl NodeMessage {
             Self::Input { input, .. } => {
                 matches!(input, Input::Login { .. } | Input::Client { .. })
             }
+            // The new owner repeats a refused request.
             Self::RequestSlots { .. } => true,
             _ => false,
         }
@@ -385,7 +388,8 @@ impl RoutedMessage {
     }
 
     /// Whether a client usually waits for the confirmation. Otherwise only the tracker of the
-    /// sending entity does.
+    /// sending entity does. The receiver confirms an awaited message at once, and lets other
+    /// confirmations wait for the next batch on the link.
     pub(crate) fn is_awaited(&self, options: &Options) -> bool {
         match self {
             Self::Input(_, _, input) => input::routed(input).last().is_none_or(|stanza| {

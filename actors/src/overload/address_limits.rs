@@ -84,8 +84,9 @@ impl AddressLimits {
         self.limits.store(Arc::new(limits));
     }
 
-    /// The value of a limit for this address. A shared network does not raise the limits that
-    /// protect one account.
+    /// The value of a limit for this address. It is 20 times as high in a *shared network*, which
+    /// the operator lists because many users have one address there. A shared network does not
+    /// raise the limits that protect one account.
     pub(super) fn value(&self, limit: AddressLimit, address: IpAddr) -> u64 {
         let limits = self.limits.load();
         let of_one_address = match limit {

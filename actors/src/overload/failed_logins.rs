@@ -219,6 +219,7 @@ impl FailedLogins {
         let mut blocked = None;
         for (key, rate) in &counters {
             let counter = state.counters.get(key).copied().unwrap_or_default();
+            // A device that has failed must leave up to half of each shared counter to other users.
             let left_for_others = match key {
                 Key::Device(..) => 0,
                 _ => rate.tokens * failures.min(FAILURES_FOR_HALF) / (2 * FAILURES_FOR_HALF),
@@ -226,6 +227,10 @@ impl FailedLogins {
             let needed = 1 + left_for_others;
             let with_reserved = needed + counter.reserved;
 
+            // This wait ignores the tokens that running attempts have reserved. Without a wait,
+            // only those reservations can block the attempt. With one, a device without
+            // failures is merely delayed by the counters of its address or branch. Any other
+            // wait refuses the attempt.
             let wait = counter.tokens.wait_time(needed, rate, now);
             if wait.is_zero() {
                 if with_reserved > rate.tokens
@@ -394,9 +399,11 @@ impl State {
     fn keys(&self, source: LoginSource, secret: &Secret) -> Vec<Key> {
         let device = Key::Device(source, secret.clone());
         let mut keys = match secret {
+            // The account has logged in from this address before, so the address is familiar.
             Secret::Password(account) if self.renewal_of(&(source, account.clone())).is_some() => {
                 return vec![device];
             }
+            // A name without a local part is that of a component.
             Secret::Password(domain) if domain.node().is_none() => {
                 vec![
                     device,
@@ -437,6 +444,8 @@ impl State {
             return;
         }
 
+        // Each pass removes the counters that will be full after this further time. A counter with
+        // a running attempt always stays.
         for later in [Duration::ZERO, WINDOW / 4, WINDOW / 2, WINDOW * 2] {
             self.counters
                 .retain(|_, counter| counter.reserved > 0 || !counter.tokens.is_full(now + later));

@@ -1,5 +1,8 @@
 //! A queue that serves its senders in turn (start-time fair queueing). The items of one
 //! sender keep their order.
+//!
+//! Each item gets a *round*, and the items leave by round, and then in the order of their arrival.
+//! A sender has at most one item in each round, so its backlog does not delay the other senders.
 
 use std::collections::BTreeMap;
 

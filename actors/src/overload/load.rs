@@ -86,6 +86,7 @@ impl ThreadLoad {
     fn with_sample(self, read_wait: Duration, work: WorkTime, now: Instant) -> Self {
         let passed = now.saturating_duration_since(self.sampled_at);
         let lateness = passed.saturating_sub(SAMPLE_EVERY);
+        // The weight of a sample is the part of the window that it covers.
         let weight = passed.div_duration_f64(WINDOW).min(1.0);
         let average = |before: f64, time: Duration| {
             before * (1.0 - weight)
@@ -243,6 +244,7 @@ impl LoadMeter {
         let Readings {
             quota, quota_used, ..
         } = *self.0.lock();
+        // The quota has not been read yet.
         if quota == 0.0 {
             return threads as f64;
         }
@@ -270,7 +272,8 @@ impl LoadMeter {
         self.delay().max(self.0.lock().peer_delay)
     }
 
-    /// Sets the delay of the busier peers.
+    /// Sets the delay of the busier peers, which is the upper quartile among the other members that
+    /// are up.
     pub(crate) fn set_peer_delay(&self, delay: Duration) {
         self.0.lock().peer_delay = delay;
     }

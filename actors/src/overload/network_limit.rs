@@ -146,6 +146,7 @@ impl NetworkLimit {
                 victim = state.replaceable(network, address);
             }
 
+            // If no permit gives way, only the first permit of a network may use the reserve.
             let is_first_of_network = state.ranking.size(ROOT, network) == 0;
             let may_use_reserve =
                 is_first_of_network && !is_at_address_max && state.active.len() < total_max;
@@ -210,6 +211,9 @@ impl State {
     /// Among those of the lowest priority, the newest goes first, so that older ones can finish.
     fn permit_of_larger(&self, network: u64, address: u64) -> Option<Key> {
         let ranking = &self.ranking;
+        // A difference of one does not count, because the eviction would only swap the two sizes.
+        // With the parent `ROOT`, the ranking compares networks. With a network as the parent, it
+        // compares that network's addresses.
         let larger = |parent, own| {
             ranking
                 .largest(parent)

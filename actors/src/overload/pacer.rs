@@ -108,7 +108,8 @@ impl Round {
         }
     }
 
-    /// Takes credit, or joins the queue.
+    /// Takes credit and returns `None`, or joins the queue and returns the receiver that signals
+    /// the admission. Any remaining credit suffices, so the last cost of a round can exceed it.
     fn acquire(&mut self, cost: usize) -> Option<oneshot::Receiver<()>> {
         if self.spent < self.credit {
             self.spent += cost;
@@ -205,6 +206,7 @@ impl BulkRound {
     fn acquire(&mut self, cost: usize, now: Instant) -> Option<oneshot::Receiver<()>> {
         let lifetimes = now.duration_since(self.began).as_millis() / CREDIT_LIFETIME.as_millis();
         if lifetimes > 0 && self.round.waiting.is_empty() {
+            // The credit is halved for each lifetime that has passed.
             self.round.credit = (self.round.credit >> lifetimes.min(31)).max(CREDIT_INITIAL);
             self.round.spent = 0;
             self.began = now;
@@ -335,6 +337,8 @@ impl Pacer {
     async fn run_bulk_rounds(self: Arc<Self>, node: Option<Incarnation>) {
         loop {
             let nodes = node.map_or_else(|| self.sample_nodes(), |node| vec![node]);
+            // Each barrier reports only its time in queues. The round trip to the
+            // node does not count.
             let delays = join_all(
                 nodes
                     .into_iter()

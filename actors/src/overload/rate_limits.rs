@@ -114,12 +114,15 @@ impl RateLimits {
     pub fn admit(&self, address: IpAddr, free: usize) -> Option<Admission> {
         let limit = AddressLimit::ConnectionsPerAddressMax;
         let address_max = usize::try_from(self.limits.value(limit, address)).unwrap_or(usize::MAX);
+        // The limit moves with the node's room: it is the permits that exist, plus `free`.
         let total_max = free.saturating_add(self.connections.count());
         let holder = PermitHolder::default();
 
         let permit = self
             .connections
             .try_acquire(address, &holder, address_max, total_max);
+        // Any refusal lists the address for the operator, also one for lack of room at the node.
+        // The line is logged only when the address enters that list.
         let is_at_limit = permit.as_ref().is_none_or(NetworkPermit::has_replaced_own);
         if is_at_limit && self.limits.note_reached(limit, address, None, clock::now()) {
             tracing::info!(peer = %address, "an address has too many connections without a session; some are closed");

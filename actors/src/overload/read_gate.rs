@@ -207,7 +207,8 @@ impl ReadGate {
     }
 
     /// Makes the next input cost credit for bulk work, unless the turn covers it or
-    /// the session is new.
+    /// the session is new. The socket calls this after a full read, and for the further batches of
+    /// a read.
     pub fn note_burst(&mut self) {
         if self.free_batches > 0 {
             self.free_batches -= 1;

@@ -165,6 +165,7 @@ impl FairSemaphore {
 impl Pool {
     /// The permits of a domain. `None`: it is at its limit.
     fn held_below_limit(&self, key: ShareKey) -> Option<usize> {
+        // `limits` and `held` each return two numbers: that of the domain, and that of the account.
         let limit = self
             .per_domain_max
             .unwrap_or_else(|| self.shares.limits(key, self.max)[0]);
@@ -227,6 +228,8 @@ impl Pool {
         } else {
             0..=u64::MAX
         });
+        // The domain with the fewest permits wins. A domain at its limit is skipped. Within a
+        // domain, the first account that is below its own limit has the turn.
         let candidates = domains.filter_map(|(domain, keys)| {
             let rank = (self.held_below_limit(keys[0])?, *domain <= changed);
             Some((

@@ -91,7 +91,8 @@ fn entries(mut numbers: impl Iterator<Item = u64>) -> impl Iterator<Item = (u64,
 }
 
 impl CrashLog {
-    /// Reads the files of the previous process, and begins an empty record.
+    /// Reads the files of the previous process, and begins an empty record. `memory_kills` is the
+    /// kernel's present count of kills for lack of memory.
     pub(super) fn open(directory: &Path, now: Timestamp, memory_kills: u64) -> io::Result<Self> {
         let path = directory.join("in-progress");
         let list = directory.join("crashes.json");
@@ -100,6 +101,9 @@ impl CrashLog {
             .and_then(|json| serde_json::from_slice(&json).ok());
         let mut crashes: Vec<Crash> = listed.unwrap_or_default();
 
+        // A clean stop removes the file, so its existence shows a death. The death is
+        // always listed, but it blames inputs only after a fatal signal or a further kill
+        // for lack of memory.
         if let Ok(bytes) = fs::read(&path) {
             let mut entries = entries(bytes.as_chunks().0.iter().copied().map(u64::from_ne_bytes));
             let is_by_itself = entries
@@ -147,6 +151,7 @@ impl CrashLog {
 
         let entry = &self.in_progress.numbers[INDEX.with(|index| *index)..];
         entry[0].store(input.map_or(0, |input| input.0.get()), Ordering::Relaxed);
+        // The serial number tells a step that hangs from another step with the same input.
         entry[1].store(SERIAL.replace(SERIAL.get() + 1), Ordering::Relaxed);
         CURRENT.replace(input)
     }
@@ -173,6 +178,7 @@ impl CrashLog {
             .map(|entry| (entry, checked.get(&entry).map_or(1, |count| count + 1)))
             .collect();
 
+        // The comparison is exact, so each step that hangs is reported once.
         let hung = checked
             .iter()
             .filter(|(_, count)| **count == HANG_CHECKS)

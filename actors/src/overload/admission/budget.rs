@@ -10,7 +10,8 @@
 //! The node measures what a turn costs, and gives as many turns as the share pays for. So no
 //! rate is configured.
 //!
-//! A *turn* is the permission for one connection to run its TLS handshake and its login.
+//! A *turn* is the permission for one connection to run its TLS handshake and its login. Online
+//! users *wait* if the queueing delay of their work exceeds `Load::DELAY_TARGET`.
 
 use std::time::Duration;
 

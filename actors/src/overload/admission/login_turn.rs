@@ -179,6 +179,8 @@ impl LoginTurn {
     /// The turn of an HTTP connection continues for an XMPP stream, which needs a token of its
     /// address. Returns `false` if the address has none. The stream then takes a turn of its own.
     pub(crate) fn take_token(&mut self) -> bool {
+        // The turn of an HTTP connection has taken no token. From now on, the rate limit of the
+        // address applies to this login.
         let path = self.path.with_rate_limit(true);
         let now = clock::now();
         let peers = &mut self.queue.state.lock().peers;
@@ -219,6 +221,8 @@ impl LoginTurn {
 
     /// Waits for another turn.
     pub(crate) fn poll_next_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        // `Known` is the class of peers that were admitted before. Classes take turns, so this
+        // login does not queue behind the new connections.
         let path = self.path.with_class(PeerClass::Known);
         let entry = self
             .next_turn
@@ -234,6 +238,7 @@ impl LoginTurn {
 
     /// The peer has left while it waited for this turn. The next connection gets it.
     pub(crate) fn give_back(&mut self) {
+        // This token belongs to the gate of connections, not to the address.
         self.queue.update(|state| state.connections.tokens += 1.0);
     }
 

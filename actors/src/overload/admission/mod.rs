@@ -12,7 +12,8 @@
 //! A *turn* is the permission to pass a gate. Each gate has a token bucket, and each turn takes
 //! one token. A `Path` is the class, the network and the address of a login. The *backlog*
 //! consists of the admitted logins that wait for this server. *Strangers* are networks whose
-//! connections rarely log in.
+//! connections rarely log in. Online users *wait* if the queueing delay of their work exceeds
+//! `Load::DELAY_TARGET`, at this node or at its busier peers.
 
 mod backlog;
 mod budget;
@@ -272,6 +273,8 @@ impl AdmissionQueue {
     /// Waits for the turns that cover an HTTP request with this number of bytes of XML.
     /// Returns the last one.
     ///
+    /// A large BOSH request before a login uses this. Its turns take no token of the address.
+    ///
     /// # Errors
     /// The request must be refused.
     pub async fn acquire_for_request(
@@ -391,6 +394,8 @@ impl AdmissionQueue {
             0
         };
 
+        // A login that waits at the gate of sessions can be in the backlog too, so the two
+        // numbers are not added.
         connections + delayed.max(state.sessions.waiting.len())
     }
 
@@ -463,6 +468,8 @@ impl State {
         let passed = now.saturating_sub(self.advanced_at);
         self.advanced_at += passed;
 
+        // A long backlog reduces the budget: more logins wait than have completed
+        // in the last seconds.
         self.backlog.advance(passed);
         let has_backlog = self.backlog.is_too_long(self.conditions.threads);
         self.connections
@@ -478,6 +485,7 @@ impl State {
     fn give_turns(&mut self) {
         let now = self.advanced_at;
 
+        // A connection whose address has no token skips its turn, and keeps its place.
         while let Some(path) = self
             .connections
             .give_turn(|path| self.peers.has_token(path, now), now)

@@ -134,6 +134,9 @@ impl Peers {
     }
 
     /// A connection of this path has logged in after this number of turns. `account` is a hash.
+    ///
+    /// The address gets the tokens of these turns back, and all of them count as successful for its
+    /// network. `newcomers` counts only the first login of a network.
     pub(super) fn count_login(&mut self, path: Path, account: u64, turns: u64) {
         let rate = self.rate(path.address());
         if let Some(bucket) = self
