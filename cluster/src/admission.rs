@@ -8,6 +8,10 @@
 //! The calling process has no links to the members. It learns whether a member is alive from a lock
 //! of the operating system, or from `probe::ask`. That function writes a question into the
 //! register, and waits for answers there.
+//!
+//! `probe::ask` waits for all members that are not down, but returns as soon as a member that
+//! satisfies its second argument has answered. A lock's `is_held` means that *this* process got the
+//! lock, so no earlier process holds it. A member is *active* if it is up or draining.
 
 pub(crate) mod probe;
 
@@ -83,6 +87,7 @@ async fn try_admit(config: &Config, register: &dyn ViewRegister) -> Result<bool,
 /// As [`admit`], or the register is unavailable.
 pub async fn check(config: &Config, register: &dyn ViewRegister) -> Result<(), StartError> {
     let mut view = load(register).await?;
+    // The node of this configuration can be running, and must not count as a conflict.
     if has_same_lock(config, &view) {
         view.members.retain(|member| member.node != config.node);
     }
@@ -173,6 +178,7 @@ pub async fn recover_with(
     // A running node that is not active is still waiting to join. It may stay if it
     // fits the identity.
     let probe::ProbeResult { view, alive } = probe::ask(register, Member::is_active).await?;
+    // A stand-alone node that holds the lock is alive even if it has not answered.
     if let Some(paused) = view.stand_alone().filter(|_| is_locked(config, &view)) {
         return Err(RecoverError::Alive(vec![paused.node.clone()]));
     }
@@ -209,6 +215,8 @@ pub async fn recover_with(
         epoch: Epoch(view.epoch.0 + RECOVERY_EPOCHS),
         members: waiting
             .into_iter()
+            // A waiting node gets its vote when it goes up in the new cluster. `trail`, the history
+            // of the last views, begins anew.
             .map(|member| Member {
                 voter: false,
                 ..member
@@ -242,6 +250,9 @@ pub async fn running(
         .cloned()
         .collect();
 
+    // The lock decides for a stand-alone node that took the same lock. Otherwise the
+    // members are asked through the register. If none answers, those whose ports accept
+    // connections count as paused.
     let found = match (&view.identity, lock) {
         _ if present.is_empty() => present,
         (Some(Identity::StandAlone { lock: Some(id) }), Some(lock)) if *id == lock.id => {

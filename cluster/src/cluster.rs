@@ -9,6 +9,9 @@
 //! - A `Remote` is the link to one peer. Its *outbox* keeps encoded messages until the peer
 //!   confirms them. Its *draft* is a batch that the application can extend until the link writes.
 //! - An impaired node *withdraws*: it gives up its slots. `Fitness` names the impairment.
+//!
+//! A remote's `version` is the version of messages that both nodes support. It is `None` if their
+//! versions are too far apart for a link.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -406,6 +409,7 @@ impl<M: Message> Cluster<M> {
         }
 
         // The draft holds earlier content. It enters the outbox first, so that the order is kept.
+        // With `false`, a draft that has no urgent content may keep waiting.
         remote.flush_draft(false);
         if remote.outbox.push(&message.frames, message.count) {
             Ok(())
@@ -437,6 +441,7 @@ impl<M: Message> Cluster<M> {
         };
 
         // The draft holds earlier content. It enters the outbox first, so that the order is kept.
+        // With `false`, a draft that has no urgent content may keep waiting.
         if !message.may_overtake_draft() {
             remote.flush_draft(false);
         }
@@ -504,6 +509,7 @@ impl<M: Message> Cluster<M> {
     /// # Errors
     /// The node was removed from the cluster or stopped meanwhile.
     pub async fn join(&self) -> Result<(), TransitionError> {
+        // This ends a reduction of the share that `reduce_share` has begun.
         self.shared.steps.lock().is_leaving = false;
         self.send_command(Command::DesiredState(DesiredState::Up))?;
         self.wait(|view, me| view.member_of(me).is_some_and(|m| m.state == State::Up))
@@ -570,6 +576,7 @@ impl<M: Message> Cluster<M> {
     async fn leave_as(&self, gone: DesiredState) -> Result<(), TransitionError> {
         let mut liveness = self.liveness();
         for remote in self.shared.remotes.load().values() {
+            // `true` also sends content that is not urgent.
             remote.flush_draft(true);
         }
         self.send_command(Command::DesiredState(gone))?;
@@ -726,6 +733,8 @@ impl<M: Message> Cluster<M> {
             .filter(|it| takes_slots || it.fitness != Fitness::Slow);
 
         let mut members = relevant.filter_map(|it| Some((it, table.member_of(it.incarnation)?)));
+        // `next_state` is the state to which an impaired member wants to withdraw. It is `None` for
+        // a healthy member, and for one that is in that state already.
         let is_withdrawal_wanted = members.any(|(report, member)| {
             report.alive && report.fitness.next_state(member.state).is_some()
         });

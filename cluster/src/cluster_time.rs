@@ -69,6 +69,8 @@ impl ClusterClock {
         };
 
         let offset = micros(time) - micros(local);
+        // A clock that is not set takes the peer's time, even if that is earlier. A clock that is
+        // set only moves forward.
         if self.is_set.swap(true, Relaxed) {
             self.offset.fetch_max(offset, Relaxed);
         } else {

@@ -271,12 +271,16 @@ impl<'a> MembershipDriver<'a> {
                     None
                 }
                 command = commands.recv() => match command {
+                    // A request to leave (`Gone` or `GoneUnlessLast`) reaches `Membership` only
+                    // after the wait below.
                     Some(Command::DesiredState(gone)) if gone.is_gone() => {
                         let since = self.leaving.map_or_else(Instant::now, |it| it.since);
                         self.leaving = Some(Leaving { since, state: gone });
                         None
                     }
                     Some(Command::DesiredState(desired_state)) => {
+                        // Another wish cancels a waiting `GoneUnlessLast`, as when the node has
+                        // become the last owner of its slots. A waiting `Gone` stays.
                         self.leaving.take_if(|it| it.state == DesiredState::GoneUnlessLast);
                         self.desired_state = desired_state;
                         Some(Input::DesiredState(desired_state))
@@ -307,6 +311,7 @@ impl<'a> MembershipDriver<'a> {
                 self.step(Input::DesiredState(state));
             }
 
+            // `left`: the node has left the view by its own decision.
             if self.membership.left() {
                 self.flush_control_frames().await;
                 return self.end(ExitReason::Stop);
@@ -344,9 +349,11 @@ impl<'a> MembershipDriver<'a> {
             .filter(|_| rtts().count() > 1)
             .unwrap_or_default();
 
+        // Before the first view, the register does not count as lost.
         let lacks_register =
             self.membership.view().epoch > Epoch::ZERO && !self.membership.is_register_up();
         let mut load = *shared.load.lock();
+        // The delay of a node includes the one-way delay of its fastest link.
         load.delay_millis = load.delay_millis.max(rtt.as_millis() as u64 / 2);
 
         let own = self
@@ -367,6 +374,7 @@ impl<'a> MembershipDriver<'a> {
             config.roles
         };
         let advice = match self.desired_state {
+            // A node that drains by request keeps its share, and does not withdraw.
             DesiredState::Draining => Advice::Serve(shared.health.lock().share()),
             _ => shared
                 .health
@@ -403,6 +411,7 @@ impl<'a> MembershipDriver<'a> {
         let shared = &self.resources.shared;
         let view = self.membership.view();
 
+        // `>= Slow` includes `Stalled`. Only members that are up or draining count (`is_active`).
         let is_slow = |it: &GossipReport| {
             it.alive
                 && it.fitness >= Fitness::Slow
@@ -440,6 +449,8 @@ impl<'a> MembershipDriver<'a> {
             .store(self.membership.is_ready(), Ordering::Relaxed);
         self.resources.shared.set_lease(self.membership.lease());
 
+        // The answers to a peer's pings contain no promise if this node has voted against that
+        // peer, or may be out of the view itself.
         for (peer, remote) in self.context.remotes.load().iter() {
             remote.set_promises(self.membership.promises(*peer, self.context.now()));
         }
@@ -476,6 +487,7 @@ impl<'a> MembershipDriver<'a> {
                 self.calls
                     .spawn_local(async move { propose(&*register, expected, view).await });
             }
+            // This node cannot reach the register, so a peer writes the view for it.
             Effect::ForwardProposal { to, view } => self.send_control(
                 to,
                 &Control::Propose {
@@ -487,6 +499,8 @@ impl<'a> MembershipDriver<'a> {
                 let epoch = self.membership.view().epoch;
                 self.broadcast_control(&Control::RequestVote { epoch, suspect });
             }
+            // The store's key is an expiring lock. It counts as one more vote if the number
+            // of voters is even.
             Effect::Claim {
                 epoch,
                 requested_at,
@@ -570,6 +584,7 @@ impl<'a> MembershipDriver<'a> {
         });
 
         // The table is published last, so that its users find an outbox for each new member.
+        // `next` only saves time: it reuses the present table to compute the owners.
         let table = Arc::new(if before.epoch() == Epoch::ZERO {
             RoutingTable::new(view)
         } else {
@@ -688,6 +703,8 @@ impl<'a> MembershipDriver<'a> {
     fn translate(&self, event: Event) -> Option<Input> {
         match event {
             Event::Up(peer, epoch) => {
+                // `epoch` is that of the view which the peer knew. A peer that is behind
+                // gets the current view.
                 let view = self.membership.view();
                 if view.epoch > epoch {
                     self.send_control(
@@ -700,6 +717,8 @@ impl<'a> MembershipDriver<'a> {
                 Some(Input::Up(peer))
             }
             Event::Lost(peer) => Some(Input::Lost(peer)),
+            // No process listens at the peer's address, or another incarnation does. `Lost` only
+            // says that the link broke.
             Event::Gone(peer) => Some(Input::Gone(peer)),
             Event::Epoch(epoch) => Some(Input::Epoch(epoch)),
             Event::UnknownNode => Some(Input::UnknownNode),
@@ -726,6 +745,7 @@ impl<'a> MembershipDriver<'a> {
                 agree,
             }),
             Event::Control(by, Control::Known { epoch }) => Some(Input::EpochKnown(by, epoch)),
+            // The other frames, such as pings, concern only the link.
             Event::Control(..) => None,
         }
     }
@@ -747,6 +767,7 @@ impl<'a> MembershipDriver<'a> {
         for (peer, remote) in self.context.remotes.load_full().iter() {
             self.refresh_peer(*peer, remote);
         }
+        // Gossip spreads this number of members whose links have been missing for a while.
         self.resources.shared.missing.store(
             self.membership.missing(self.context.now()),
             Ordering::Relaxed,

@@ -25,6 +25,10 @@
 //!
 //! The driver calls `FitnessMeter::tick` and then `Health::advise` every 100 ms, and passes the
 //! advice to `Membership`, which proposes the view.
+//!
+//! The *register* is the key in the store that holds the view. A node's *delay* is the time for
+//! which the work of its online users waits. `thread_millicores` is the processor time that its
+//! slowest thread gets while it has work, so it measures the node's speed.
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -162,6 +166,8 @@ impl FitnessMeter {
         } else if lacks_register {
             Fitness::NoStore
         } else if delay >= Load::DELAY_TARGET || age >= WINDOW {
+            // `max` chooses the worse value. So a busy node, or one with an old
+            // report, is not `Proven`.
             reported.max(Fitness::Normal)
         } else {
             reported
@@ -283,6 +289,7 @@ impl Health {
         if let Some(start) = &mut self.slow_start {
             // A node that is up gets its full part of the new clients, however few slots it has.
             let is_able = !is_impaired && !peers.have_too_much_work_for(load);
+            // `arriving` counts the slots that still move to this node.
             start.ready_for = if is_able && load.arriving == 0 && peers.permit_growth(load) {
                 start.ready_for + passed
             } else {
@@ -299,6 +306,8 @@ impl Health {
 
         let may_withdraw =
             |_: &State| now >= self.stays_until && peers.can_take_over(fitness, load);
+        // A slow node normally drains and keeps its clients. If it is too slow even for
+        // them, it goes down.
         let cannot_forward =
             fitness == Fitness::Slow && state == State::Up && peers.have_too_much_work_for(load);
         let next = if cannot_forward {
@@ -311,6 +320,8 @@ impl Health {
             return self.withdraw(fitness, next, now);
         }
 
+        // `hold` is above zero from a withdrawal until the return. A node that is up and has not
+        // withdrawn always serves.
         if (state != State::Up || !self.hold.is_zero()) && self.stays_out(fitness, &peers, now) {
             self.withdrawn_for.get_or_insert(fitness);
             return Advice::Wait;
@@ -377,6 +388,8 @@ impl Health {
             self.last_return.at = now;
         }
 
+        // `is_overloaded`: work waits for a second or more, so the peers need
+        // this node's help soon.
         let is_needed = peers.suffice(|seen| {
             seen.load()
                 .is_some_and(|it| of_online_users(it).is_overloaded())
@@ -413,6 +426,11 @@ impl Health {
         }
 
         let is_alive = |seen: &MemberStatus| fitness_of(seen).is_some();
+        // After a withdrawal (`hold` is above zero), a node that is still impaired stays out. If
+        // the impairment needs a failover, one live peer that is up is enough for that. Otherwise
+        // most peers must be alive. A node that has recovered from slowness stays out until it has
+        // had headroom for the hold. In the last case, the node stays out while it is impaired or
+        // within the hold, if most peers are healthy.
         match (
             fitness.withdraws_to().filter(|_| !self.hold.is_zero()),
             &self.slow_start,
@@ -528,6 +546,9 @@ impl Peers {
     /// Whether enough peers are better off than a node with this fitness and this load, and a
     /// failover would be a single fault.
     fn can_take_over(&self, fitness: Fitness, load: Load) -> bool {
+        // `speed` is the peer's speed relative to this node's. A peer with headroom must be 1.5
+        // times as fast, unless this node's speed is unknown (zero). A peer that only keeps up must
+        // be 2.5 times as fast.
         let is_faster = |peer: Load| {
             let speed =
                 f64::from(peer.thread_millicores) / f64::from(load.thread_millicores.max(1));
@@ -540,6 +561,8 @@ impl Peers {
                 && (fitness != Fitness::Slow || is_faster(seen.load().unwrap_or_default()))
         };
 
+        // A voter is a member that counts for majorities. If one is unreachable already, this
+        // withdrawal would be a second fault.
         let has_lost_voter = self
             .status
             .members

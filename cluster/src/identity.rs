@@ -131,6 +131,7 @@ impl Conflict {
                 }),
             ) => (!has_key(key_fingerprint)).then_some(Conflict::Key),
             (StandAlone { .. }, Some(Cluster { .. })) => Some(Conflict::NoNetwork),
+            // In all other cases, only a stand-alone member that is not down excludes this node.
             _ => view
                 .stand_alone()
                 .map(|member| Conflict::StandAlone(member.node.clone())),

@@ -124,6 +124,7 @@ impl Lease {
     /// A peer that knew no newer view has answered the ping that was sent at that time.
     pub(crate) fn answered(&mut self, peer: Incarnation, sent: Duration) {
         let peer = self.peers.entry(peer).or_default();
+        // Only a ping that was sent after the peer seemed dead shows that it is alive.
         if peer.dead_since.is_none_or(|since| sent > since) {
             peer.dead_since = None;
             peer.answered = peer.answered.max(Some(sent));
@@ -173,10 +174,14 @@ impl Lease {
     /// majority of the old view. So that majority needs one more vote, or recent proof that its
     /// view is current: from the store, or from all future voters.
     fn limit_of_growth(&self) -> Duration {
+        // There is no limit if no voter can be added, if one more makes the number odd, or if
+        // this node has no vote.
         if self.future_voters.is_empty() || self.is_even() || !self.voters.contains(&self.me) {
             return Duration::MAX;
         }
 
+        // The oldest of the future voters' last answers. It is `None` if one of
+        // them has not answered.
         let answered = self
             .future_voters
             .iter()
@@ -220,6 +225,8 @@ impl Lease {
         }
 
         let fresh = self.peers_votes().filter(|until| *until > now).count();
+        // The key helps only if at most one vote is missing. `peers_votes` includes
+        // this node's own vote.
         let key_decides = fresh + 1 >= self.majority();
         let claims = needs
             || (key_decides

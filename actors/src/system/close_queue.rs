@@ -98,6 +98,8 @@ impl CloseQueue {
         own: usize,
         peers: Option<Peers>,
     ) -> Vec<u64> {
+        // A round begins with the first call, and again if connections remain after all
+        // listed ones were closed.
         if self.numbers.is_empty() {
             let numbers = open();
             let peer_connections = peers.map_or(0, |it| it.connections);
@@ -115,6 +117,8 @@ impl CloseQueue {
         let slowest = SLOWEST.per_step(self.total);
         let fastest = FASTEST.per_step(self.total);
         let free = peers.map_or(f64::INFINITY, |peers| self.free_window(own, peers) as f64);
+        // Each step adds an amount between the lowest and the highest rate. `due` carries a
+        // fraction of a connection to the next step.
         self.due += ((free - self.due) * PART_PER_STEP).clamp(slowest, fastest);
 
         let count = (self.due as usize).min(self.numbers.len());
@@ -126,8 +130,12 @@ impl CloseQueue {
     fn free_window(&mut self, own: usize, peers: Peers) -> usize {
         let closed = self.total.saturating_sub(own);
         let connections_before = std::mem::replace(&mut self.peer_connections, peers.connections);
+        // The peers do not report which clients came from this node. So each rise in their
+        // connections counts as a return, and each fall as the opposite.
         let arrived = (self.before(Duration::ZERO).returned + peers.connections)
             .saturating_sub(connections_before);
+        // Clients that were closed `RETURN_TIME_MAX` ago count as returned, except for as many as
+        // still wait at the peers.
         let overdue = self
             .before(RETURN_TIME_MAX)
             .closed
@@ -142,6 +150,8 @@ impl CloseQueue {
         self.history.push_front(Counts { closed, returned });
 
         let absent = (self.total - self.numbers.len()).saturating_sub(returned);
+        // The first window stays whole up to a wait of `WINDOW_TIME`, and falls to zero
+        // at twice that time.
         let base = WINDOW_INITIAL as f64
             * (2.0 - peers.wait.div_duration_f64(WINDOW_TIME)).clamp(0.0, 1.0);
 

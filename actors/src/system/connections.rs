@@ -1,5 +1,8 @@
 //! Asks the entities of this node for their state, and for pages of online accounts, other
 //! servers and components.
+//!
+//! A *component* is an external program that serves a domain (XEP-0114). `inspect` and
+//! `Call::Inspect` reach only entities that are in memory at this node, and load none.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,6 +57,7 @@ fn collect<M: EntityKind, T: Send + 'static>(
 
 /// The address and the summary of an account. `None`: it has no session.
 fn describe_session(session: &Session) -> Option<(String, OnlineAccount)> {
+    // A session that is not attached has lost its connection, and waits to be resumed (XEP-0198).
     let connected = session
         .resources
         .iter()
@@ -89,6 +93,7 @@ impl System {
             .sessions_of(page.iter().map(|(address, _)| address))
             .await;
 
+        // An account that has not answered in time keeps only its number of sessions from the page.
         let detailed = |(address, sessions): (String, usize)| {
             let account = details.remove(&address);
             (

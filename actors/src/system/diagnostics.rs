@@ -1,4 +1,6 @@
 //! The login history, the traces and the failing app servers of this node, for administrators.
+//!
+//! A *trace* records the events of one address for a limited time, on all nodes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -84,6 +86,8 @@ impl System {
     /// Ends a trace on all nodes. Its events stay readable for some minutes.
     pub async fn stop_trace(&self, trace: Trace) {
         let now = now();
+        // `merge` replaces the running trace by this ended copy. The other nodes do the same
+        // when they receive it.
         self.context.diagnostics.tracer.merge(
             vec![Trace {
                 until: now.0,

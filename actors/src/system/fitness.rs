@@ -55,6 +55,8 @@ impl WriteProbe {
         let writes = owners
             .flat_map(|owner| [OFFLINE.remove(&owner, 1), ARCHIVE.remove(&owner, 1)])
             .collect();
+        // The write belongs to no entity, so it needs no epoch. It is repeated without a time
+        // limit, and a full write queue does not refuse it.
         let batch = Batch {
             retry: Retry::UntilWritten { held_bytes: 0 },
             ..Batch::unfenced(writes)
@@ -65,7 +67,8 @@ impl WriteProbe {
         });
     }
 
-    /// Waits briefly for the running write.
+    /// Waits briefly for the running write. A write without an answer stays for the next call.
+    /// Without a write, the result is a repeated one, or else `Normal`.
     async fn result(&mut self, members: usize) -> Fitness {
         let Some(RunningWrite { since, answer }) = &mut self.running else {
             return self.repeated.pop().unwrap_or_default();
@@ -98,6 +101,7 @@ impl System {
         let system = self.clone();
         let mut probe = WriteProbe::default();
         self.tasks().every("fitness", TICK, async move || {
+            // A node that is alone has no peer to withdraw for, so it measures nothing.
             let is_alone = system.context.membership.is_alone();
             let fitness = if is_alone {
                 Fitness::Normal
@@ -129,6 +133,8 @@ impl System {
             probe.needed_at = Some(Instant::now());
         }
         let is_needed = probe.needed_at.is_some_and(|at| at.elapsed() < PROBE_FOR);
+        // `register` says whether this node reaches the view in the store. If it does not, the
+        // cluster finds `NoStore` by itself.
         if is_needed
             && probe.running.is_none()
             && probe.repeated.is_empty()
@@ -143,6 +149,8 @@ impl System {
             // If entities of this node block a handover, the node withdraws so that their
             // replicas take over.
             _ if self.context.handover().blocks_handover() => Fitness::Stalled,
+            // Peers withdraw only in favour of nodes that report `Proven`. So this node reports
+            // only `Normal` if its threads were late, or if the cluster cannot spare an owner.
             Fitness::Proven if began.elapsed() >= PROVEN_WITHIN || self.needs_all_owners() => {
                 Fitness::Normal
             }

@@ -4,6 +4,12 @@
 //! That orderly end is a *drain*. It moves the slots, closes the connections, and then waits until
 //! no other node needs this node's messages or replicas. A node is *fenced* while it lacks its
 //! lease. *Gossip* is the load report that each node spreads to the others.
+//!
+//! `membership.table()` is the view that this node has *applied* and acts by. `cluster.table()` is
+//! the newest view, which can be ahead of it.
+//!
+//! A drain sets three flags in order. `leaving` makes the node not ready. `draining` refuses new
+//! connections, except those of other servers. `closing` refuses those too.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -68,6 +74,8 @@ impl System {
         }
 
         let mut progress = Progress::new(stall_time_max);
+        // This asks for a view in which the node is draining, which starts the
+        // handover of its slots.
         match tokio::time::timeout(stall_time_max, self.cluster.drain()).await {
             Ok(Ok(_)) => progress.last = Instant::now(),
             Ok(Err(error)) => {
@@ -78,6 +86,7 @@ impl System {
             }
         }
         let context = &self.context;
+        // The connections are closed even if this wait stalls. The slots are checked again below.
         progress
             .wait_while("slots", || self.slots_to_hand_over())
             .await;
@@ -101,7 +110,8 @@ impl System {
                 sockets.close(number, &why);
             }
             // A connection passes from its listener through the admission queue to the registry.
-            // The sum reads them in that order, so it misses none.
+            // `guarded_connections` counts those that have no socket. The sum reads them in that
+            // order, so it misses none.
             self.lagging_listeners() + context.lifecycle.guarded_connections() + sockets.count()
         };
 
@@ -268,6 +278,8 @@ impl System {
                 .table()
                 .member_of(membership.me())
                 .map(|member| member.state);
+            // `is_settled` means that the owner has a replica of each entity in this view, and that
+            // no slot is still moving to it.
             let is_needed = !self.all_owners_report(|load| is_settled(load, membership.epoch()));
             if !is_needed || state != Some(State::Draining) || self.context.is_fenced() {
                 return false;
@@ -325,6 +337,7 @@ impl System {
     /// replica can be the only copy.
     fn needed_orphans(&self) -> usize {
         let membership = &self.context.membership;
+        // No successor asks any more once all have applied this view and have received their slots.
         if self.all_owners_report(|load| load.epoch >= membership.epoch() && load.arriving == 0) {
             return 0;
         }
@@ -376,6 +389,8 @@ impl System {
     /// # Errors
     /// Other nodes have taken the store instead of the name. This process must end, too.
     pub async fn replaced(&self) -> Result<Incarnation, Conflict> {
+        // `Replaced`: a later process has this node's name. `Refused`: the store belongs to other
+        // nodes. If the channel closes without either, this function never returns.
         let mut liveness = self.cluster.liveness();
         if liveness
             .wait_for(|liveness| matches!(liveness, Liveness::Replaced | Liveness::Refused))

@@ -28,11 +28,14 @@ impl System {
                 .member_of(self.cluster.incarnation())
                 .is_some_and(Member::is_active)
         };
+        // `is_active` means up or draining. `started` stays set until this node is removed from the
+        // view, so a short loss of the lease does not close the ports.
         if self.cluster.is_ready() && is_active() {
             lifecycle.started.store(true, Ordering::Relaxed);
         }
 
-        // Dialback needs incoming connections while this node still opens outgoing
+        // `draining` is set when the handover begins, and `closing` later, when the drain closes
+        // the connections. Dialback needs incoming connections while this node still opens outgoing
         // ones (XEP-0220 §2.2).
         let ends = if profile == Profile::Server {
             &lifecycle.closing

@@ -83,6 +83,8 @@ impl System {
         self.tasks()
             .every("list-updates", UPDATE_INTERVAL, async move || {
                 schedule.changed.extend(reported.lock().drain());
+                // The node that owns the slot of the list's domain counts the list. This node
+                // counts it if it is that owner, or cannot tell the owner.
                 let tell_owner = |list: &Key| {
                     let owner = context
                         .membership
@@ -102,7 +104,8 @@ impl System {
     }
 
     /// Starts the task that checks the due lists. The lists of this node's domains become due each
-    /// hour and after each change of the view.
+    /// hour and after each change of the view. A change of the view skips very long lists, because
+    /// their check is too costly.
     fn check_lists(self, due: Rc<DueLists>) {
         let mut epoch = Epoch::ZERO;
         let mut next = Instant::now();
@@ -170,6 +173,8 @@ async fn apply_writes(
         // A write to another map can change a list too: the numbers of occupants belong to the list
         // of rooms. Only a write to the list itself needs a new count.
         let list = index::list_of(&map);
+        // `None` means that too many fields were written to note their names. The list then gets a
+        // check, as after a failed update.
         let is_updated = match addresses {
             Some(addresses) => index::update(store, &list, addresses).await.is_ok(),
             None => false,
@@ -188,6 +193,8 @@ async fn apply_writes(
         .extract_if(|list| !pauses.contains_key(list))
         .collect();
     for list in ready {
+        // `recount` also stores the number of a long list. If it fails, or the list needs an index
+        // that nobody has begun, a check follows and builds the index.
         match index::recount(store, &list).await {
             Ok(recount) if !recount.lacks_index => {
                 pauses.insert(

@@ -7,6 +7,10 @@
 //! puts a *mark* on an address, which keeps the entity from loading these records. It then stores a
 //! `Begin` request, and waits until the entity in memory has ended. After its last change it stores
 //! an `End` request. A node confirms a request by removing it.
+//!
+//! A node is *fenced* while it lacks its lease, and must not act as an owner then. An entity is *at
+//! rest* when it has no sessions, occupants or unfinished work. With several sites, the *home* of
+//! an address is the site that runs it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,6 +119,9 @@ async fn report_delay(context: &NodeContext) -> Result<(), StoreError> {
 }
 
 /// Works on a request if this node is responsible for it.
+///
+/// An address with a local part is an account or a room, and its owner serves the request. Any
+/// other address is a domain, which the owner of that name serves.
 async fn serve(system: &System, request: &MaintenanceRequest, state: &RequestState) -> Answer {
     match request.address.node() {
         Some(_) => end_entity(&system.context, request, state).await,
@@ -134,6 +141,7 @@ async fn end_entity(
 ) -> Answer {
     let address = &request.address;
     let slot = slot_of(address);
+    // This finds the kind of entity for the address. `None` says that no stanza is being routed.
     let registry = context
         .kinds
         .entity_for(address, None, &context.options.load())
@@ -142,12 +150,15 @@ async fn end_entity(
         return Ok(None);
     };
 
-    // Without an entity no load is in progress, so the end of a maintenance needs no further one.
+    // Without an entity no load is in progress, so the end of a maintenance needs no
+    // further one. `awaits` says that the slot is still moving here, so the previous owner
+    // can still run the entity.
     let is_only_owner = !context.is_fenced() && !context.handovers.awaits(registry.kind.role, slot);
     if *state == RequestState::End && is_only_owner && !registry.is_running(slot, address) {
         return Ok(Some(request.removal()));
     }
 
+    // A request whose mark is gone, or belongs to another maintenance, is obsolete.
     let mark = Mark::select(address).read(&*context.storage).await?;
     if mark.is_none_or(|mark| mark.id != request.id) {
         return Ok(Some(request.removal()));
@@ -171,6 +182,8 @@ async fn end_entity(
 
     // The request stays open in any case, so the outcomes do not matter.
     _ = timeout(ANSWER_TIME_MAX, handled).await;
+    // Only an entity at rest ends. It first stores the keys by which its successors
+    // recognise repeated inputs.
     registry.call_if_running(slot, address, Call::EvictForMaintenance);
     Ok(None)
 }
@@ -204,6 +217,8 @@ async fn announce_rules(context: &Arc<NodeContext>, request: &MaintenanceRequest
     let domain = request.address.as_str();
     let rules = Imported::select(domain).read(&host).await?;
 
+    // `deliver` returns whether all receivers have confirmed the rules. Otherwise the request stays
+    // for the next round.
     let is_known = host
         .deliver(vec![Message::Broadcast(rules.broadcast(domain))])
         .await;

@@ -8,6 +8,9 @@
 //! removal, gets a new one. A node is *fenced* while it lacks its lease, and must not act as an
 //! owner then. To *drain* is to hand all slots and clients over to other nodes. An *arbiter* is a
 //! thread of actix, and an *executor* is a handle to one.
+//!
+//! `membership.table()` is the view that this node has *applied* and acts by. `cluster.table()` is
+//! the newest view, which can be ahead of it. A member is *active* if it is up or draining.
 
 mod access_log;
 mod accounts;
@@ -413,7 +416,8 @@ impl System {
     }
 
     /// Admits a connection from this address. The node has room for `free` more. `None`: the
-    /// address has too many connections.
+    /// address has too many connections without a session, or the node has no room. A listener
+    /// that is not `rate_limited` admits all connections.
     pub fn admit(
         &self,
         peer: SocketAddr,
@@ -538,6 +542,8 @@ impl System {
         if let Some(why) = self.why_withdrawn() {
             return Err(why);
         }
+        // Epoch zero means that this node has applied no view yet. The next check
+        // reports that case.
         if self.context.is_fenced() && self.context.membership.epoch() > Epoch::ZERO {
             return Err(self.why_no_lease());
         }
@@ -638,6 +644,7 @@ impl System {
         // first node continues the cluster time of that stop. After a failure, the slots wait for
         // the next attempt.
         drop(self.restore().await);
+        // A drain or a stop has begun meanwhile, so the node must not ask for slots.
         if self.context.lifecycle.draining.load(Ordering::Acquire) {
             return;
         }
@@ -663,6 +670,8 @@ impl System {
                 tokio::time::sleep(pause).await;
             }
 
+            // The members get the running traces of administrators before the handover
+            // sends them an entity.
             self.context.diagnostics.share_traces(&table);
             self.context
                 .handover()
@@ -687,6 +696,8 @@ impl System {
             match now {
                 Liveness::Member => {}
                 Liveness::Stopped => return,
+                // A later process has this node's name, or the store belongs to other nodes. This
+                // process must end, so it does not rejoin.
                 Liveness::Replaced | Liveness::Refused => {
                     self.tasks().stop();
                     self.context
@@ -726,6 +737,7 @@ impl System {
                 .map(|registry| registry.discard_all()),
         );
 
+        // With `usize::MAX`, `close_all` ends connections however full their mailboxes are.
         let why = StreamError::with_text(StreamCondition::SystemShutdown, why);
         SocketRegistry::of(&self.context).close_all(&why, usize::MAX);
         ended
@@ -752,8 +764,8 @@ impl System {
         }
 
         let why = "this node was cut off; please connect again";
-        // A slow node needs many seconds to end all connections. So active users reach the other
-        // nodes before idle devices do.
+        // A slow node needs many seconds to end all connections. It first ends those whose input
+        // waits for this node. So active users reach the other nodes before idle devices do.
         if self.cluster.withdrawn_for() == Some(Fitness::Slow) {
             SocketRegistry::of(context).close_waiting(&StreamError::with_text(
                 StreamCondition::SystemShutdown,
@@ -796,7 +808,8 @@ impl System {
     /// whether there is one.
     fn update_key_retention(&self) {
         let context = &self.context;
-        // The cluster time jumps when a starting node learns it.
+        // The cluster time jumps when a starting node learns it, so a joining
+        // node skips the update.
         if context
             .membership
             .table()
@@ -844,6 +857,8 @@ impl System {
                     .map(|it| actix_rt::spawn(muster_cluster::critical::task("handover-end", it)));
             }
 
+            // This drops old replicas that the view no longer needs, once all members
+            // have their replicas.
             self.context.handover().drop_unclaimed_replicas();
             self.update_key_retention();
             let time = self.context.tracker_time();
@@ -856,12 +871,14 @@ impl System {
                 );
             }
 
+            // This tells the other nodes whether this node's writes wait for the store.
             self.context.report_queue_state();
             self.context.resend_unconfirmed();
             self.context.sites.notify(NodeEvent::Tick);
             // This closes the client connections if the node has been without a lease for too long.
             SocketRegistry::of(&self.context).update_fence(&self.context);
             SocketRegistry::of(&self.context).check_idle();
+            // Entities that still lack a replica send their state to their backup node.
             self.context.send_missing_snapshots();
 
             // Missing replicas are reported for the new view after all entities have applied it.

@@ -22,6 +22,9 @@ impl System {
     /// The sessions that this node owns and that have the most waiting messages, at most
     /// `limit`. It asks every session once, which takes about a microsecond for each. A busy
     /// session is left out.
+    ///
+    /// A *waiting* message is one that a disconnected or slow client has not acknowledged
+    /// (XEP-0198). Each entry covers all sessions of one account.
     pub async fn longest_queues(&self, limit: usize) -> Vec<QueuedMessages> {
         let (found, mut reports) = mpsc::unbounded_channel();
         let clocks = self.context().clocks();

@@ -11,6 +11,9 @@
 //!
 //! A *rollback* is such a loss of recent writes, as after a failover of the database. Each running
 //! node repeats its own writes then, but nobody repeats those of a node that has stopped.
+//!
+//! A *sleeping* account has devices that stay in rooms without a session. It needs no entity: its
+//! owner keeps a *summary* in memory.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -138,6 +141,7 @@ pub(super) fn start(node: &Arc<NodeContext>) {
             );
         }
 
+        // `losses` rises whenever the store lacks writes of this process that cannot be repeated.
         if std::mem::replace(&mut losses, context.storage.losses()) != losses || lacks_writer {
             context
                 .store_outage
@@ -150,6 +154,8 @@ pub(super) fn start(node: &Arc<NodeContext>) {
             untold = context.membership.others();
         }
 
+        // This sends the request, and returns the members that have not confirmed it. The next
+        // step asks them again.
         untold = context
             .requests
             .unconfirmed(untold.clone(), &ReloadEntities)
@@ -186,6 +192,7 @@ async fn reload_all<M: EntityKind>(context: &Arc<NodeContext>) {
     // An account can start or end during the listing, so sleeping accounts are removed
     // before and after it.
     context.kinds.of::<M>().forget_sleeping_in(|_| true);
+    // The closure only collects the addresses: with `None`, the entity gets no call.
     context.kinds.of::<M>().call_each(|address| {
         addresses.push(address.clone());
         None
@@ -217,6 +224,8 @@ async fn reload<M: EntityKind>(context: &Arc<NodeContext>, address: &BareJid) {
             }
             sleep(POLL).await;
             let (answer, answered) = oneshot::channel();
+            // The entity ends and answers only if it has no sessions, occupants or unfinished work.
+            // Otherwise the loop tries again.
             call(Call::EvictAtRest(answer));
             if answered.await.is_ok() {
                 break;
@@ -226,6 +235,7 @@ async fn reload<M: EntityKind>(context: &Arc<NodeContext>, address: &BareJid) {
 
     if timeout(REST_TIME_MAX, ended).await.is_err() {
         tracing::warn!(jid = %context.redacted(address), "an account or a room is reloaded with unfinished work");
+        // `Evict` ends the entity in any state.
         call(Call::Evict);
     }
     registry.forget_sleeping(slot, address);

@@ -46,6 +46,7 @@ impl System {
         // A node of a site that has just joined may not know the current home of the receiver yet.
         super::sites::await_current_homes(context).await?;
 
+        // `None`: the response may come from any node.
         let mut pending = context.requests.expect_response(None);
         // A message shows its sender to users, so the id of the request travels in the trace. The
         // router reports a refusal under that id.

@@ -9,6 +9,11 @@
 //! `restore`. The snapshots are divided by slot into *partitions*, each one record in the store. A
 //! *stop* is the record that a stopping node writes about itself. To *fence* a record is to make
 //! the store refuse writes of older epochs.
+//!
+//! A waiting slot *starts* when the pass lets its handover continue. A node is *fenced* while it
+//! lacks its lease. A stopping node that has reached `Stage::Frozen` is storing its own entities,
+//! and restores none. An *incarnation* is one membership of a node: `me` changes if this node is
+//! removed and joins again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -61,6 +66,8 @@ impl System {
             let stops = &system.context.lifecycle.stops;
             let mut interval = INTERVAL;
             loop {
+                // While the store can have snapshots, a pass runs at each interval. Otherwise it
+                // runs only when `restore_due` is notified.
                 let is_due = if stops.expects_snapshots.load(Ordering::Acquire) {
                     let notified = timeout(interval, stops.restore_due.notified()).await;
                     notified.is_ok()
@@ -96,7 +103,7 @@ impl System {
         let _restoring = state.restoring.lock().await;
         let table = context.membership.table();
         let me = context.membership.me();
-        // A node does not apply all views before its first one.
+        // A node does not apply all views before its first one, so it first waits to be a member.
         if state.has_reached(Stage::Frozen) || table.member_of(me).is_none() {
             return Ok(());
         }
@@ -112,6 +119,8 @@ impl System {
         let stops = records
             .iter()
             .filter_map(|(field, stop)| Some((Incarnation(field.parse().ok()?), stop.clone())));
+        // Beside the stops, the table has one field for each *restorer*: a node that has begun
+        // to remove snapshots.
         let restorers = records.iter().filter_map(|(field, _)| {
             field
                 .strip_prefix(RESTORER_PREFIX)?
@@ -247,6 +256,8 @@ impl Restore<'_> {
             .stops
             .iter()
             .all(|(node, stop)| stop.peers.iter().chain([node]).all(is_stored));
+        // A node that has ended without a complete stop can have left entities unwritten. A
+        // restorer that has ended can have removed snapshots without starting their entities.
         let has_failed_writer = self
             .stops
             .keys()
@@ -284,6 +295,9 @@ impl Restore<'_> {
     /// downtime by its wall clock.
     fn continue_time(&self) {
         let table = self.context.membership.table();
+        // This node is the first if no other member is up or draining (`is_active`). A
+        // later node gets the time from its peers. It passes the date zero, with which
+        // `time_at` adds no downtime.
         let is_first = table
             .view()
             .members
@@ -323,6 +337,8 @@ impl Restore<'_> {
     }
 
     /// Whether this pass removes the field. A snapshot in a slot that has started is outdated.
+    ///
+    /// A field whose name cannot be parsed is removed by any node.
     fn takes(&self, field: &str) -> bool {
         SnapshotName::parse(field).is_none_or(|name| {
             let key = self.slot_key(&name);
@@ -383,6 +399,7 @@ impl Restore<'_> {
 
         // Replicas come last, because they only stand in for entities that have no snapshot.
         for fields in of_replicas.chunks(PAGE_SIZE) {
+            // The field of a replica has only undelivered messages. So it always decodes as `Err`.
             for (name, header) in self.take_page(partition, fields, &mut counts).await? {
                 if let Err(messages) = header
                     && self.is_lost(&name, &found)
@@ -459,6 +476,10 @@ impl Restore<'_> {
     }
 
     /// Decodes a page on one of the threads of actors.
+    ///
+    /// A snapshot yields only its undelivered messages if its slot did not wait for this pass, or
+    /// its address runs at another site now. The same holds if its stop is missing or outdated, or
+    /// this version cannot read it. `stops::decode` gets `None` as the kind in the first two cases.
     async fn decode(&self, partition: u16, values: Vec<(String, Vec<u8>)>) -> Vec<Decoded> {
         let context = self.context;
         let stops = self.stops.clone();
@@ -517,6 +538,7 @@ impl Restore<'_> {
 
         let nodes = BTreeSet::from_iter(snapshot.machine.socket_nodes());
         registry.adopt(slot, address, snapshot);
+        // `Resume` makes the entity repeat the effects that were pending at the stop.
         registry.call_if_running(slot, address, Call::Resume);
         for node in nodes {
             registry.call_if_running(
@@ -551,7 +573,8 @@ impl Restore<'_> {
         for message in messages {
             let call = Call::Input(Input::Undelivered(message), DeliveryContext::default());
             match registry.filter(|_| is_held) {
-                // The registry does not refuse this call.
+                // Without checks (`None`) and without a test of ownership, the registry always
+                // starts the entity, and does not refuse the call.
                 Some(registry) => drop(registry.call(slot, &name.address, call, None, || true)),
                 None => context.call(name.kind, &name.address, call),
             }

@@ -2,6 +2,9 @@
 //!
 //! A *site* is one of several clusters that serve the same domains. Each account and room runs at
 //! one site, its *home*. The *home registry* lists the homes.
+//!
+//! A member is *active* if it is up or draining. `lacks_site_changes` is set while a node can have
+//! missed changes of sites and homes because it was joining.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -112,6 +115,8 @@ pub(super) async fn read_site_changes(context: &NodeContext) {
     context.sites.load(SiteData::Table).await;
     context.sites.load(SiteData::Homes).await;
 
+    // If this node was removed and has joined again during the reads, it can have
+    // missed further changes.
     if context.membership.me() == me {
         lacks_changes.store(false, Ordering::Release);
     }
@@ -136,6 +141,8 @@ pub(super) async fn await_current_homes(context: &Arc<NodeContext>) -> Result<()
                 return;
             }
 
+            // `is_acknowledged`: this node and all active members have applied this view, so all
+            // know that this node is active.
             if is_active && context.handover().is_acknowledged(table.epoch()) {
                 read_site_changes(context).await;
             } else {

@@ -12,6 +12,11 @@
 //! lost.
 //!
 //! Each index is divided by slot into *partitions*, each one record in the store.
+//!
+//! With several sites, `is_here` says that this site runs an account, and `is_moving` that the
+//! account is being moved to another site. `is_account` checks only that the address has a
+//! local part and a hosted domain. `index_write` adds an account to an index with `true`, and
+//! removes it with `false`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -113,6 +118,8 @@ impl System {
 
         self.tasks().every(task, INTERVAL, async move || {
             let context = &system.context;
+            // `receivers` are the programs that get events. Without any, no last events
+            // need to be written.
             if system.is_ready().is_err()
                 || index == Index::Announced && context.options.load().receivers.is_empty()
             {
@@ -174,6 +181,8 @@ async fn check_partition(
             ..LastCheck::default()
         };
     }
+    // Within the hour, slots become due only through a new view, and only those that
+    // this node has gained.
     if last.epoch == epoch {
         return Ok(());
     }
@@ -255,7 +264,9 @@ async fn check_sessions(
     account: BareJid,
     announced: &mut Vec<BareJid>,
 ) -> Result<Duration, StoreError> {
-    // An account in memory has ended its lost sessions with its first input.
+    // An account in memory has ended its lost sessions with its first input. For any other, the
+    // order `CheckSessions` causes that input. An account that this site does not run only loses
+    // its entry. The entry stays during a move, after which this site may run the account.
     if context.kinds.of::<Session>().is_running(slot, &account) {
         return Ok(SKIP_PAUSE);
     }
@@ -298,6 +309,8 @@ async fn check_account(
             Store::write(store, vec![sleeping::index_write(account, false)]).await?;
         }
     } else if let Some(pings) = registry.pings(slot, account, context.clocks().date) {
+        // The summary has given the pings. It gives none if it is missing or a deadline has passed.
+        // Then the request below loads the account, which does its own check.
         stanzas.extend(pings);
         return Ok(PING_PAUSE);
     } else {

@@ -10,6 +10,16 @@
 //! The *applied view* is the one by which this node acts, and can be older than the newest view. An
 //! *incarnation* is one membership of a node. The *fence* of a record is the lowest epoch with
 //! which the store still accepts writes to it.
+//!
+//! The stages are, in order:
+//!
+//! - `Closed`: the connections are closed, and the timers of entities wait.
+//! - `Quiet`: the entities have finished their work.
+//! - `Frozen`: the entities get no inputs, and the node applies no views.
+//! - `Stored`: the store has all snapshots of the node.
+//! - `Ending`: the node takes no more entities of an unfinished handover.
+//!
+//! Before `Closed`, the number of the stage is 0. A member is *active* if it is up or draining.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -159,6 +169,7 @@ pub(super) async fn write_as_member(
 
     loop {
         let batch = fenced_batch(&first.key().owner, epoch, writes.clone());
+        // The write is repeated without a time limit while the store is unavailable.
         let batch = Batch {
             retry: Retry::UntilWritten { held_bytes: 0 },
             ..batch
@@ -232,6 +243,8 @@ impl System {
             Some(left) => (Ok(()), left),
             None => (self.store_entities(hurry).await, self.cluster.leave().await),
         };
+        // The other nodes have removed this one during its drain, when it could have the last
+        // copies of entities.
         if lifecycle.stops.has_lost_entities.load(Ordering::Relaxed) {
             saved = Err(IncompleteStop::Removed);
         }
@@ -264,6 +277,7 @@ impl System {
     /// way to another node.
     pub(super) fn may_have_last_copies(&self) -> bool {
         let handovers = &self.context.handovers;
+        // `ReducedHere` means that entities of this node can lack a replica.
         handovers.with(|moves| moves.redundancy == Redundancy::ReducedHere)
             && entities(&self.context) + handovers.leaving_count() > 0
     }
@@ -341,6 +355,8 @@ impl System {
             .wait_while("slots", slots)
             .await;
 
+        // If the other nodes do not reach `Closed` in time, this node does not wait for
+        // them again at `Quiet`.
         let has_peers = self.reach(Stage::Closed, true).await;
         Progress::new(WORK_TIME_MAX)
             .wait_for_zero("unfinished work", async || self.open_work().await)
@@ -389,6 +405,8 @@ impl System {
     /// The remaining work of the other draining nodes in these stages. `None`: a node has
     /// not answered in time.
     async fn work_of_peers(&self, stages: Range<u8>) -> Option<usize> {
+        // A node in these stages counts at least 1, even without work, unless it waits for
+        // the end of this node.
         let work = |peer: PeerProgress| {
             if stages.contains(&peer.stage) && !self.blocks(&peer) {
                 1 + peer.work
@@ -456,6 +474,8 @@ impl System {
     async fn open_work(&self) -> usize {
         for _ in 0..QUIET_ROUNDS {
             let (sender, mut reports) = mpsc::unbounded_channel();
+            // An entity answers only if it has unfinished work. Passive entities, which have no
+            // actor, are not asked.
             for it in self.context.kinds.iter() {
                 it.call_actors(|| Call::ReportWork(sender.clone()));
             }
@@ -468,6 +488,7 @@ impl System {
                 count += 1;
             }
 
+            // Each remaining sender belongs to an entity that has not handled the call in time.
             count += reports.sender_strong_count() + self.context.deliveries.count();
             if count > 0 {
                 return count;
@@ -495,6 +516,8 @@ impl System {
             };
 
             count += snapshots.len();
+            // An entity that could not be encoded leaves only a header with its
+            // undelivered messages.
             are_encoded &= snapshots.iter().all(|(_, value)| has_entity(value));
             let mut batches = batches(snapshots).into_iter().peekable();
             while outcome.is_ok() && batches.peek().is_some() {

@@ -66,6 +66,8 @@ impl System {
     pub fn owns_name_among(&self, name: &str, is_eligible: impl Fn(&Member) -> bool) -> bool {
         let table = self.context.membership.table();
         let (role, slot) = slot_of_name(name);
+        // `preference` lists the members in the order in which they would own the name's slot. A
+        // member that is not in that list gets the last rank.
         let preference = table.preference(role, slot);
         let rank = |member: &Member| {
             preference
@@ -84,6 +86,8 @@ impl System {
             && self.can_run_singletons()
     }
 
+    /// Whether this node is ready, or is up with a part of its slots and holds its lease.
+    ///
     /// A node is not ready during a handover in steps, but the work of its slots must continue.
     fn can_run_singletons(&self) -> bool {
         self.is_ready().is_ok() || (self.has_partial_share() && !self.context.is_fenced())

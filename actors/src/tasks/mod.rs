@@ -203,8 +203,11 @@ impl Tasks {
 
                 let failures = instance.failures;
                 pause = Some(match instance.catch_panic(pause_and_step).await {
+                    // `None`: the step has panicked.
                     None => RESTART.pause(failures, simulation::random()),
                     Some(Err(error)) => {
+                        // `report_error` logs the error, and `record_error`
+                        // counts it in the status.
                         instance.report_error(&error.to_string());
                         instance.record_error(error.to_string());
                         let backoff = Backoff {

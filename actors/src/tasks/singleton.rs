@@ -124,6 +124,8 @@ impl OnOwner {
                     let shared_name = Rc::<str>::from(&*name);
                     let assignment = assignments.entry(name).or_insert_with(new).clone();
                     let name = shared_name;
+                    // A name has one instance at a time. If a revoked instance still runs, a later
+                    // listing starts its successor.
                     if !running.insert(name.clone()) {
                         continue;
                     }

@@ -162,6 +162,7 @@ impl Instance {
     /// store explains it.
     pub(super) fn report_error(&self, error: &str) {
         let task = self.record.name;
+        // The caller records this error afterwards, so `failures` does not include it yet.
         let keeps_failing =
             self.failures >= FAILURES_FOR_WARNING - 1 && !crate::storage::has_outage();
         self.record.status.lock().keeps_failing |= keeps_failing;

@@ -33,6 +33,7 @@ pub(super) async fn load(
     // After a rotation of the cluster key, one member stores the new key's
     // fingerprint beside the view.
     record.new_identity = Identity::update(&config, me, &record.view);
+    // `answer` adds this node's answer to an open question, and returns whether it was missing.
     if !record.answer(me) && record.new_identity.is_none() {
         return Input::Loaded(Some(record.view));
     }

@@ -67,6 +67,7 @@ impl MembershipDriver<'_> {
         metrics::muster_cluster_lease_held().set(f64::from(u8::from(holds)));
     }
 
+    /// Logs an error if more than half of the voters do not answer. The throttle limits how often.
     fn log_missing_majority(&self) {
         let missing = self.resources.shared.status().missing_majority();
         if !missing.is_empty() && self.resources.log_throttle.due("majority").is_some() {
@@ -91,6 +92,8 @@ pub(super) fn log_changes(before: &View, view: &View, me: &NodeId) {
         let member = tracing::field::display(&new.node);
         let epoch = view.epoch.0;
         let is_same_run = old.is_some_and(|old| old.incarnation == new.incarnation);
+        // A member that is new in the view counts as having been down. One that was up and is now
+        // down, or has a new incarnation, has ended without a drain.
         let was = old.map_or(State::Down, |old| old.state);
 
         // First the end of the member's old state is logged, and then its new state.
