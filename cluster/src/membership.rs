@@ -4,9 +4,9 @@
 //! A proposal becomes the current view when the register accepts it. To remove another member,
 //! the proposer also needs the votes of a majority of voters that have lost the member, too. With
 //! an even number of voters the store's key counts as one more vote. A voter that has voted
-//! against a member does not answer its pings as long as the view is the same. So the lease of
-//! the removed owner has ended before its successor begins. The removed member learns of it from
-//! the view, and stops.
+//! against a member makes it no promises as long as the view is the same. So the lease of the
+//! removed owner has ended before its successor begins. The removed member learns of it from the
+//! view, and stops.
 //!
 //! Only members that own slots vote, and one view removes members that fail together. Two cases
 //! need no waiting: a new process of the same node, and a machine that refuses connections to the
@@ -20,6 +20,8 @@
 //! performs the effects.
 //!
 //! - An *incarnation* is one membership of a node. A restart or a rejoin begins a higher one.
+//! - A *voter* is a member that can own slots, from when it first goes up until it is down.
+//! - An *active* member is up or draining. A *stand-alone* node has no network.
 //! - The *register* is the key in the store that holds the view, and changes by compare-and-set.
 //! - The *store's key* is a separate, expiring lock that one node holds at a time.
 //! - A *promise* is an answer to a ping: its sender will not vote against the pinging node for
@@ -200,8 +202,8 @@ pub struct Membership {
     view_received_at: Duration,
     suspicion: Suspicion,
     lease: Lease,
-    /// Members against which this node has voted in this view. It does not answer their pings. If
-    /// the set contains this node, it no longer acts as an owner.
+    /// Members against which this node has voted in this view. Its answers to their pings contain
+    /// no promise. If the set contains this node, it no longer acts as an owner.
     voted_against: Unordered<HashSet<Incarnation>>,
     /// When this node proposed to lose its own vote, if the view has not changed since.
     resigned: Option<Duration>,
@@ -301,7 +303,8 @@ impl Membership {
         !self.voted_against.contains(&peer) && !may_be_out
     }
 
-    /// The number of members that are up and whose links have been missing for a while.
+    /// The number of active members that gossip considers alive, but that this node has not heard
+    /// for a while.
     pub fn missing(&self, now: Duration) -> u16 {
         let missing = self.suspicion.missing(&self.view, now, MISSING_AFTER);
         u16::try_from(missing.count()).unwrap_or(u16::MAX)
@@ -318,7 +321,7 @@ impl Membership {
         self.left
     }
 
-    /// Whether it is up, knows the register, and has links to a majority.
+    /// Whether this node is up, has read the current view, and has links to a majority.
     pub(crate) fn is_ready(&self) -> bool {
         let up = self
             .view
@@ -352,6 +355,8 @@ impl Membership {
             Input::Up(peer) => self.suspicion.up(peer, now),
             Input::Lost(peer) => self.suspicion.lost(peer, now),
             Input::Gone(peer) => {
+                // `suspicion.gone` is true only for the first such report while the link is lost.
+                // The lease then stops counting that peer's promises.
                 if self.suspicion.gone(peer) {
                     self.lease.gone(peer, now);
                 }
@@ -362,13 +367,14 @@ impl Membership {
                 answered,
                 gossiped,
             } => {
+                // Asks for a reset of the link if the peer has been silent for too long.
                 self.suspicion.update_peer(peer, heard, gossiped, now, out);
                 // This node has voted against the peer, which may be out of the view. Its
                 // answers do not count.
                 if answered > Duration::ZERO && !self.voted_against.contains(&peer) {
                     self.lease.answered(peer, answered);
                 }
-                // Another input follows at once and causes the decision.
+                // This input never causes a proposal. The next input, at the latest a tick, does.
                 return;
             }
             Input::EpochKnown(peer, epoch) => {
@@ -416,7 +422,9 @@ impl Membership {
         now: Duration,
         out: &mut Vec<Effect>,
     ) {
-        // A peer that asks about this node has not heard yet that it is back.
+        // A peer that asks about this node has not heard yet that it is back. `agrees` is true if
+        // the suspect's process is dead, if it has been silent for longer than a promise lasts, or
+        // if it is down or absent in this node's view.
         let agree = suspect != self.me.incarnation && self.suspicion.agrees(suspect, now);
         if agree {
             self.voted_against.insert(suspect);
@@ -455,6 +463,8 @@ impl Membership {
         }
 
         self.loaded = true;
+        // The store had no newer view when the call began. The lease can need that proof while a
+        // joining member may become a further voter.
         self.lease.confirm_view(self.register_called_at);
         if view != self.view {
             self.adopt(view, false, now, out);
@@ -472,6 +482,9 @@ impl Membership {
             return Some(self.view.clone());
         }
 
+        // A fork: the stored view continues an older view than this node's, and has changed only
+        // incarnations that this node's view lacks. The repair has this node's members, and an
+        // epoch above the stored one.
         let is_fork = stored.members != self.view.members
             && stored.member_of(self.me.incarnation).is_some()
             && self.view.is_forked_by_new_nodes(stored);
@@ -531,6 +544,7 @@ impl Membership {
 
         self.view = view;
         self.view_received_at = now;
+        // Votes and resignations count for one view only. `members` discards the votes of others.
         self.suspicion.members(&self.view, self.me.incarnation, now);
         self.lease.set_view(&self.view);
         self.voted_against.clear();
@@ -545,6 +559,8 @@ impl Membership {
             broadcast,
         });
 
+        // `mine` is the entry with this node's name. `replaces` is true if it is not down, and
+        // belongs to a process that started later and has another link address.
         let end = self.view.member(&self.me.node).and_then(|mine| {
             if mine.replaces(&self.me) {
                 return Some(Effect::Replaced);
@@ -563,6 +579,8 @@ impl Membership {
     }
 
     /// This incarnation is no longer a member.
+    ///
+    /// A node that wanted to leave only records that it has left, and `end` is not emitted.
     fn end(&mut self, end: Effect, out: &mut Vec<Effect>) {
         if self.desired_state.is_gone() {
             self.left = true;

@@ -294,6 +294,7 @@ impl MemberSeed {
     fn all(view: &View, role: Role) -> Vec<MemberSeed> {
         let mut zones: HashMap<&str, u16> = HashMap::default();
         let members = view.members.iter().enumerate().take(usize::from(NO_MEMBER));
+        // `member` is an index into `view.members`, so the seeds can skip indexes.
         let with_role = members.filter(|(_, m)| m.roles.contains(role.flag()) && m.weight > 0);
         let mut seeds: Vec<MemberSeed> = with_role
             .map(|(i, m)| {
@@ -410,6 +411,7 @@ impl PreferenceIter {
             // as the score itself.
             for (candidate, seed) in left.iter_mut().zip(seeds) {
                 candidate.score = (candidate.score - lowest) / (first.correction + seed.correction);
+                // The slot lies outside the member's share.
                 if slot.0 % u16::from(Member::SHARE_FULL) >= u16::from(seed.share_percent) {
                     candidate.score = f64::INFINITY;
                 }

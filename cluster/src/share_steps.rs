@@ -7,6 +7,7 @@
 //! A node's *share* is the percentage of its slots that it takes. The driver calls `next` every 100
 //! ms, and the node proposes a view with the result. *Users wait* if a node reports a delay above
 //! `Load::DELAY_TARGET`. `status.register` says whether this node reaches the view in the store.
+//! An *owner* here is a member that is up and has a role and a weight with which it can own slots.
 
 #[cfg(test)]
 mod tests;
@@ -67,6 +68,7 @@ impl ShareSteps {
 
         let Some(own) = own else { return 0 };
         // A slow node gives up its slots at once.
+        // A node that cannot own slots, such as one that only accepts connections, needs no steps.
         if wanted < share || (wanted == share && !self.is_leaving) || !own.can_own() {
             return wanted;
         }
@@ -80,6 +82,7 @@ impl ShareSteps {
         match self.is_leaving {
             _ if !status.register || !self.is_due(share, step, &status, now) => share,
             true if share > step => share - step,
+            // A leaving node keeps its last part. `Cluster::drain` hands that over.
             true => share,
             false => wanted.min(share + step),
         }
@@ -131,6 +134,7 @@ impl ShareSteps {
         let all = loads.fold(0_u64, |sum, load| {
             sum.saturating_add(load.sessions).saturating_add(load.rooms)
         });
+        // The sessions and rooms that this node has with its full share, estimated by its weight.
         let entities = all.saturating_mul(weight(&own)) / (weight(&own) + weight(&others));
 
         let steps = entities.div_ceil(self.step_entities).clamp(1, STEPS_MAX);
@@ -146,6 +150,9 @@ impl ShareSteps {
         let all = |holds: &dyn Fn(Load) -> bool| {
             owners(status).all(|seen| seen.load().is_some_and(holds))
         };
+        // Each owner reports by gossip that all its entities have replicas in this view, and
+        // that no slot is still moving to it. `keeps_up` means that its users and new
+        // clients do not wait.
         let is_complete = all(&|load| load.is_replicated(status.epoch) && load.arriving == 0);
         let age = self.age(share, now);
         age >= STEP_TIME_MAX || (is_complete && (age >= PAUSE_MAX || all(&|load| load.keeps_up())))

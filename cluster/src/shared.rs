@@ -120,6 +120,7 @@ impl Shared {
     /// Publishes the end of the lease. A node with a valid lease may also use the cluster time.
     pub(crate) fn set_lease(&self, until: Duration) {
         if until > clock::now() {
+            // Marks this node's cluster time as set. Pings of peers can then only move it forward.
             self.time.confirm();
         }
         let until = u64::try_from(until.as_micros()).unwrap_or(u64::MAX);
@@ -144,6 +145,8 @@ impl Shared {
                     _ if member.state == State::Down => LinkStatus::Idle,
                     _ => LinkStatus::Lost,
                 },
+                // Stalled: the peer answers, but its link is closed because it passes no messages
+                // or no large packets.
                 is_link_stalled: remote.is_some_and(|r| r.is_stalled()),
                 rtt: remote.filter(|r| r.is_up()).and_then(|r| r.rtt()),
                 outbox_bytes: remote.map(|r| r.outbox.bytes()).unwrap_or_default(),

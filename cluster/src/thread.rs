@@ -129,6 +129,8 @@ async fn run_incarnations(
     loop {
         let driver =
             MembershipDriver::begin(resources, resources.shared.incarnation(), desired_state);
+        // `run` returns when the node stops, or when it is asked to rejoin. `same` is the state
+        // that the ended incarnation wanted, such as up; the next one wants it too.
         match driver.run(commands).await {
             ExitReason::Stop => return,
             ExitReason::Rejoin(reply, same) => {
@@ -159,6 +161,7 @@ async fn bind(config: &Config) -> Result<Option<BoundSockets>, StartError> {
         return Ok(None);
     };
 
+    // The cipher encrypts gossip with the cluster's keys. Links use TLS instead.
     let cipher = DatagramCipher::new(&network.keys, &network.cluster_id)?;
     let Network { link, gossip, .. } = network;
     let links = TcpListener::bind(link.bind)

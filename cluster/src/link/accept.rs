@@ -74,6 +74,7 @@ pub(crate) async fn listen(
                 permit,
                 join_requests.clone(),
             ))),
+            // `refused` only counts and logs. The connection closes because `tcp` is dropped.
             None => context.refused("busy", from, &"too many handshakes at once"),
         }
     }
@@ -176,6 +177,9 @@ async fn serve(
         version,
     } = match authenticated {
         Ok(Some(authenticated)) => authenticated,
+        // `Ok(None)` was a lane or a request to join, which another task now has. The three errors
+        // are not counted, because they occur in normal operation: a lane that comes too late, a
+        // hello from the node that should not dial, and a peer whose view differs.
         Ok(None)
         | Err(
             LinkError::UnexpectedLane
@@ -190,8 +194,9 @@ async fn serve(
     }
 
     // An older link of the same pair is dead, even if this side has not noticed. It must have
-    // ended before this side reports the number of received messages. Otherwise messages
-    // would arrive twice.
+    // ended before this side reports the number of received messages. Otherwise messages would
+    // arrive twice. `reset` ends the older link's connections. That link releases the turn when
+    // its lane has stopped.
     remote.reset();
     let turn = timeout(
         context.limits.handshake_time_max,
@@ -281,11 +286,16 @@ async fn authenticate(
         cluster: &context.cluster,
     };
     let named = control_stream.stream.peer_is(&hello.node, &context.cluster);
+    // `remote.version` is the version of application messages that both nodes support, by their
+    // entries in the view. `version` is that of the link protocol. A link needs both.
     let is_readable = |version| match &remote {
         Some(remote) if remote.version.is_none() => Err(Refusal::Version),
         _ => Ok(version),
     };
 
+    // `check_hello` checks, in this order: the protocol version, the cluster, the certificate's
+    // name, the expected incarnation of this node, the peer's membership, and that the peer is
+    // the node that dials.
     let checked =
         handshake::check_hello(&own, &hello, named, |_| remote.is_some()).and_then(is_readable);
     match (checked, remote) {

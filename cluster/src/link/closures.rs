@@ -40,6 +40,7 @@ impl Closures {
     /// closures no longer count.
     pub(crate) fn of(&self, node: &NodeId, now: Duration) -> Arc<Mutex<Closure>> {
         let mut closures = self.0.lock();
+        // The `Remote` of a current member holds a second reference to its closure.
         closures
             .retain(|_, closure| Arc::strong_count(closure) > 1 || closure.lock().is_recent(now));
         closures.entry(node.clone()).or_default().clone()
@@ -50,6 +51,7 @@ impl Closure {
     /// Closes the link. Returns for how long.
     pub(super) fn begin(&mut self, now: Duration) -> Duration {
         let earlier = if self.is_recent(now) { self.count } else { 0 };
+        // `limit` is the first duration, doubled for each earlier closure, up to the maximum.
         let time = LINK_CLOSURE.limit(earlier);
 
         *self = Self {

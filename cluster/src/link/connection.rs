@@ -153,7 +153,9 @@ pub(super) async fn run(
     peer_epoch: Epoch,
     turn: OwnedMutexGuard<()>,
 ) {
-    // The task listens for a reset before it checks `gone`. Otherwise it could miss a removal
+    // `remote.gone` means that the peer is no longer a member. `remote.reset` is a request to
+    // end the link: it is silent or stuck, a newer one replaces it, or the peer is gone. The
+    // task listens for a reset before it checks `gone`. Otherwise it could miss a removal
     // between the two steps.
     let mut reset = pin!(remote.reset.notified());
     reset.as_mut().enable();
@@ -176,10 +178,12 @@ pub(super) async fn run(
         .control_outbox
         .push_control(&codec::control(&known).expect("a number fits into a frame"));
 
+    // The guard marks the link as up, and reports it to the membership. Its drop reports the loss.
     let guard = LinkGuard::begin(context, remote, peer_epoch);
     // Resets the count of unanswered pings, and sends the first ping.
     heartbeat::begin(context, remote);
 
+    // `lane` is a set with one task, which holds the turn. Dropping the set aborts that task.
     let mut lane = context.receivers.lanes.start(context, remote, lane, turn);
     let (reader, writer) = tokio::io::split(control_stream.stream);
     let end = tokio::select! {
@@ -199,6 +203,8 @@ pub(super) async fn run(
     if let Err(error) = end {
         match error {
             LinkError::Frame(_) | LinkError::Codec(_) | LinkError::UnexpectedFrame => {
+                // The peer has violated the protocol. `refused` counts that, and
+                // logs it once a minute.
                 context.refused(error.label(), remote.address, &error);
             }
             other => {
@@ -250,6 +256,7 @@ async fn read(
         }
 
         bytes.increment(fill(&mut reader, &mut buffer, READ_BYTES).await?);
+        // Records when the peer was last heard, unless it leaves this node's pings unanswered.
         heartbeat::record_activity(context, remote);
     }
 }
@@ -277,6 +284,9 @@ fn handle_received(
             heartbeat::handle_pong(context, remote, sent);
         }
         Control::Known { epoch } => {
+            // The peer reports the epoch of its view. While that is above this node's
+            // epoch, the peer's answers to pings do not extend this node's lease (its
+            // permission to act as an owner).
             remote.known_epoch.store(epoch.0, Ordering::Relaxed);
             context.report(Event::Control(remote.peer.incarnation, control));
         }
@@ -286,6 +296,7 @@ fn handle_received(
         | Control::Vote { .. } => {
             context.report(Event::Control(remote.peer.incarnation, control));
         }
+        // These frames belong to the handshake, and `Ack` belongs to the lane.
         Control::Hello(_)
         | Control::Welcome(_)
         | Control::Refuse(_)
@@ -307,6 +318,7 @@ pub(super) async fn write(
     let messages = metrics::muster_link_messages_total("out");
     let bytes = metrics::muster_link_bytes_total("out");
     loop {
+        // `take` waits for frames. It keeps messages in the outbox until the peer confirms them.
         let writing = outbox.take(flush_draft).await;
         if !writing.control.is_empty() {
             writer.write_all(&writing.control).await?;

@@ -89,12 +89,16 @@ pub(crate) async fn maintain(context: Arc<LinkContext>, remote: Arc<Remote>) {
         tokio::select! {
             biased;
             () = tokio::time::sleep(pause) => failures = failures.saturating_add(1),
+            // `accept.rs` signals `dial_now` when a probe of the peer arrives.
             () = remote.dial_now.notified() => failures = 0,
         }
     }
 }
 
 /// Establishes one link and runs it until it ends.
+///
+/// `dials` is false for a probe. A probe never succeeds: the peer normally refuses its hello with
+/// `WrongDirection`. `Ok` means that a link has run, however it ended.
 async fn attempt(
     context: &LinkContext,
     remote: &Arc<Remote>,
@@ -114,10 +118,12 @@ async fn attempt(
             send_hello(context, remote, opened),
         );
         let (mut control_stream, welcome) = handshake.await.map_err(|_| LinkError::Timeout)??;
+        // A probe has no turn, and must never be welcomed.
         let Some(turn) = turn else {
             return Err(LinkError::UnexpectedFrame);
         };
 
+        // If the peer knows a newer view, this makes the node read it from the store.
         context.report(Event::Epoch(welcome.epoch));
         // A link that repeatedly passed only pings stays closed for a while. This check comes after
         // the hello, so that this node still notices the death of the peer.
@@ -209,6 +215,7 @@ async fn verify_peer(
         FreshConnection::Simulated(pipe) => Stream::Simulated(pipe),
     };
 
+    // The certificate must name the peer or the cluster. A simulated stream always passes.
     if stream.peer_is(&remote.peer.node, &context.cluster) {
         Ok(BufferedStream {
             stream,
@@ -225,6 +232,8 @@ async fn open_lane(
     remote: &Remote,
     control_stream: &mut BufferedStream,
 ) -> Result<BufferedStream, LinkError> {
+    // The request has a random key. This node repeats it on the new connection, so that the peer
+    // can assign that connection to this link.
     let asked @ Control::Lane { .. } =
         connection::read_control(control_stream, HANDSHAKE_BYTES_MAX).await?
     else {
@@ -252,6 +261,7 @@ async fn send_hello(
         node: context.me.node.clone(),
         incarnation: context.me.incarnation,
         expects: remote.peer.incarnation,
+        // The peer continues after this number of frames, so no message is lost or repeated.
         received: remote.received.load(Ordering::Relaxed),
         epoch: context.epoch(),
     };
@@ -259,6 +269,7 @@ async fn send_hello(
 
     match connection::read_control(&mut control_stream, HANDSHAKE_BYTES_MAX).await? {
         Control::Welcome(welcome) => {
+            // Checks only that the peer has chosen a protocol version that this node offered.
             handshake::check_welcome(&welcome).map_err(LinkError::RefusedHere)?;
             Ok((control_stream, welcome))
         }

@@ -85,7 +85,8 @@ impl DraftLink<'_> {
 }
 
 impl Remote {
-    /// See [`crate::Cluster::with_draft`].
+    /// Runs `edit` on the locked draft, and creates the draft at the first use. `None`: the link's
+    /// draft has another type, or the two nodes have no version of messages in common.
     pub(crate) fn with_draft<D: Draft + Default, R>(
         &self,
         edit: impl FnOnce(&mut D, &mut DraftLink<'_>) -> R,
@@ -98,7 +99,8 @@ impl Remote {
         Some(edit(draft.downcast_mut()?, &mut link))
     }
 
-    /// See [`Draft::flush`].
+    /// Calls [`Draft::flush`], if the link has a draft and the two nodes have a version of
+    /// messages in common.
     pub(crate) fn flush_draft(&self, is_forced: bool) {
         let mut state = self.draft.state.lock();
         let DraftState {

@@ -32,6 +32,9 @@ pub(crate) fn version(hello: &Hello) -> Option<u16> {
 ///
 /// # Errors
 /// The refusal to send.
+///
+/// The order of the checks matters to the dialling node. It takes `Incarnation` as proof that the
+/// expected incarnation has ended, and `WrongDirection` as a sign that it is alive.
 pub(crate) fn check_hello(
     own: &LocalNode<'_>,
     hello: &Hello,

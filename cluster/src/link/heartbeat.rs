@@ -56,9 +56,13 @@ pub(crate) async fn send_pings(context: Arc<LinkContext>) {
         tokio::time::sleep(interval - since_last_ping).await;
 
         for remote in context.remotes.load_full().values() {
+            // In a large cluster the answer to the peer's last ping has waited until now.
             send_pong(&context, remote);
             ping(&context, remote);
 
+            // The lane is stuck if messages wait and the peer has confirmed none for the time
+            // limit. That time runs only while the peer answers pings. Only a simulation
+            // changes the limit.
             let answers = remote.is_up() && !ignores_pings(&context, remote);
             if remote.outbox.is_stuck(
                 answers,
@@ -77,10 +81,13 @@ pub(crate) async fn send_pings(context: Arc<LinkContext>) {
 /// pings must not both stay members.
 fn replace_stuck_link(context: &LinkContext, remote: &Remote) {
     let peer = &remote.peer.node;
+    // `count_stuck` adds this occurrence. The count restarts when the peer confirms a message.
     if remote.outbox.count_stuck() < STUCK_LANES_MAX {
         tracing::warn!(%peer, "a node answers pings but accepts no messages; the link is opened again");
     } else {
         reached!("stuck-link-stays-closed");
+        // Until the closure ends, both dialling and accepting refuse a link to this
+        // peer (`closures.rs`).
         let seconds = remote.closure.lock().begin(context.now()).as_secs();
         tracing::error!(
             %peer,
@@ -111,6 +118,8 @@ pub(super) fn record_activity(context: &LinkContext, remote: &Remote) {
 /// Answers a ping at once, or with the next ping if there are many peers.
 pub(super) fn handle_ping(context: &LinkContext, remote: &Remote, sent: u64) {
     record_activity(context, remote);
+    // Stores the difference between this node's clock and the ping's time. `send_pong` subtracts it
+    // from its own clock again. Zero is reserved for "no ping waits".
     remote
         .pending_pong
         .store(now(context).wrapping_sub(sent).max(1), Ordering::Relaxed);
@@ -134,6 +143,7 @@ pub(super) fn handle_pong(context: &LinkContext, remote: &Remote, sent: u64) {
     // An answer extends the lease only if the peer knows no newer view, which
     // might remove this node.
     if Epoch(remote.known_epoch.load(Ordering::Relaxed)) <= context.epoch() {
+        // The membership reads `answered`, and computes the lease from the values of all voters.
         remote.answered.fetch_max(sent, Ordering::Relaxed);
     }
 }
@@ -151,8 +161,8 @@ fn ping(context: &LinkContext, remote: &Remote) {
 
 /// Answers the peer's last ping, unless it is answered already.
 ///
-/// The time for which an answer was held back is added to the time of the ping. The sender cannot
-/// have sent the ping later than that, so neither the round trip nor the lease loses accuracy.
+/// The time for which an answer was held back is added to the time of the ping. So the peer does
+/// not count that delay as part of the round trip, and its lease does not become shorter by it.
 fn send_pong(context: &LinkContext, remote: &Remote) {
     let behind = remote.pending_pong.swap(0, Ordering::Relaxed);
     if behind == 0 {

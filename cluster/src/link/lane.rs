@@ -129,7 +129,9 @@ async fn write(
 ) -> Result<(), LinkError> {
     tokio::select! {
         biased;
+        // Sends content of the draft that is not urgent, after at most 200 ms. It never completes.
         end = remote.flush_delayed() => end,
+        // `false`: the draft is flushed only if a part of it is urgent.
         end = connection::write(&remote.outbox, writer, || remote.flush_draft(false)) => end,
     }
 }
@@ -176,6 +178,8 @@ async fn read(
                 remote.received.fetch_add(1, Ordering::Relaxed);
                 match decoded {
                     Ok(deliver) => deliver(&remote.peer),
+                    // The bytes cannot be decoded. This second attempt fails too, and
+                    // reports the error.
                     Err(whole) => deliver_message(context, remote, version, &whole),
                 }
                 continue;
@@ -186,6 +190,7 @@ async fn read(
             remote.received.fetch_add(1, Ordering::Relaxed);
             match kind {
                 Kind::Message(version) => deliver_message(context, remote, version, &payload),
+                // Only a part reaches this arm, because control frames were handled above.
                 Kind::Part(_) | Kind::Control => parts.add(&payload)?,
             }
         }
@@ -207,6 +212,8 @@ async fn read(
 
 /// Delivers one message. A message that cannot be decoded is counted and logged with its kind.
 fn deliver_message(context: &LinkContext, remote: &Remote, version: u8, payload: &[u8]) {
+    // The sink decodes the message and passes it to the application. It also tells the application
+    // of a message that it cannot decode.
     let Err((kind, error)) = context
         .receivers
         .sink
@@ -330,6 +337,8 @@ impl ExpectedLanes {
         let Some((node, sender)) = self.lock().remove(&key) else {
             return Err(LinkError::UnexpectedLane);
         };
+        // The certificate must name the expected node or the cluster. The key is
+        // used up either way.
         if !lane.stream.peer_is(&node, cluster) {
             return Err(LinkError::Name);
         }

@@ -180,6 +180,8 @@ impl Outbox {
 
         if control.is_empty() && messages.is_empty() {
             inner.idle = true;
+            // The draft got urgent content after `take` checked it. The wake makes
+            // `take` loop again.
             if inner.has_draft {
                 self.wake(inner);
             }
@@ -232,6 +234,8 @@ impl Outbox {
     /// caller asks repeatedly.
     ///
     /// The heartbeat asks with each ping, and replaces the link if the answer is true.
+    ///
+    /// The heartbeat passes `is_up` as false also while the peer leaves pings unanswered.
     pub(crate) fn is_stuck(&self, is_up: bool, now: Duration, time_max: Duration) -> bool {
         let mut inner = self.inner.lock();
         let highest = inner.highest;

@@ -9,6 +9,10 @@
 //! seconds. That node's right to act as an owner rests on such promises, and members in
 //! `voted_against` get none. The *advice* comes from `health.rs`: which *share*, a percentage, of
 //! its slots this node should take, or that it should give them up.
+//!
+//! A *voter* is a member that can own slots, from when it first goes up until it is down. Methods
+//! of `View` such as `with`, `with_state` and `next` change nothing: they return a view with the
+//! next epoch.
 
 use std::time::Duration;
 
@@ -23,6 +27,7 @@ const LATE_AFTER: Duration = Duration::from_secs(1);
 impl Membership {
     /// Requests the store's key, reads the register, or proposes a view, whichever is due.
     pub(super) fn act(&mut self, now: Duration, out: &mut Vec<Effect>) {
+        // Requests the key only if the lease will soon need it as the deciding vote.
         self.claim(false, now, out);
 
         match &self.register_call {
@@ -46,6 +51,7 @@ impl Membership {
             return;
         }
 
+        // A view that a peer has forwarded comes before this node's own, unless it is outdated.
         let follows = |view: &View| view.epoch == self.view.epoch.next();
         let of_peer = self.forwarded_proposal.take().filter(follows);
         if let Some(next) = of_peer.or_else(|| self.next(now, out)) {
@@ -72,6 +78,7 @@ impl Membership {
         if !is_member || now < self.forward_at {
             return;
         }
+        // The writer is a linked peer that reports by gossip that it reaches the register.
         let Some(to) = self.suspicion.writer() else {
             return;
         };
@@ -108,6 +115,9 @@ impl Membership {
 
     /// Asks the store for its key if that is due. `needs` says that a removal lacks
     /// only the store's vote.
+    ///
+    /// `should_claim` also asks if the lease will soon need the key. It asks only for a voter among
+    /// an even number of voters, and at most every 400 ms.
     fn claim(&mut self, needs: bool, now: Duration, out: &mut Vec<Effect>) {
         if !self.is_evicted && !self.left && self.lease.should_claim(needs, now) {
             out.push(Effect::Claim {
@@ -128,6 +138,8 @@ impl Membership {
         } else {
             None
         };
+        // This incarnation is not in the view. It enters as joining, unless it wants to leave or
+        // the advice is not to serve.
         let Some(mine) = self.view.member_of(me) else {
             return if self.desired_state.is_gone() {
                 self.left = true;
@@ -144,6 +156,8 @@ impl Membership {
             return self.view.with_state(me, state);
         }
 
+        // An up node proposes only a changed share. A draining node returns at once, unless going
+        // up would make it a new voter.
         let takes_slots = |share: &u8| match mine.state {
             State::Joining => self.may_go_up(),
             State::Up => *share != mine.share_percent,
@@ -160,6 +174,7 @@ impl Membership {
         }
 
         match (self.desired_state, mine.state) {
+            // For one of this node's roles, no other member is up that could take its slots.
             (DesiredState::GoneUnlessLast, _) if self.view.is_last_owner(me) => {}
             (
                 DesiredState::Gone | DesiredState::GoneUnlessLast,
@@ -227,13 +242,15 @@ impl Membership {
     /// that start at once on a busy machine are silent at times, and leaving would add load.
     fn should_leave(&self, state: State, now: Duration) -> bool {
         // All nodes may miss the same dead peer, whose last gossip has reported a missing link. The
-        // vote must come first.
-        // True if each peer that this node still hears reports a missing link too.
+        // vote must come first. So this node waits longer if each peer that it still hears reports
+        // a missing link too.
         let vote_time = if self.suspicion.do_all_lack_links(now) {
             PROMISE
         } else {
             Duration::ZERO
         };
+        // `broken_after` is the silence after which a link counts as broken: 1.5 s, or 3.5 s
+        // in a large cluster.
         let missed_after = self.suspicion.broken_after() + vote_time;
         if now.saturating_sub(self.view_received_at) < missed_after {
             return false;
@@ -250,6 +267,8 @@ impl Membership {
             theirs.missing > 0 && peer.state == State::Up && (leaves || mine > its)
         };
 
+        // Active members are those that are up or draining. `missing` lists those that gossip
+        // considers alive, but that this node has not heard for that time.
         let acting = self.view.members.iter().filter(|m| m.is_active()).count();
         acting > 2
             && self
@@ -274,7 +293,8 @@ impl Membership {
         }
     }
 
-    /// The view without that node, if an operator may remove it.
+    /// The view without that node, if an operator may remove it: it is down, or it has never been
+    /// up and has no link.
     fn view_without(&self, node: &NodeId) -> Option<View> {
         let member = self.view.member(node)?;
         member

@@ -8,7 +8,7 @@
 //! A *suspect* is a peer whose process is dead, or whose link has been lost for too long. A *voter*
 //! is a member that counts for majorities. By answering a ping, this node *promises* not to vote
 //! against the sender for `PROMISE`, because the sender acts as an owner meanwhile. The *key* is an
-//! expiring lock in the store that breaks a tie.
+//! expiring lock in the store that breaks a tie. An *active* member is up or draining.
 //!
 //! `Membership` reports views, link events and votes to `Suspicion`. It calls `verdict` whenever it
 //! could propose a view and has no other change to make.
@@ -180,6 +180,9 @@ impl Suspicion {
     }
 
     /// The link to the peer broke. Records since when the peer counts as lost.
+    ///
+    /// `is_suspect` measures from that time. It is now if the link was already silent for too long,
+    /// or if the cluster is large. Otherwise it is the time at which the peer was last heard.
     pub(super) fn lost(&mut self, peer: Incarnation, now: Duration) {
         let are_many = self.is_large_cluster();
         let silence_max = self.silence_max();
@@ -268,6 +271,8 @@ impl Suspicion {
         }
 
         crate::metrics::muster_cluster_stalls_total().increment(1);
+        // The suspension does not count as silence. Reports of death and votes from before it may
+        // be outdated, so they are dropped.
         let postpone = |time: &mut Duration| *time = now.min(*time + (gap - STALL));
         for state in self.peers.values_mut() {
             match &mut state.link {
@@ -382,6 +387,8 @@ impl Suspicion {
         match state.link {
             Link::Lost { gone: true, .. } => true,
             Link::Up { heard } | Link::Lost { heard, .. } => {
+                // A change of the voters must also be that long ago, because promises under the
+                // previous view hold for a while.
                 long_ago(heard + self.grace) && self.changed.is_none_or(long_ago)
             }
         }
@@ -450,6 +457,7 @@ impl Suspicion {
         }
 
         if !lost.is_empty() && !self.waits_for_more_votes(view, me, &lost, has_key, now) {
+            // Only computes the next view. The caller proposes it.
             verdict.next = Some(view.with_down(|member| lost.contains(&member)));
         }
         verdict
@@ -537,6 +545,8 @@ impl PeerState {
                 ..
             } => {
                 let lost = now.saturating_sub(since);
+                // After this node has broken a silent link, the time limit has passed already. A
+                // peer that gossip considers alive still gets time for a new link.
                 let time_max = match (silent, self.gossiped) {
                     (true, Some(GossipEntry { alive: true, .. })) => REDIAL_TIME_MAX,
                     (true, _) => Duration::ZERO,

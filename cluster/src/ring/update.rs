@@ -17,7 +17,7 @@ pub(super) struct ViewDiff<'a> {
     view: &'a View,
     seeds: &'a [MemberSeed],
     before: &'a [Pair],
-    /// The seeds of the previous members that are still up.
+    /// By a member's index in the previous view: its new seed, if it is up in both views.
     remaining: Vec<Option<&'a MemberSeed>>,
     added: Vec<&'a MemberSeed>,
 }
@@ -71,9 +71,13 @@ impl<'a> ViewDiff<'a> {
                 let best = [owner, backup]
                     .into_iter()
                     .chain(self.added.iter().copied());
+                // `highest` gives up if hashes are too close. `Owners::pick` then compares the
+                // scores of all members.
                 Owners::highest(best, slot)
                     .unwrap_or_else(|| Owners::pick(self.view, self.seeds, slot))
             }
+            // A copy was lost or did not exist, so the hashes of all members that
+            // are up are compared.
             _ => Owners::pick_uniform(self.view, self.seeds, slot),
         }
     }

@@ -11,7 +11,8 @@
 //! `actors/src/handover/` keeps one `Handover` for each moving slot. It reports views and answers,
 //! calls `next`, performs the returned action, and calls `finish`. A message is *parked* if it
 //! waits at the new owner until the slot's entities have arrived. An `Incarnation` identifies one
-//! membership of a node.
+//! membership of a node. An *active* member is up or draining. A member *acknowledges* a view after
+//! it has sent all messages that it routed by older views.
 
 use std::collections::VecDeque;
 
@@ -81,8 +82,8 @@ pub struct Transfer {
 pub struct Conditions {
     /// The last epoch that this node has applied completely.
     pub applied_epoch: Epoch,
-    /// The last epoch that all active members have acknowledged. No message of an older view is on
-    /// its way to this node.
+    /// The last epoch that this node and all active members have acknowledged. No message of an
+    /// older view is on its way to this node.
     pub acknowledged_epoch: Epoch,
     /// Whether entities that were told to leave are still here.
     pub has_leaving_entities: bool,
@@ -238,6 +239,9 @@ impl Handover {
     }
 
     /// That node has sent all that it has of the slot.
+    ///
+    /// The statement counts for each arrival up to its epoch. An arrival from a dead owner accepts
+    /// it only if it also covers the replicas of that owner.
     pub fn receive(&mut self, from: Incarnation, transfer: Transfer) {
         for covered in self
             .moves
@@ -310,6 +314,8 @@ impl Handover {
                 needs_snapshots: true,
                 ..
             } => Some(Action::RestoreSnapshots),
+            // Only the slot's last owner reports a loss. With a further move, `Report` passes the
+            // suspicion to the next owner.
             Direction::Arrival { .. } if self.may_lack_state && following.is_none() => {
                 Some(Action::ReportLoss)
             }
@@ -320,6 +326,9 @@ impl Handover {
                 None
             }
             Direction::Arrival { .. } => {
+                // If the slot leaves and arrives again, only messages from before that departure
+                // are released, and the others stay parked. `finish` does not end the move: it ends
+                // when no such message is left.
                 let before = following
                     .filter(|_| self.moves.len() > 2)
                     .map_or(Epoch::MAX, |it| it.epoch);
@@ -330,6 +339,8 @@ impl Handover {
                 is_flushed: false, ..
             } => Some(Action::Flush),
             Direction::Departure { to, .. } => Some(Action::Report {
+                // If the next owner has died and the slot stays here, the move
+                // ends without a report.
                 to: to?,
                 epoch: first.epoch,
                 may_lack_state: self.may_lack_state,
@@ -430,6 +441,8 @@ impl Handover {
     /// The way of a message that was first routed in this epoch. All messages of one epoch take the
     /// same way, which keeps their order.
     pub fn route(&self, first_epoch: Epoch) -> Route {
+        // A message from the time in which this node owned the slot follows the slot, if the first
+        // move is that departure. `destination` is `None` for an arrival.
         let departure = self.moves.front().filter(|first| first_epoch < first.epoch);
         match departure.and_then(Move::destination) {
             Some(next_owner) => Route::Forward(next_owner),

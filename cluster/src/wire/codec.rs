@@ -115,12 +115,17 @@ pub(crate) fn encode_with_body<M: Message>(
     body: &impl Serialize,
     bytes_max: usize,
 ) -> Result<u64, CodecError> {
+    // The application's `with_version` makes its types serialise in that version
+    // while the closure runs.
     M::with_version(version, || {
         encode_message(out, version, &(message, body), bytes_max)
     })
 }
 
 /// Divides the message at `start` into frames, and returns their number.
+///
+/// `out` must end with that message, and `start` is the room for its first header, as `write`
+/// leaves them. `frame::finish` fills in the length, kind and checksum of a header.
 fn finish_frames(out: &mut Vec<u8>, mut start: usize, version: u8) -> u64 {
     let length = out.len() - start - HEADER;
     let count = length.div_ceil(PAYLOAD_MAX).max(1);

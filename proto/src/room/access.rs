@@ -4,6 +4,10 @@
 //! A `Requester` is an account together with the credential of its session. Only some
 //! credentials carry the administrative roles of the account, so two sessions of one user can
 //! have different rights.
+//!
+//! `own_affiliation` comes from the room's lists and shared groups. `affiliation` is the same,
+//! except that administrators of the service and the server itself count as owners. A *host
+//! address* is a served domain or service without a local part, so its sender is the server.
 
 use super::Room;
 use super::affiliations::Affiliation;
@@ -63,6 +67,7 @@ impl Room {
     /// Writes an audit record if an administrator of the service joins or queries a room that the
     /// administrator's own affiliation would not allow reading.
     pub fn audit_role(&self, stanza: &Stanza, env: &Env<'_>) {
+        // A request to the room itself, or a stanza with the `<x/>` of a join (`Facts::MUC`).
         let is_request = stanza.is_request() && stanza.to.as_ref().is_some_and(|to| to.is_bare());
         let from = stanza
             .from
@@ -108,6 +113,8 @@ impl Room {
         user: &Requester,
         env: &Env<'_>,
     ) -> impl Iterator<Item = &Occupant> {
+        // In a very large room, later occupants are hidden: they exchange no presence with others.
+        // The configuration can also exclude whole roles from broadcasts.
         let is_shown = self.occupants_of(user, env).any(|own| !own.is_hidden)
             && self.shows_addresses(user, env);
         self.occupants
@@ -116,6 +123,8 @@ impl Room {
     }
 
     /// Whether the room is listed, and every user who is not banned can enter it.
+    ///
+    /// A new room is *locked* until its owner has configured it (§10.1).
     pub fn is_open_to_all(&self) -> bool {
         !self.locked
             && self.config.public

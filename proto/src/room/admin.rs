@@ -7,6 +7,10 @@
 //!
 //! A *version* is a hash of the affiliation lists, by which clients keep their copies current
 //! (XEP-0463, `versions.rs`).
+//!
+//! `own_affiliation` comes from the room's lists and shared groups. `affiliation` is the same,
+//! except that administrators of the service and the server itself count as owners. An address
+//! without a local part stands for a whole domain in a ban.
 
 use std::collections::BTreeSet;
 
@@ -166,6 +170,7 @@ impl Room {
     /// Administrators can read all lists except those of higher affiliations. In a non-anonymous
     /// room members can read the member lists (§9.5, §10.5, §10.8).
     pub(super) fn may_list(&self, list: Affiliation, user: &Requester, env: &Env<'_>) -> bool {
+        // `admits` checks that the user may read the room's content at all.
         self.admits(self.affiliation(user, env), user, env)
             && self.is_list_visible(list, self.affiliation(user, env), || self.has_user(user))
     }
@@ -239,6 +244,8 @@ impl Room {
             vec![]
         };
 
+        // Without writes, the items are applied at once. Otherwise later changes wait for the
+        // store, and a failed write refuses the request.
         self.store_then(writes, iq, step, move |room, iq, step| {
             room.apply_items(items, iq, step)
         });
@@ -344,12 +351,15 @@ impl Room {
         let actor = self.sender(iq).map(|sender| sender.nick().to_owned());
         let by = changer(iq, step);
         let mut updates = Vec::new();
+        // A request with more items does not announce the changes of absent users, nor versions.
+        // Clients read the lists when they next enter.
         let are_few = items.len() <= CHANGES_MAX;
         let bans_domains = items
             .iter()
             .any(|item| item.user().is_some_and(|user| user.node().is_none()));
 
         for item in items {
+            // The version before this item. It is `None` if no client in the room uses versions.
             let version = if are_few {
                 self.version_if_wanted()
             } else {
@@ -394,7 +404,9 @@ impl Room {
         }
 
         step.route(iq.result(None));
+        // `announce` tells the other occupants. It spreads many changes over several steps.
         self.announce(updates, step);
+        // Ends only a temporary or still locked room whose last occupant was removed.
         self.destroy_if_empty(step);
     }
 
@@ -497,6 +509,8 @@ impl Room {
             }
             Item::Affiliation { user, reason, .. } => {
                 let old = self.own_affiliation(&user);
+                // Changes the entry in memory, and tells features and event receivers. It
+                // tells no occupant.
                 self.set_affiliation(&user, entry, by, step);
                 let versions = self.versions_since(version);
 
@@ -504,6 +518,8 @@ impl Room {
                 let is_absent = here.is_empty();
 
                 for occupant in here {
+                    // An occupant who administers the service remains an owner,
+                    // whatever its entry says.
                     let now = self.occupant_affiliation(&occupant, step);
                     let reason = reason.clone();
                     let versions = versions.clone();
@@ -618,6 +634,7 @@ impl Room {
         notice: Notice,
         step: &mut Step<'_, Self>,
     ) -> OccupantUpdate {
+        // The configuration can exclude whole roles from the broadcast of presence.
         let was_shown = self.config.broadcasts(occupant.role);
         let gains_real_jids = !self.sees_jids(occupant.role) && self.sees_jids(role);
         occupant.affiliation = affiliation;
@@ -632,6 +649,8 @@ impl Room {
             );
             self.send_presence(
                 &occupant,
+                // An occupant can have several connections. `shown` is the one whose
+                // presence others see.
                 &occupant.shown().presence,
                 &notice,
                 Audience::Own,

@@ -187,6 +187,8 @@ impl Room {
     /// Who has made this user a member: another user, or the room's domain if the API or an import
     /// has. Returns `None` for a member of a shared group, and if the user or the user's own
     /// domain has done it.
+    ///
+    /// Notifications and unread counts name this inviter to the member.
     pub fn inviter_of(&self, member: &BareJid, env: &Env<'_>) -> Option<BareJid> {
         match self
             .affiliations
@@ -197,6 +199,7 @@ impl Room {
         {
             Some(inviter) => (inviter != member).then(|| inviter.clone()),
             None => {
+                // The served domain to which the room's conference service belongs.
                 let domain = env.options.conference(self.address.domain().as_str())?;
                 (domain.name != member.domain().as_str())
                     .then(|| BareJid::stored(&domain.name).ok())?
@@ -217,6 +220,8 @@ impl Room {
             _ => jid.into_bare(),
         };
 
+        // `listed_affiliation` is the user's entry, or membership through a shared group.
+        // Administrative roles do not count.
         let is_member = self.listed_affiliation(&user) >= Affiliation::Member;
         (is_member && self.occupants.of_user(&user).next().is_none()).then_some(user)
     }

@@ -28,6 +28,9 @@ const ADDRESS_ATTRIBUTES: [&str; 7] = [
 /// Replaces the address of `user`, or of its server, by the occupant JID `alias`. Text that
 /// the user wrote stays.
 pub(super) fn hide_sender(stanza: &mut Stanza, user: &BareJid, alias: &Jid) {
+    // A `<stanza-id/>` that the user's account or server has added is removed, not
+    // rewritten. `Facts` are flags for the kinds of children that a stanza has, so other
+    // stanzas are not searched.
     stanza.remove(Facts::STANZA_ID, |child| {
         child.is("stanza-id", ns::SID) && child.attr("by").is_some_and(|by| names(by, user))
     });
@@ -51,6 +54,7 @@ pub(super) fn hide_sender(stanza: &mut Stanza, user: &BareJid, alias: &Jid) {
 /// An error keeps only its condition. A feature can register a function that reduces a payload to
 /// its anonymous parts; any other payload goes through `hide_sender`.
 pub(super) fn hide_answerer(answer: &mut Stanza, user: &BareJid, alias: &Jid, env: &Env<'_>) {
+    // `relayed` finds the feature that has registered this payload for relaying between occupants.
     let reduce = |child: &Element| {
         Some((env
             .features

@@ -3,6 +3,9 @@
 //!
 //! Each message of an occupant ends with an `<x/>` that has the real JID. The room decides at each
 //! query who gets it.
+//!
+//! `sees_jids(Role::None)` asks whether everybody sees real JIDs, so it is true if the room is
+//! not anonymous. The *history* is the recent messages that the room keeps in memory.
 
 use memchr::memmem;
 use minidom::Element;
@@ -33,6 +36,8 @@ pub type Entries = Vec<(u64, Vec<u8>)>;
 /// Removes the real author from a recent message. Each new occupant causes this, so the usual
 /// case needs no parsing.
 pub(super) fn remove_author(message: &mut Stanza) {
+    // `inner` is the serialised children. `Facts::MUC_USER` is a flag that says that one of them
+    // is such an `<x/>`.
     let is_last = message.facts.contains(Facts::MUC_USER) && message.inner.ends_with(b"</x>");
     match is_last
         .then(|| memmem::rfind(&message.inner, AUTHOR_TAG))
@@ -74,6 +79,8 @@ impl Room {
     /// The message as it is archived, with its real author.
     pub(super) fn with_author(&self, message: &Stanza) -> Stanza {
         let mut archived = message.clone();
+        // The author is the occupant whose nickname is in `from`, or the member who writes from
+        // outside the room in this step. A message of the room itself has none.
         let Some(author) = self.author_of(message) else {
             return archived;
         };
@@ -123,6 +130,8 @@ impl Room {
 
         message.remove_child("x", ns::MUC_USER);
         if let Some(Ok(alias)) = message.attr("from").map(jid::Jid::stored) {
+            // A `<delay/>` can name the real author too, so its address is replaced
+            // by the occupant JID.
             hide_stamps_in(message.children_mut(), &alias);
         }
     }
@@ -145,6 +154,7 @@ impl Room {
     where
         F: FnOnce(&mut Self, Result<Entries, StanzaError>, &mut Step<'_, Self>) + Send + 'static,
     {
+        // With `newest`, the page takes the newest messages of its range, and otherwise the oldest.
         let is_recent = self.history.iter().next().is_some_and(|oldest| {
             if page.newest {
                 page.before.is_none_or(|before| oldest.id < before)
@@ -181,6 +191,7 @@ impl Room {
     pub fn replace(&mut self, messages: Vec<(u64, Stanza)>, step: &mut Step<'_, Self>) {
         let is_held = step.options.is_held(&self.address);
         if self.config.persistent && !messages.is_empty() && !is_held {
+            // Appending under an existing id replaces the stored message.
             let write = |(id, new): &(u64, Stanza)| HISTORY.append(&self.address, *id, new);
             step.persist(messages.iter().map(write).collect());
         }
@@ -207,6 +218,7 @@ impl Room {
                 self.commit(Change::Subject(Subject::default()), step);
                 self.persist_subject(step);
                 deliver(
+                    // `false`: the subject is not withheld from the receivers. It is empty now.
                     self.subject_message(false),
                     self.occupants.receivers(),
                     step,
@@ -219,6 +231,8 @@ impl Room {
 
     /// Removes the messages that were archived while the store removed the archive. A later room
     /// must not inherit them.
+    ///
+    /// The room calls this after the store has destroyed it, or has made it temporary.
     pub(super) fn remove_late_messages(&self, step: &mut Step<'_, Self>) {
         step.persist(vec![HISTORY.trim(&self.address, self.history.last_id())]);
     }

@@ -25,6 +25,8 @@ impl Room {
         let BacklogBudget(bucket) = self.transient.value();
         let now = Duration::from_millis(env.now.0);
 
+        // `wait_time` only looks. `charge` takes the token even from an empty bucket, so each
+        // further stanza waits longer.
         let pause = bucket.wait_time(1, &STANZAS, now);
         // After `OVERDUE_AFTER` the inbox for the other site stops waiting for an entry. A longer
         // pause would have no effect, so the debt does not grow further.

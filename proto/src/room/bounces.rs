@@ -6,6 +6,9 @@
 //!
 //! That list is not replicated. After a failover, the new owner node therefore assumes for
 //! `ANSWER_TIMEOUT` that any such error can be an answer.
+//!
+//! A *local* user belongs to a served domain. A *foreign* user belongs to another server, so the
+//! address of a component is neither. `transient` is the room's state that is not replicated.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -82,6 +85,8 @@ impl Room {
             // themselves in `by`; most other servers do not.
             Some(Condition::ServiceUnavailable) if error.attr("type") != Some("wait") => {
                 let by = error.attr("by").and_then(|by| Jid::new(by).ok());
+                // Without `by`, only an error for a user who is not local counts. A full JID in
+                // `by` means that the client itself has answered, so it is still there.
                 by.map_or(!is_local(&user, env), |by| by.is_bare())
                     && !self.may_answer_private(&user, stanza, env)
             }

@@ -4,6 +4,9 @@
 //! In a very large room, later occupants are *hidden*: they get only their own presence, and nobody
 //! else gets it (`hidden.rs`). All others are *visible*. Independently, the configuration can
 //! exclude whole roles from broadcasts (`Config::broadcasts`).
+//!
+//! An occupant can have several connections (`sessions`). `Occupant::shown` is the one whose
+//! presence and real JID the others see.
 
 use jid::{BareJid, FullJid, Jid};
 use minidom::Element;
@@ -132,6 +135,8 @@ impl Room {
     /// Tells the others that an occupant is gone. The occupant is still in the room, but its new
     /// role hides its presence.
     pub(super) fn hide(&self, occupant: &Occupant, step: &mut Step<'_, Self>) {
+        // `broadcasts` is always true for `Role::None`, so `send_presence` does not
+        // drop this presence.
         let hidden = Occupant {
             role: Role::None,
             ..occupant.clone()
@@ -163,6 +168,8 @@ impl Room {
             ));
         }
 
+        // The occupants themselves were told above. `announce` tells the others, over several steps
+        // if there are many changes. The caller applies the rate limit (`charge_rebroadcast`).
         self.announce(updates, step);
     }
 

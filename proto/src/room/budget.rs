@@ -8,6 +8,9 @@
 //! The *origin* of a user (`quota_key`) is the account for a local user, and the parent domain
 //! for a user of another server. A refusal sets `budget_excess`, by which the entity reports
 //! the exceeded limit.
+//!
+//! Of a bucket's methods, `wait_time` only looks, `take` takes tokens if they are there, and
+//! `charge` takes them even into debt. A full bucket grants any request, also one above its size.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -219,6 +222,9 @@ impl Budget {
 impl Room {
     /// The common budgets of the user's group. Moderators count as members.
     fn group_budget(&mut self, user: &BareJid, env: &Env<'_>) -> &mut GroupBudget {
+        // *Unlisted*: neither an administrator nor a shared group has made the user a
+        // member. So a user who has only registered a nickname is a stranger. A host address
+        // is the server itself.
         if self.is_unlisted(user)
             && !env.options.is_host_address(user)
             && self
@@ -253,6 +259,7 @@ impl Room {
             }
         };
         // Guests can invent addresses, so all local guests share the budget with the empty name.
+        // Guests of another server count with that server's other users.
         let group = if is_guest && !step.options.is_foreign(user) {
             ""
         } else {
@@ -295,6 +302,7 @@ impl Room {
         let now = Duration::from_millis(step.now.0);
         // The cost is the number of connections that get the presence. The common budget pays it
         // only if the user's own free presences are used up.
+        // Occupants beyond `room_presence_occupants_max` are hidden, and get no presence of others.
         let cost = self
             .occupants
             .session_count()
@@ -339,6 +347,8 @@ impl Room {
         let cost = (people * self.occupants.session_count()) as u64;
         let people = people as u64;
 
+        // A few changes use the requester's own free presences. Otherwise the common budget pays
+        // one token for each change and connection.
         let own = self
             .budget
             .of_user(user, step)
@@ -370,6 +380,8 @@ impl Room {
     ///
     /// # Errors
     /// `resource-constraint`: too many people were changed lately.
+    ///
+    /// `shown` are the users whose presence is sent again, and `user` is the requester, who pays.
     pub fn charge_rebroadcast(
         &mut self,
         shown: &[BareJid],
@@ -411,6 +423,8 @@ impl Room {
     ///
     /// # Errors
     /// `resource-constraint`: earlier searches have read too much.
+    ///
+    /// This takes nothing from the budget. `charge_reading` does that after the search has read.
     pub fn may_search(
         &mut self,
         iq: &Stanza,
@@ -477,6 +491,7 @@ impl Room {
 
         let now = Duration::from_millis(step.now.0);
         let tokens = step.options.limits.room_sent_bytes_per_minute_max as u64;
+        // A full bucket would grant even this request, so a very large room refuses it here.
         if bytes as u64 > tokens
             && self.occupants.session_count() > step.options.limits.room_presence_occupants_max
         {
