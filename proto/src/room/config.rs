@@ -173,8 +173,9 @@ impl Whois {
 }
 
 impl Config {
-    /// The initial configuration of a new room. The room becomes persistent when it is unlocked:
-    /// see [`super::unlock`]. It gets the length of its history after that.
+    /// The initial configuration of a new room. Two defaults of the operator are left out. The room
+    /// becomes persistent only when it is unlocked: see [`super::unlock`]. After that,
+    /// `Room::follow_history_limit` gives it the length of its history.
     pub(super) fn initial(options: &Options) -> Self {
         let rooms = &options.rooms;
         Self {
@@ -195,12 +196,17 @@ impl Config {
     }
 
     /// Whether the other occupants see the presence of an occupant with this role (§7.2.2).
+    /// `Role::None` stands for an occupant who leaves. It passes, so the caller must know whether
+    /// the others saw that occupant before.
     pub(super) fn broadcasts(&self, role: Role) -> bool {
         role == Role::None || self.presence_broadcast.contains(&role)
     }
 
-    /// The configuration form for owners. Clients return the whole form, so it shows only a chosen
-    /// length of the history.
+    /// The configuration form for owners. `history_choice` is the length of the history that
+    /// an owner has chosen.
+    ///
+    /// Without a choice that field is empty. Clients return the whole form, so a default in the
+    /// field would come back as a choice.
     pub(super) fn form(&self, history_choice: Option<usize>, limits: &Limits) -> Form {
         let field = |name: &str| format!("muc#roomconfig_{name}");
         let text = |name: &str, label: &str, value: &str| {
@@ -335,6 +341,7 @@ impl Config {
             history_max: Self::history_max_in(form)?
                 .map_or(self.history_max, |max| max.min(limits.room_history_max)),
             presence_broadcast: self.presence_broadcast_in(form),
+            // The caller applies the fields of features afterwards (`Room::changed_settings`).
             settings: self.settings.clone(),
         })
     }
@@ -394,7 +401,7 @@ impl Config {
         }
     }
 
-    /// The length of the history in a form.
+    /// The length of the history in a form. `None`: the field is absent or empty.
     pub(super) fn history_max_in(form: &Form) -> Result<Option<usize>, StanzaError> {
         // Other servers use the second name.
         let names = [HISTORY_FIELD, "muc#roomconfig_historylength"];

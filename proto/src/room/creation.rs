@@ -13,10 +13,14 @@ use crate::xml::el;
 
 impl Room {
     /// Makes a persistent room that is open at once. The request has its name and its first owner.
+    ///
+    /// `Room::iq` has checked that the server itself is the sender, and that the domain's quota has
+    /// space for a new room.
     pub(super) fn create_by_admin(&mut self, iq: Stanza, step: &mut Step<'_, Self>) {
         // After a failover, the new owner node runs an unanswered request again. The locked room
         // that the first run created is then no conflict.
         let is_begun = self.locked && step.is_repeating();
+        // `is_busy`: another request of this room waits for the store.
         if self.exists && !is_begun || self.writing.is_busy() {
             return step.refuse(&iq, Condition::Conflict.text("This room exists already."));
         }
@@ -53,6 +57,7 @@ impl Room {
                 step,
             );
         }
+        // The room's secret key, from which it derives occupant ids (`key.rs`).
         self.create_key(step);
 
         let owner = requested
@@ -63,14 +68,17 @@ impl Room {
                 affiliation: Affiliation::Owner,
                 ..Entry::default()
             };
+            // `None`: no user has asked for this change.
             self.set_affiliation(owner, Some(entry), None, step);
         }
 
+        // The closure runs when the store has the room. If the write fails, the request is refused.
         self.store_then(
             self.writes_for_whole_room(&config),
             iq,
             step,
             move |room, iq, step| {
+                // `None`: no setting of a feature changes.
                 room.reconfigure(config, None, step);
                 // The room owner gets a nickname for writing through the API. A failure does not
                 // undo the creation.
@@ -119,6 +127,7 @@ impl Room {
             "anonymous": self.config.whois == Whois::Moderators,
             "owners": people(Affiliation::Owner),
             "admins": people(Affiliation::Admin),
+            // `granted_members` are the users who are members only through a shared group.
             "members": people(Affiliation::Member).len() + self.granted_members().len(),
             "banned": people(Affiliation::Outcast).len(),
             "occupants": self.occupants.iter().map(occupant).collect::<Vec<_>>(),

@@ -72,6 +72,7 @@ impl Room {
         stanza: &Stanza,
         step: &mut Step<'_, Self>,
     ) {
+        // The room removes a state that equals its default, so `None` means that nothing waits.
         let is_first = self.features.get::<DelayedPresence>().is_none();
         let enters = stanza
             .child("x", ns::MUC)
@@ -86,6 +87,7 @@ impl Room {
             .is_some_and(|it| it.is_hidden);
         if is_hidden || stanza.content_bytes() > LARGE_ROOM_PRESENCE_BYTES_MAX {
             stanza.set_children([]);
+            // `extra` has the non-standard attributes of the stanza.
             stanza.extra = None;
             stanza.lang = None;
         }
@@ -95,6 +97,7 @@ impl Room {
             stanza.push(x);
         }
 
+        // The `<x/>` can be large too. An empty one still marks the presence as a join.
         if stanza.content_bytes() > 2 * LARGE_ROOM_PRESENCE_BYTES_MAX {
             stanza.id = None;
             stanza.set_children(enters.map(|_| el("x", ns::MUC)).iter());
@@ -138,6 +141,8 @@ impl Room {
         for from in senders {
             if self.occupants.by_session(&from).is_none() {
                 self.cancel_delayed_presence(&from, step);
+            // `charge_presence` takes the cost from the rate limit. If it fails, the presence waits
+            // for the next attempt.
             } else if allowed > 0 && self.charge_presence(&from, step).is_ok() {
                 allowed -= 1;
                 let stanza = self.delayed_presence(&from);

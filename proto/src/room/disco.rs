@@ -1,4 +1,8 @@
 //! Service discovery of a room (XEP-0045 §6.4, §6.5, §7.12; XEP-0128).
+//!
+//! `shows_content` holds for a user who is in the room, or who may read it from outside: an
+//! administrator, or a user who could enter without a password. `shows_description` also holds for
+//! every member, and for everybody if the room is public (`access.rs`).
 
 use minidom::Element;
 
@@ -154,6 +158,7 @@ impl Room {
                 ));
         }
 
+        // Features add their own fields, such as the hash of an avatar.
         form.fields.extend(
             env.features
                 .room()
@@ -172,7 +177,8 @@ impl Room {
         form
     }
 
-    /// Lists the occupants. Only occupants can read the list, unless the room is public (§6.5).
+    /// Lists the occupants whose presence others see (§6.5). A user outside the room gets an empty
+    /// list, unless the room is public, has no password and is not members-only.
     pub(super) fn disco_items(&self, iq: &Stanza, user: &Requester, step: &mut Step<'_, Self>) {
         let query = iq.child("query", ns::DISCO_ITEMS);
         match query
@@ -190,6 +196,7 @@ impl Room {
             let item = |jid: &jid::FullJid| el("item", ns::DISCO_ITEMS).with("jid", jid.as_str());
             query = query.children_of(
                 self.occupants
+                    // `visible` leaves out the later occupants of a very large room (`hidden.rs`).
                     .visible()
                     .filter(|occupant| self.config.broadcasts(occupant.role))
                     .map(|occupant| item(&occupant.jid).with("name", occupant.nick())),

@@ -21,6 +21,9 @@ impl Room {
     }
 
     /// Sets or removes an affiliation, and tells the features. `by` is the user who asks for it.
+    ///
+    /// It neither writes the affiliation to the store nor changes an occupant's role.
+    /// The caller does both.
     pub(super) fn set_affiliation(
         &mut self,
         user: &BareJid,
@@ -34,6 +37,7 @@ impl Room {
 
         // An administrator of the service could gain access to a private room by changing its
         // lists. So the change is audited if only the administrative role permits it.
+        // `own_affiliation` ignores administrative roles.
         if let Some(by) = by.filter(|by| self.own_affiliation(by) < Affiliation::Admin)
             && self.config.members_only
             && step
@@ -108,8 +112,11 @@ impl Room {
     }
 
     /// Changes the state of a feature for a request, together with other writes, and continues when
-    /// the store has written them. If they cannot be stored, the request is refused. The request
-    /// waits for earlier changes that are being written.
+    /// the store has written them. If they cannot be stored, the request is refused.
+    ///
+    /// While an earlier change is being written, the request waits and the other arguments
+    /// are dropped. The room later handles the request from the start, so the feature calls
+    /// this function again.
     pub fn save_state<S: State>(
         &mut self,
         change: &S::Change,

@@ -48,6 +48,7 @@ impl Room {
             ..hidden.clone()
         };
 
+        // For a nickname that is in the room already, `Entered` updates that occupant.
         self.commit(Change::Entered(occupant.clone()), step);
         self.send_presence(
             &occupant,

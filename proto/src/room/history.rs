@@ -58,6 +58,9 @@ pub struct HistoryEntry {
 
 impl HistoryEntry {
     /// The message as a new occupant gets it.
+    ///
+    /// It loses the `<x/>` with the real JID of its author. In an anonymous room, `hide_stamps`
+    /// also replaces real addresses in its `<delay/>` elements.
     fn delayed(&self, room: &BareJid, is_anonymous: bool) -> Stanza {
         let mut stanza = self.stanza.clone();
         remove_author(&mut stanza);
@@ -203,6 +206,7 @@ impl History {
     }
 
     /// Removes the oldest messages.
+    /// `surplus` counts them, so that `Room::trim` can delete them from the store later.
     pub(super) fn shrink(&mut self, messages_max: usize) {
         let mut bytes: usize = self.messages.iter().map(|entry| entry.stanza.bytes()).sum();
         while self.messages.len() > messages_max
@@ -266,15 +270,18 @@ impl Room {
         })
     }
 
-    /// Adds a message to the history.
+    /// Adds a message to the history, and to the archive of a persistent room.
     pub(super) fn add_to_history(&mut self, message: &Stanza, id: u64, step: &mut Step<'_, Self>) {
         if !self.is_archivable(message) {
             return;
         }
 
+        // `dated` adds the real date if the time in `id` lies in the future (`is_ahead`), because a
+        // clock is or was wrong. `with_author` adds the real JID of the author.
         let message = &self.with_author(&archive::dated(message, &self.address, id, step.date));
         if self.config.persistent {
             step.persist(vec![HISTORY.append(&self.address, id, message)]);
+            // Now and then, this checks the archive's limits and removes the oldest messages.
             archive::enforce_limits(self, self.history.last_id(), id, step);
         }
 
@@ -348,13 +355,16 @@ impl Room {
         classify(message).is_for_room_archive()
     }
 
-    /// Deletes removed messages from the store, several at a time.
+    /// Deletes the messages that have left the history from the store, several at a time, if the
+    /// room keeps no archive. In any case it resets their count.
     pub(super) fn trim(&mut self, step: &mut Step<'_, Self>) {
         if self.history.surplus < SURPLUS_MAX {
             return;
         }
 
-        // The archive keeps messages that new occupants no longer get.
+        // The archive keeps messages that new occupants no longer get. `Never` means that
+        // the operator has turned archiving off. A legal hold (`is_held`) forbids the
+        // deletion even then.
         if self.config.persistent
             && step.options.archive == Preference::Never
             && !step.options.is_held(&self.address)
@@ -377,10 +387,13 @@ impl Room {
         mut wanted: HistoryRequest,
         step: &mut Step<'_, Self>,
     ) {
+        // `next_id(0, date)` is the present time as an id, and `oldest` subtracts the archive's
+        // maximum age from it.
         let oldest =
             archive::Limits::of(step.options, &self.address).oldest(archive::next_id(0, step.date));
         wanted.since = wanted.since.max(Some(archive::time_of(oldest)));
 
+        // `sees_jids(Role::None)` means that everybody sees real JIDs.
         let is_anonymous = !self.sees_jids(Role::None);
         for entry in
             self.history

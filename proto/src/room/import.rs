@@ -104,6 +104,8 @@ impl ImportedRoom {
 
     /// The writes of one affiliation.
     pub fn affiliation_writes(&self, user: &BareJid, entry: &Entry) -> Vec<Write> {
+        // `entry_writes` gives a removal from the user's memberships if the entry is less than a
+        // member, such as a ban. The import leaves that removal out.
         let is_stored = |write: &Write| matches!(write, Write::SetField(..));
         self.0
             .entry_writes(user, Some(entry))
@@ -117,8 +119,9 @@ impl ImportedRoom {
         self.0.config.whois == Whois::Moderators
     }
 
-    /// Removes the `<x/>` of a message, and the real address of its author if the
-    /// room is anonymous.
+    /// Prepares an imported message for the archive: it becomes a groupchat message without `to`
+    /// and `<x/>`. If the room is anonymous, the occupant JID in `from` replaces the real address
+    /// of the author in its attributes.
     pub fn clean(message: &mut Stanza, author: Option<&Jid>, is_anonymous: bool) {
         message.kind = Kind::Message(MessageType::Groupchat);
         message.to = None;

@@ -3,6 +3,10 @@
 //!
 //! The room remembers the open invitations, so that it can forward a refusal to the inviter. They
 //! are part of the room's stored document, which `persist_document` writes.
+//!
+//! A room is *anonymous* if only moderators see real JIDs; `!sees_jids(Role::None)` tests that.
+//! `own_affiliation` is a user's affiliation without administrative roles. It includes memberships
+//! through shared groups and bans of whole domains.
 
 use std::collections::VecDeque;
 
@@ -132,6 +136,7 @@ impl Room {
                     .ok_or_else(|| malformed("it names no invitee"))?,
             )?;
             let user = to.to_bare();
+            // In a members-only room, an invitation makes the invitee a member (`invite`).
             if self.config.members_only && self.own_affiliation(&user) == Affiliation::Outcast {
                 return Err(Condition::NotAllowed.text("This user is banned from the room."));
             }
@@ -168,6 +173,7 @@ impl Room {
             return self.defer_request(stanza, step);
         }
 
+        // Each new member is announced to the occupants, so the room's rate limit applies.
         if let Some(from) = &stanza.from
             && let Err(error) = self.charge_changes(strangers.len(), &from.to_bare(), step)
         {
@@ -185,6 +191,7 @@ impl Room {
             .flat_map(|user| self.entry_writes(user, Some(&entry)))
             .collect();
 
+        // Without writes the closure runs at once. If the write fails, nobody is invited.
         self.store_then(writes, stanza, step, move |room, stanza, step| {
             for user in strangers {
                 // Occupants learn of the new member, with the version of the lists before the
@@ -222,6 +229,7 @@ impl Room {
             .with("from", shown.as_str())
             .children_of(children.cloned());
         if !self.sees_jids(Role::None) {
+            // Replaces the inviter's real address in the attributes of the copied children.
             replace(&mut invite, &from.to_bare(), &shown);
         }
 
@@ -240,6 +248,7 @@ impl Room {
         if shown != *from {
             author::add(&mut message, &shown);
         }
+        // `shows_addresses`: the invitee sees real JIDs in this room, now or after entering.
         if self.shows_addresses(&Requester::of(&to.to_bare()), step) {
             author::add(&mut message, from)
         } else {
@@ -307,9 +316,11 @@ impl Room {
         self.close_invitation(Invitation { invitee, inviter }, step);
     }
 
-    /// The receiver of a refusal by `invitee`: the user who sent the invitation. If the room
-    /// has removed the invitation, `to` gets the refusal if it is an occupant and `invitee`
-    /// could enter the room.
+    /// The receiver of a refusal by `invitee`: the user who sent the invitation. `to` is the
+    /// address that the refusal names, which can be a real JID, an occupant JID or the room.
+    ///
+    /// If the room has no such invitation any more, `to` gets the refusal if it is an occupant, and
+    /// `invitee` is outside but could enter without a password.
     fn inviter(&self, invitee: &BareJid, to: &Jid, env: &Env<'_>) -> Option<BareJid> {
         let affiliation = self.own_affiliation(invitee);
         if affiliation == Affiliation::Outcast {

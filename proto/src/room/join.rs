@@ -7,6 +7,11 @@
 //! Some steps only matter with several sites. After the link between two sites was down, a room and
 //! the accounts of its occupants send each other *checks*: probes that find out whether both still
 //! agree that a client is in the room (`site_repair.rs`).
+//!
+//! A *locked* room is new, and waits for its creator's configuration (`unlock.rs`). `affiliation`
+//! treats an administrator of the service as a room owner. `sees_jids(Role::None)` means that the
+//! room shows real JIDs to everybody. The *presence of an occupant* is that of its client which
+//! sent presence last (`shown`).
 
 use jid::nickname::Nickname;
 use jid::{BareJid, FullJid};
@@ -111,6 +116,7 @@ impl Room {
         match self.occupants.by_session(from) {
             Some(occupant) if occupant.jid == jid => self.update(from, &stanza, step),
             Some(_) => self.rename(from, &jid, &stanza, step),
+            // `Facts::MUC`: the presence has the `<x/>` of a join.
             None if !stanza.facts.contains(Facts::MUC) => self.not_inside(jid, &stanza, step),
             None if self.exists || !self.has_domain_quota(step) => {
                 self.enter(from, jid, &stanza, step)
@@ -206,6 +212,7 @@ impl Room {
         let nick = jid.resource().as_str();
         let role = affiliation.default_role(&self.config);
 
+        // If this nickname is a hidden occupant already, it becomes visible if there is space now.
         self.reveal(nick, step);
         let is_hidden = self
             .occupants
@@ -302,6 +309,8 @@ impl Room {
     }
 
     /// The subject for new occupants. The room always sends it, also if it is empty (§7.2.15).
+    /// `is_hidden` gives the empty subject, for a user whom the operator's delivery rules
+    /// separate from its author.
     pub(super) fn subject_message(&self, is_hidden: bool) -> Stanza {
         let none = || Stanza::message(MessageType::Groupchat).with(&el("subject", ns::CLIENT));
         let mut message = self
@@ -315,6 +324,8 @@ impl Room {
         // only the room reads.
         message.remove(Facts::AUTHOR, |child| child.has_ns(ns::AUTHOR));
         if !self.sees_jids(Role::None) {
+            // Replaces real addresses in `<delay/>` elements. The room may have become anonymous
+            // since the subject was set.
             hide_stamps(&mut message);
         }
 
@@ -341,6 +352,9 @@ impl Room {
 
     /// Checks whether a client may enter as `jid`, or may create the room. `x` is the `<x/>` of its
     /// presence, which can contain a password.
+    ///
+    /// It changes no occupant, but it charges wrong passwords to a rate limit and records refusals
+    /// by the delivery rules.
     pub(super) fn may_enter(
         &mut self,
         from: &FullJid,
@@ -361,6 +375,7 @@ impl Room {
         if affiliation == Affiliation::Outcast {
             return Err(Condition::Forbidden.text("You are banned from this room."));
         }
+        // Unlike in `affiliation`, an administrative role counts here only if it may read content.
         if self.config.members_only && self.reader_affiliation(&user, step) < Affiliation::Member {
             return Err(Condition::RegistrationRequired.text("Only members may enter this room."));
         }
@@ -370,6 +385,8 @@ impl Room {
                 return Err(Condition::NotAuthorized.text("This room needs a password."));
             };
 
+            // The session of a user without an account adds `<guest/>`. Local guests share one
+            // limit of wrong passwords, because they can invent addresses.
             let is_guest = x.is_some_and(|x| x.has_child("guest", ns::GUEST));
             let is_wrong = given.text() != *password;
             self.charge_password(&user, is_guest, is_wrong, step)?;
@@ -394,6 +411,8 @@ impl Room {
         }
 
         self.nick_is_free(&nick, &user)?;
+        // These are the limits of the service: the number of connections, and the bytes of all
+        // addresses (`unaffiliated.rs`). The room's own limit follows.
         if !self.has_capacity_for(&user, step) || !self.has_capacity_for_addresses(&user, step) {
             return Err(room_full());
         }
@@ -426,7 +445,9 @@ impl Room {
     /// Presence of an occupant: a change of availability (§7.7), or with `<x/>` a request to get
     /// everything again (§17.3).
     fn update(&mut self, from: &FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
-        // An error would tell the client that it is not in the room any more.
+        // A presence beyond the rate limit waits (`delayed_presence.rs`), because an error
+        // would tell the client that it is not in the room any more. If one waits already,
+        // this one replaces it.
         if self.has_delayed_presence(from) || self.charge_presence(from, step).is_err() {
             self.delay_presence(from, stanza, step)
         } else {
@@ -441,6 +462,7 @@ impl Room {
         stanza: &Stanza,
         step: &mut Step<'_, Self>,
     ) {
+        // A hidden occupant becomes visible if there is space now, or if it has become a moderator.
         if let Some(nick) = Self::addressee(stanza) {
             self.reveal(nick, step);
         }
@@ -555,6 +577,7 @@ impl Room {
         if let Err(error) = nickname(jid).and_then(|nick| self.nick_is_free(&nick, &old.user)) {
             return step.refuse(stanza, error);
         }
+        // The room limits the total bytes of all addresses and nicknames.
         if nick.len() > old.nick().len()
             && !self.has_capacity_for_addresses(&Requester::of(from), step)
         {
@@ -643,7 +666,8 @@ pub(super) fn reflected(stanza: &Stanza, env: &Env<'_>) -> Stanza {
     });
     env.features.room().remove_reserved(&mut presence);
 
-    // The room keeps the presence, and may become anonymous later.
+    // Replaces the sender's real address in attributes by its occupant JID. This happens in every
+    // room, because the room keeps the presence and may become anonymous later.
     if let (Some(from), Some(to)) = (&stanza.from, &stanza.to) {
         hide_sender(&mut presence, &from.to_bare(), to);
     }
@@ -651,6 +675,8 @@ pub(super) fn reflected(stanza: &Stanza, env: &Env<'_>) -> Stanza {
     presence
 }
 
+/// Whether two presences differ in their children (`inner`), their non-standard attributes
+/// (`extra`) or their language.
 fn differs(one: &Stanza, other: &Stanza) -> bool {
     one.inner != other.inner || one.extra != other.extra || one.lang != other.lang
 }

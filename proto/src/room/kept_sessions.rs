@@ -6,6 +6,9 @@
 //!
 //! Such a session is *kept*. Its account asks for that with a `<keep/>` request, and the room
 //! stores one field for each session.
+//!
+//! A *local* user has an account in a domain that this service hosts. With several sites, that
+//! account can run at another site (`is_here` is then false).
 
 use std::collections::BTreeMap;
 
@@ -70,6 +73,9 @@ impl Room {
 
     /// Answers the request of a local account to keep one of its sessions. No client can send
     /// from a bare address.
+    ///
+    /// The children of `<keep/>` are saved as the content of the session's join. The result does
+    /// not wait for the store, and a temporary room keeps the record only in memory.
     pub(super) fn keep_session(&mut self, iq: &Stanza, step: &mut Step<'_, Self>) {
         let account = iq
             .from
@@ -187,6 +193,8 @@ impl Room {
 
             let role = affiliation.default_role(&self.config);
             let other_device = self.occupants.by_nickname(occupant.resource().as_str());
+            // In a very large room a new occupant is hidden: it exchanges no
+            // presence (`hidden.rs`).
             let is_hidden = other_device.map_or(self.hides(role, step), |it| it.is_hidden);
             let sessions = vec![OccupantSession {
                 jid,

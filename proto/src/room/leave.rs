@@ -44,6 +44,7 @@ impl Room {
             ..Notice::default()
         };
 
+        // `reflected` keeps the client's status text, and removes what only the room may add.
         self.depart(from, &reflected(stanza, step), &notice, step);
     }
 
@@ -70,7 +71,9 @@ impl Room {
         self.remove_sessions(gone.collect(), 333, step);
     }
 
-    /// Removes all occupants, for a reload or because the domain is inactive (§11.2).
+    /// Removes all occupants, for a reload or because the domain is inactive (§11.2). A domain is
+    /// inactive while it is suspended or being removed. If it is active and this is no reload,
+    /// the occupants stay.
     pub(super) fn shut_down(&mut self, is_reload: bool, step: &mut Step<'_, Self>) {
         let mut gone = vec![];
         let is_inactive = step
@@ -119,6 +122,8 @@ impl Room {
         }
 
         let updates = gone.into_iter().map(|who| {
+            // `was_shown`: the others got the presence of this role, so they must
+            // see the departure.
             let was_shown = self.config.broadcasts(who.role);
             OccupantUpdate {
                 notice: Notice::codes(&[code]),
@@ -230,12 +235,15 @@ impl Room {
         let was_listed = self.is_listed();
         self.notify_features(&RoomEvent::Destroying, step);
         self.commit(Change::Destroyed, step);
+        // Removes a public temporary room from the domain's list of rooms.
         self.relist(was_listed, step);
     }
 
-    /// A temporary room ends with its last occupant (§7.14).
+    /// A temporary room ends with its last occupant (§7.14). So does a new room that is still
+    /// locked, because it is not stored yet.
     pub(super) fn destroy_if_empty(&mut self, step: &mut Step<'_, Self>) {
-        // The room may become persistent by the change that is being written.
+        // The room may become persistent by the change that is being written. `store_then` calls
+        // this function again after the write.
         let may_end = self.exists && self.occupants.is_empty() && !self.writing.is_busy();
         if may_end && (self.locked || !self.config.persistent) {
             self.destroyed(step);

@@ -9,6 +9,10 @@
 //! The *backlog* is the stanzas that have waited at the other site, for example while this site was
 //! down. A *replay* is a stanza that the other site sends again after this site was recovered,
 //! although this site had handled it before.
+//!
+//! `is_local` means an account of a hosted domain, at any site. `is_here` means that this site
+//! runs it. `has_moved` means that the address is moving between sites, or has begun a move since
+//! this node started.
 
 use std::collections::BTreeMap;
 
@@ -131,6 +135,7 @@ impl Room {
         let was_empty = self.occupants.is_empty();
         let sessions = match &change {
             Change::Entered(occupant) => sessions_of([occupant]),
+            // A session that `mark_lost` has marked keeps its record when it is removed.
             Change::Left(jid) if self.lost_session(jid).is_none() => vec![jid.clone()],
             Change::Renamed(nick, _) | Change::AffiliationAndRole(nick, ..) => {
                 sessions_of(self.occupants.by_nickname(nick))
@@ -142,6 +147,8 @@ impl Room {
         };
 
         self.apply(change);
+        // The load of the room reads every stored record as a lost session. So a present session is
+        // written to the store, but is not among the lost sessions in memory.
         for jid in sessions.iter() {
             self.set_lost(jid, None, step);
         }
@@ -234,8 +241,9 @@ impl Room {
         }
     }
 
-    /// The occupant that the sender was, if it is a lost session. A later ban or
-    /// affiliation applies.
+    /// The occupant that the sender was, if it is a lost session. A later ban or affiliation
+    /// applies. `None` also if it may not be in the room any more, or if another user has
+    /// taken its nickname.
     fn lost_sender(&self, stanza: &Stanza, env: &Env<'_>) -> Option<Occupant> {
         let LostSessions(lost) = self.features.get()?;
         let (jid, stored) = lost.get_key_value(stanza.from.as_ref()?)?;
@@ -283,6 +291,8 @@ impl Room {
         stanza: Stanza,
         step: &mut Step<'_, Self>,
     ) {
+        // These are messages to all occupants and private messages. `addressee` is
+        // the nickname in `to`.
         let is_for_occupants = kind == MessageType::Groupchat
             || kind != MessageType::Error && Self::addressee(&stanza).is_some();
         let Some(occupant) = self.lost_sender(&stanza, step).filter(|_| is_for_occupants) else {

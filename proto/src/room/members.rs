@@ -4,6 +4,10 @@
 //! A member whom the administration API has added gets a nickname at once (`assign_nick`). The
 //! room *keeps* that nickname and later ones: no other user can take them, also while the member is
 //! absent. A *bot* is a nickname under which the server itself writes.
+//!
+//! `own_affiliation` is a user's affiliation without administrative roles, and includes
+//! memberships through shared groups. `KeptNicks` is the state of these nicknames; an empty list
+//! removes the user from it.
 
 use std::collections::BTreeMap;
 
@@ -83,7 +87,8 @@ impl Room {
         self.features.get::<KeptNicks>()?.by_user.get(user)
     }
 
-    /// A membership through a shared group can end while the room is not loaded.
+    /// Whether the kept nicknames of this user still count. An entry can be outdated, because a
+    /// membership through a shared group can end while the room is not loaded.
     fn may_keep_nicks(&self, user: &BareJid) -> bool {
         *user == self.address || self.own_affiliation(user) >= Affiliation::Member
     }
@@ -116,6 +121,7 @@ impl Room {
     }
 
     /// Keeps a free nickname for a member, or for the bots.
+    /// The caller has checked that the nickname is free.
     pub(super) fn keep_nick(&mut self, user: &BareJid, nick: &str, step: &mut Step<'_, Self>) {
         if self
             .kept_nicks(user)
@@ -155,6 +161,9 @@ impl Room {
     }
 
     /// Chooses and keeps the nickname of a local member. Returns the member's address in the room.
+    ///
+    /// It takes the first free one of these: a nickname under which the user is in the room, the
+    /// registered one, the newest kept one, the user name, and the user name with a random number.
     pub(super) fn assign_nick(
         &mut self,
         user: &BareJid,
@@ -224,6 +233,8 @@ impl Room {
         // to absent members.
         let is_of_app =
             from.is_bare() || self.kept_nicks(&user).is_some() && self.notified_count(step) > 0;
+        // `shows_content`: the user is in the room, administers it, or could enter it
+        // without a password.
         if !is_of_app || !self.shows_content(&user, step) {
             return Err(not_inside());
         }

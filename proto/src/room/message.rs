@@ -4,6 +4,10 @@
 //! The *reflection* of a message is the copy that the room sends to its occupants. `events::rooms`
 //! writes events for external receivers, such as webhooks. A *journal* is a receiver that must miss
 //! no event, so a message is refused while the journal's queue is full.
+//!
+//! A *locked* room is new, and only its owners can enter it (`unlock.rs`). The room is *busy* while
+//! it waits for the store before a change. A room is *anonymous* if only moderators see real JIDs;
+//! `!sees_jids(Role::None)` tests that.
 
 use jid::{FullJid, Jid};
 use minidom::Element;
@@ -55,6 +59,7 @@ impl Room {
         if stanza.facts.contains(Facts::MUC_USER)
             && let Some(x) = stanza.child("x", ns::MUC_USER)
         {
+            // Invitations and their refusals (`invite.rs`).
             return self.mediate(stanza, &x, step);
         }
         if let Some(form) = stanza.child("x", ns::DATA) {
@@ -80,6 +85,7 @@ impl Room {
         }
 
         match stanza.from.clone().map(FullJid::try_from) {
+            // `bounced` removes the client if the error says that it is gone.
             Some(Ok(from)) if self.has_client(&from) => self.bounced(&from, stanza, step),
             _ => self.invitation_bounced(stanza, step),
         }
@@ -160,6 +166,7 @@ impl Room {
         said.id
             .get_or_insert_with(|| format!("{:016x}", step.random).into());
 
+        // Features can change, drop or refuse the message, for example for slow mode.
         let verdict = step.features.room_filter(
             RoomFilter::Outgoing,
             &mut RoomCx { room: self, step },
@@ -202,6 +209,7 @@ impl Room {
     fn groupchat_from_outside(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
         match self.absent_sender(&stanza, step) {
             Ok(member) => {
+                // `Room::sender` returns this member now, so `groupchat` does not come back here.
                 self.absent_sender = Some(Box::new(member));
                 self.groupchat(stanza, step);
                 self.absent_sender = None;
@@ -235,6 +243,7 @@ impl Room {
     pub fn publish(&mut self, mut said: Stanza, author: Option<String>, step: &mut Step<'_, Self>) {
         let id = archive::next_id(self.history.last_id(), step.date);
         let is_kept = self.is_archivable(&said);
+        // Only a message that enters the history gets an id. A chat state, for example, does not.
         self.mark(&mut said, author, is_kept.then_some(id), step);
 
         deliver(said.clone(), self.occupants.receivers(), step);
@@ -275,6 +284,7 @@ impl Room {
         if !self.sees_jids(Role::None)
             && let Some(sender) = self.sender(&stanza)
         {
+            // Replaces the sender's real address in attributes by the occupant JID. Text stays.
             hide_sender(&mut stanza, &sender.user, &sender.jid);
         }
 

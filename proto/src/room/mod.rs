@@ -145,7 +145,8 @@ pub struct Subject {
 
 /// An input of the room.
 pub enum Input {
-    /// A stanza to the room or to an occupant. `from` is a full JID.
+    /// A stanza to the room or to an occupant. `from` is the full JID of a client, or the bare JID
+    /// of an account or of the server.
     Stanza(Stanza),
     /// The sessions of these accounts ended with their node, so the accounts have left.
     AddressesLost(LostAddresses),
@@ -263,6 +264,8 @@ impl Machine for Room {
     }
 
     fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
+        // The first reply has the heads of the journals (`persist::queries`). They are restored
+        // also if the room does not exist.
         let mut replies = replies.into_iter();
         let heads = replies.next();
         let stored = self.read_stored(replies.collect());
@@ -399,6 +402,8 @@ impl Machine for Room {
     }
 
     fn next_timer(&self) -> Option<ClusterTime> {
+        // `guessed_until` is the time until which the room remembers wrong passwords. `granted.due`
+        // is the time at which it compares its occupants with changed shared groups.
         let own = [self.opens_at, self.budget.guessed_until, self.granted.due];
         own.into_iter()
             .flatten()
@@ -424,6 +429,8 @@ impl Machine for Room {
         self.notify_features(&RoomEvent::Timer, step);
     }
 
+    /// Whether the entity may end. An empty room stays in memory while it waits for the store, and
+    /// while it must remember wrong passwords for their rate limit.
     fn is_idle(&self) -> bool {
         self.occupants.is_empty() && self.writing.is_done() && self.budget.guessed_until.is_none()
     }
@@ -432,6 +439,8 @@ impl Machine for Room {
 impl Room {
     /// Handles a stanza, at once or after an answer of the store.
     fn handle_stanza(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) {
+        // `is_damaged`: the load found an unreadable stored value. The room's
+        // destruction ends that.
         self.writing.is_damaged &= self.exists;
         if self.writing.is_damaged && !self.is_destruction_by_admin(&stanza, step) {
             return step.refuse(&stanza, Condition::InternalServerError);
@@ -452,12 +461,14 @@ impl Room {
             return step.refuse(&stanza, journal::refusal());
         }
 
+        // If a temporary room at this address ended with its node, the list of rooms still has it.
         self.unlist_lost_room(step);
         if !self.exists && self.has_domain_quota(step) {
             // An earlier stanza waits for the quota, and may create the room.
             if self.writing.is_busy() {
                 return self.defer_request(stanza, step);
             }
+            // A shared group grants this room, and this stanza would create it (see below).
             if self.creates_granted(&stanza, step) {
                 return self.with_domain_quota(stanza, step, |room, stanza, step| {
                     room.create_if_granted(&stanza, step);
@@ -497,6 +508,7 @@ impl Room {
                 self.message_of_site(kind, stanza, step)
             }
             Kind::Message(kind) => self.message(kind, stanza, step),
+            // An IQ to an occupant JID is forwarded to that occupant.
             Kind::Iq(kind) if stanza.to.as_ref().is_some_and(|to| to.is_full()) => {
                 self.relay(kind, stanza, step);
             }
@@ -508,6 +520,7 @@ impl Room {
             Kind::Iq(_) => {}
         }
 
+        // The stanzas that this one has caused get its mark for message tracing.
         broadcast::traced(trace, &mut step.out.effects[before..]);
     }
 
@@ -545,6 +558,8 @@ impl Room {
             (IqType::Get, Some((ns::REGISTER, "query"))) => {
                 self.show_registration(&iq, &user, step)
             }
+            // An account asks that one of its sessions stays in the room through a restart
+            // (`kept_sessions.rs`).
             (IqType::Set, Some((ns::OCCUPANTS, "keep"))) => self.keep_session(&iq, step),
             (IqType::Set, Some((ns::MUC_ADMIN | ns::MUC_OWNER | ns::REGISTER, "query")))
                 if self.writing.is_busy() =>

@@ -14,6 +14,7 @@ fn is_message_of(room: &BareJid, stanza: &Stanza) -> bool {
 }
 
 /// Whether a stored value has a subject or an entry of the history that is no message of this room.
+/// A value that cannot be parsed gives `false`.
 pub(crate) fn has_foreign_stanza(room: &BareJid, table: &str, value: &[u8]) -> bool {
     let is_foreign =
         |xml: &[u8]| Stanza::parse(xml).is_ok_and(|stanza| !is_message_of(room, &stanza));
@@ -27,6 +28,7 @@ impl Room {
     /// Reads the JSON of a moved room. `None`: it is malformed, or the room would act
     /// for another address.
     pub fn read_moved(address: &BareJid, json: &[u8]) -> Option<Box<Self>> {
+        // Inside `untrusted`, the decoder accepts only JIDs that are in their normalised form.
         let room: Box<Self> = jid::untrusted(|| serde_json::from_slice(json)).ok()?;
 
         let is_own = room.address == *address

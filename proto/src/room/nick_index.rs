@@ -56,7 +56,8 @@ impl NickIndex {
         index.get(nick).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// A user has a nickname from now on.
+    /// A user has a nickname from now on. Before the first look-up this does nothing, and neither
+    /// does `remove`: that look-up reads the current state.
     pub(super) fn add(&mut self, nick: &str, user: &BareJid) {
         if let Some(index) = self.0.get_mut() {
             index

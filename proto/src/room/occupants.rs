@@ -156,7 +156,8 @@ impl Occupants {
         self.totals.presence_bytes
     }
 
-    /// The number of connections of some domains. `matches` gets a user or a domain.
+    /// The number of connections of some domains. `matches` gets a user or a domain. Hidden
+    /// occupants are counted only by domain, so `matches` gets their domain and not their address.
     pub(super) fn session_count_of(&self, matches: impl Fn(&BareJid) -> bool) -> usize {
         let visible = self
             .visible()
@@ -245,7 +246,11 @@ impl Occupants {
     }
 
     /// Adds an occupant, or adds its connections to the occupant that has this nickname already.
-    /// That occupant keeps the lower of the two affiliations.
+    /// The caller has checked that this is the same user.
+    ///
+    /// That occupant keeps the lower of the two affiliations. They can differ, because only some of
+    /// a user's clients may have logged in with administrative rights. A hidden occupant can become
+    /// visible here, but not the reverse.
     pub(super) fn add_session(&mut self, new: Occupant) {
         let nick = new.nick().to_owned();
         for session in &new.sessions {
@@ -310,6 +315,8 @@ impl Occupants {
         self.totals.add(occupant);
     }
 
+    /// Gives the occupant `nick` the occupant JID `jid`. The caller has checked that no occupant
+    /// has the new nickname.
     pub(super) fn rename(&mut self, nick: &str, jid: &FullJid) {
         let Some(mut occupant) = self.take(nick) else {
             return;

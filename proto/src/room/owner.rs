@@ -4,6 +4,9 @@
 //! (`store_then`). A new room is *locked* until its first configuration (`unlock.rs`).
 //! `Settings` are the form fields that features add. The *listing* is the room's entry in the
 //! list of rooms of its domain.
+//!
+//! `affiliation` treats an administrator of the service, and the server itself, as a room owner.
+//! `is_held` means a *legal hold*: the operator forbids the deletion of the room's data.
 
 use std::collections::BTreeSet;
 
@@ -42,6 +45,7 @@ impl Room {
 
         // The dashboard only looks at the form. Its request must not keep a new room locked.
         if !step.options.is_host_address(user) {
+            // Stops the timer that would unlock a new room with the default configuration.
             self.form_requested(step);
         }
 
@@ -50,6 +54,7 @@ impl Room {
                 .label(label)
                 .values(self.users_with(affiliation).map(ToString::to_string))
         };
+        // `offered_config` shows a locked room as persistent if it would become so by default.
         let mut form = self
             .offered_config(step)
             .form(self.history_choice(), &step.options.limits);
@@ -73,6 +78,8 @@ impl Room {
     }
 
     /// Handles a submitted configuration or a request to destroy the room.
+    ///
+    /// `Room::iq` holds such a request back while another change is being stored.
     pub(super) fn handle_owner_request(
         &mut self,
         iq: Stanza,
@@ -112,6 +119,7 @@ impl Room {
     /// Checks a submitted configuration form, and then stores and applies it. A room that becomes
     /// persistent must first fit into the quotas of the domain and the user.
     fn configure(&mut self, iq: Stanza, form: &Form, user: &Requester, step: &mut Step<'_, Self>) {
+        // Stops the timer that would unlock a new room, so it stays locked if this form is refused.
         self.form_requested(step);
 
         let charged = self
@@ -125,6 +133,7 @@ impl Room {
                     .iter()
                     .filter(|(_, role)| *role != Role::None)
                     .count();
+                // The room's rate limit pays for each change that is broadcast. Removals are free.
                 self.charge_changes(remain + self.changed_by(&items), user, step)?;
                 Ok((config, settings, items))
             });
@@ -180,12 +189,16 @@ impl Room {
 
         self.store_then(writes, iq, step, move |room, iq, step| {
             room.reconfigure(config, settings, step);
+            // This also answers the request.
             room.apply_items(items, iq, step);
         });
     }
 
     /// The changes of affiliation that follow from the complete lists of administrators and owners
     /// in the form (§10.2).
+    ///
+    /// A user whom the form drops from a list becomes a member. A list that the form
+    /// omits does not change.
     fn affiliation_changes(&self, form: &Form, env: &Env<'_>) -> Result<Vec<Item>, StanzaError> {
         let mut items = Vec::new();
         let mut named = BTreeSet::new();
@@ -235,6 +248,7 @@ impl Room {
         });
 
         self.keeps_an_owner(&items)?;
+        // Checks the limit of the number of affiliations.
         self.fits(&items, env)?;
         Ok(items)
     }
@@ -271,6 +285,7 @@ impl Room {
         // A shorter history can have dropped messages, which the store may have to delete too.
         self.trim(step);
 
+        // `is_listed` holds only for a temporary room that is public and unlocked.
         let is_listing_unchanged =
             was_listed && self.is_listed() && Listing::of(&old) == Listing::of(&self.config);
         // The listing of a persistent room was written with the other data.
@@ -285,6 +300,7 @@ impl Room {
                 step.persist(writes);
             }
         } else if old.persistent && !self.config.persistent {
+            // Messages can have been archived while the store removed the archive.
             self.remove_late_messages(step);
         }
 
@@ -303,6 +319,8 @@ impl Room {
             let change = if role == occupant.role {
                 OccupantUpdate::of(occupant, was_shown)
             } else {
+                // `Role::None` removes the occupant. Status 322 says that the room has
+                // become members-only.
                 let codes: &[u16] = if role == Role::None { &[322] } else { &[] };
                 self.set_affiliation_and_role(
                     occupant,
@@ -312,6 +330,8 @@ impl Room {
                     step,
                 )
             };
+            // `set_affiliation_and_role` judges `was_shown` by the new configuration, so the value
+            // for the old one replaces it.
             updates.push(OccupantUpdate {
                 was_shown,
                 ..change
@@ -322,7 +342,7 @@ impl Room {
     }
 
     /// Removes the room from the store, and then tells the occupants and ends the room (§10.9). A
-    /// legal hold prevents this.
+    /// legal hold prevents this, except for a locked room, which is not stored yet.
     fn destroy(&mut self, iq: Stanza, destroy_element: Element, step: &mut Step<'_, Self>) {
         if !self.locked && step.options.is_held(&self.address) {
             return step.refuse(&iq, Condition::Conflict.text(HELD));
@@ -349,6 +369,7 @@ impl Room {
             }
 
             if room.config.persistent {
+                // Messages can have been archived while the store removed the archive.
                 room.remove_late_messages(step);
             }
             room.destroyed(step);

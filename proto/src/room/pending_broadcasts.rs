@@ -4,6 +4,10 @@
 //! Callers pass their changes to `announce`, and the room's timer calls `announce_more` for the
 //! rest. The queue is replicated state, so a failover does not lose it. *Hidden* occupants of a
 //! very large room take no part in presence (`hidden.rs`).
+//!
+//! The configuration can also keep the presence of a role from the others. `Config::broadcasts`
+//! tells whether they get it, and `send_presence` checks that itself. `Room::hide` sends the others
+//! an unavailable presence for an occupant who stays in the room with such a role.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -112,6 +116,8 @@ impl OccupantUpdate {
 
 impl Room {
     /// Broadcasts the first changes, and queues the others.
+    ///
+    /// A queued change loses its reason and its actor. Only a departure keeps its status codes.
     pub(super) fn announce(&mut self, updates: Vec<OccupantUpdate>, step: &mut Step<'_, Self>) {
         let mut updates = updates
             .into_iter()
@@ -232,6 +238,8 @@ impl Room {
                     Audience::Others,
                     step,
                 );
+                // The queue does not record whether the occupant has just become a moderator, so
+                // each moderator gets the list with the real addresses.
                 if who.role == Role::Moderator && self.config.whois == Whois::Moderators {
                     self.show_addresses(who, step);
                 }

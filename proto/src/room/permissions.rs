@@ -34,6 +34,7 @@ impl Room {
                 nick,
                 ..
             } => {
+                // An item can also reserve a nickname for the user. An empty one reserves nothing.
                 let requested = nick
                     .as_ref()
                     .map(|nick| comparable(nick))
@@ -63,10 +64,13 @@ impl Room {
 
         let target = self.occupants.by_nickname(nick).ok_or_else(no_occupant)?;
         let own = self.affiliation(user, env);
+        // The lowest affiliation among the target's clients, administrative roles included.
         let theirs = self.occupant_affiliation(target, env);
         let is_admin = own >= Affiliation::Admin;
         let itself = target.user == user.account;
 
+        // A new role of `None` is a kick. The arms that return an error themselves give another one
+        // than `higher_rank`.
         let allowed = match (target.role, role) {
             (old, new) if old == new => true,
             // Only administrators can remove moderators (§8.2, §5.1.3).
@@ -162,6 +166,8 @@ impl Room {
             };
         }
 
+        // A room can lack an owner already, for example if a shared group or the API has created
+        // it. Its changes must still pass.
         if after.is_empty() && !before.is_empty() {
             return Err(Condition::Conflict.text("A room needs at least one owner."));
         }
@@ -184,7 +190,8 @@ impl Room {
         };
 
         // Users who have registered themselves do not count here. They have their own limit
-        // (`fits_registration`).
+        // (`fits_registration`). `granted_len` counts all entries of the room's own lists except
+        // those. It has nothing to do with shared groups.
         let count = self.granted_len() + items.iter().filter(new).count();
         if count > env.options.limits.room_affiliations_max && items.iter().any(|item| new(&item)) {
             return Err(lists_full());

@@ -10,6 +10,8 @@
 //!
 //! `step.running` and `step.serve` tie the work to its request, so that a new owner node can repeat
 //! the request after a failover. `traced` lets message tracing follow the request across the wait.
+//!
+//! `step.store` is a write that can fail. `step.persist` repeats a write until the store has it.
 
 use std::collections::VecDeque;
 
@@ -250,6 +252,9 @@ impl Room {
 
     /// Writes, and continues when the store has written. If the write fails, the request is
     /// refused. Later changes wait meanwhile.
+    ///
+    /// The caller must have checked that the room is not busy, and deferred the request otherwise.
+    /// Without writes, `then` runs at once.
     pub(super) fn store_then<F>(
         &mut self,
         writes: Vec<Write>,
@@ -279,6 +284,7 @@ impl Room {
                 }
                 traced(request.trace, &mut step.out.effects[before..]);
 
+                // Does what had to wait while the room was busy.
                 room.write_stale(step);
                 room.handle_waiting(step);
                 room.destroy_if_empty(step);
@@ -346,6 +352,7 @@ impl Room {
     }
 
     /// Holds a request until the current change is stored.
+    /// The room then handles it again from the start, with all checks.
     pub(super) fn defer_request(&mut self, request: Stanza, step: &mut Step<'_, Self>) {
         // Users who are neither members nor administrators can fill only half of the queue.
         let is_stranger = request
@@ -376,7 +383,7 @@ impl Room {
     }
 
     /// Writes a new subject without waiting for the write of an earlier one, so that a new owner
-    /// can repeat the write.
+    /// can repeat the write. While the room is busy, the write still waits.
     pub(super) fn persist_subject(&mut self, step: &mut Step<'_, Self>) {
         self.writing.refreshing = false;
         self.persist_document(step);
@@ -441,6 +448,7 @@ impl Room {
 
     /// The writes of one affiliation: to the list of the room and to the memberships of the user.
     pub(super) fn entry_writes(&self, user: &BareJid, entry: Option<&Entry>) -> [Write; 2] {
+        // A ban ranks below `Affiliation::None`, so it is no membership.
         let is_member = entry.is_some_and(|entry| entry.affiliation > Affiliation::None);
         [
             AFFILIATIONS.set_or_remove(&self.address, user, entry),
@@ -451,6 +459,7 @@ impl Room {
     /// The writes that store the whole room, when it becomes persistent.
     pub(super) fn writes_for_whole_room(&self, config: &Config) -> Vec<Write> {
         let mut writes = vec![self.document(config), self.listing(config)];
+        // Counts the room against the limit of the account that made it persistent (`quota.rs`).
         writes.extend(self.quota_write());
         writes.extend(
             self.affiliations
@@ -520,7 +529,7 @@ impl Room {
     }
 
     /// Adds a temporary room to the list of rooms, or removes it: it is listed while it
-    /// is public and open.
+    /// is public and unlocked.
     pub(super) fn relist(&mut self, was_listed: bool, step: &mut Step<'_, Self>) {
         match (was_listed, self.is_listed()) {
             (_, true) => step.persist(vec![self.listing(&self.config)]),

@@ -3,6 +3,9 @@
 //! A persistent room counts for the account that made it persistent, whoever owns it later. So
 //! other users cannot use up the rooms of an account. The room adds itself to a map of that
 //! account, after it has checked the size of the map.
+//!
+//! `query_before_change` asks the store and runs its closure with the answer. Other changes of the
+//! room wait meanwhile.
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
@@ -74,6 +77,8 @@ impl Room {
         step: &mut Step<'_, Self>,
         then: impl FnOnce(&mut Self, Stanza, &mut Step<'_, Self>) + Send + 'static,
     ) {
+        // A public temporary room that is unlocked is in the list already (`is_listed`), so it
+        // needs no further space.
         let Some(rooms_max) = self.domain_rooms_max(step).filter(|_| !self.is_listed()) else {
             return then(self, request, step);
         };
@@ -145,6 +150,7 @@ impl Room {
             PERSISTENT_ROOMS.count(payer(creator, step)),
             step,
             |room, reply, step| {
+                // If the store fails, the room counts as within the limit.
                 room.stays_temporary(reply.is_ok_and(|count| is_used_up(count, step)));
             },
         );
@@ -152,6 +158,7 @@ impl Room {
 
     /// A room that becomes persistent without a request counts for its creator, who
     /// is its first owner.
+    /// It counts for nobody if one of the creator's clients in the room has administrative rights.
     pub(super) fn count_for_creator(&mut self, step: &mut Step<'_, Self>) {
         let is_owner = |user: &&BareJid| self.affiliations[*user].affiliation == Affiliation::Owner;
         let creator = self.affiliations.keys().find(is_owner).cloned();

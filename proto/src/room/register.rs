@@ -95,6 +95,8 @@ impl Room {
             .get(&user.account)
             .map(|entry| entry.affiliation)
             .unwrap_or_default();
+        // A membership that somebody else has granted does not become self-registered by
+        // adding a nickname.
         let self_registered = self
             .affiliations
             .get(&user.account)
@@ -108,6 +110,8 @@ impl Room {
             self_registered,
         };
 
+        // An empty nickname ends the reservation. A member also loses the membership, but an
+        // administrator or owner of the room keeps the affiliation.
         if query.has_child("remove", ns::REGISTER) {
             return match listed {
                 Affiliation::Outcast => Err(banned()),
@@ -128,6 +132,8 @@ impl Room {
         if requested.is_empty() {
             return Err(malformed("it has no nickname"));
         }
+        // The first check covers the present occupants. The second covers nicknames that are
+        // reserved for users who may be absent.
         if self.occupants.is_taken(&requested, user) || self.is_reserved(&requested, user) {
             return Err(nickname_taken());
         }
@@ -136,7 +142,7 @@ impl Room {
     }
 
     /// The items that end self-registered memberships if the new configuration restricts the room.
-    /// Users in `granted` are left out.
+    /// `granted` has the other changes of the same request, and the users in it are left out.
     pub(super) fn revocations(&self, new: &Config, granted: &[Item]) -> Vec<Item> {
         let granted: BTreeSet<_> = granted.iter().filter_map(Item::user).collect();
         let revoked = self
@@ -167,6 +173,8 @@ impl Room {
     fn may_register(&self, user: &Requester, env: &Env<'_>) -> Result<(), StanzaError> {
         match self.affiliation(user, env) {
             Affiliation::Outcast => Err(banned()),
+            // For a member, `shows_content` is false outside a room that has a password, or that
+            // the operator's delivery rules forbid to that member.
             Affiliation::Member if !self.shows_content(user, env) => {
                 Err(Condition::NotAuthorized.text("Enter this room with its password first."))
             }

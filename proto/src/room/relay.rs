@@ -3,6 +3,10 @@
 //!
 //! The relay keeps no state. If the addresses of the answer do not identify the requesting
 //! connection and the requested nickname, the id of the relayed request contains marks for them.
+//!
+//! A request goes to one client of the occupant: the one whose presence the others see (`shown`).
+//! `sees_jids` tells whether a role sees real JIDs in this room. If the receiver does not,
+//! `hide_sender` and `hide_answerer` remove the sender's real address from the payload.
 
 use jid::{FullJid, Jid};
 
@@ -69,6 +73,8 @@ impl Room {
             Jid::from(target.shown().jid.clone())
         };
 
+        // The answer will be addressed to the sender's nickname, so the id must tell
+        // which client asked.
         if sender.sessions.len() > 1
             && let Some(session) = &iq.from
         {
@@ -134,6 +140,7 @@ impl Room {
     }
 
     /// The connection of the occupant that sent the request, and the original id.
+    /// Without a mark in the id, it is the connection whose presence is shown.
     fn requesting_session<'a>(&self, requester: &Occupant, id: &'a str) -> (FullJid, &'a str) {
         let marked = requester.sessions.iter().find_map(|session| {
             Some((

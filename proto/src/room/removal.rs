@@ -51,6 +51,8 @@ impl Room {
             self.set_affiliation(&user, None, None, step);
         }
 
+        // The rest: the state of features, the nicknames that the room keeps for API members, the
+        // records of sessions at other sites, and open invitations.
         self.notify_features(&RoomEvent::AccountRemoved(&user), step);
         self.release_nicks(&user, step);
         self.forget_lost(&user, step);
@@ -63,7 +65,8 @@ impl Room {
         }
     }
 
-    /// The references of a temporary room, which has no stored tables.
+    /// The references to this room, each with its reason: those of features, and the affiliations
+    /// if the room is temporary.
     pub(crate) fn references(&self) -> impl Iterator<Item = (BareJid, String)> {
         let users = self.affiliations.keys().filter(|_| !self.config.persistent);
         users
@@ -72,6 +75,9 @@ impl Room {
     }
 
     /// Updates the index by which a removal finds this room, before a change is applied.
+    ///
+    /// Only a temporary room has references for its affiliations. So it removes them when it
+    /// becomes persistent, and adds them when it becomes temporary.
     pub(super) fn index_references(&self, change: &Change, step: &mut Step<'_, Self>) {
         let write = |user: &BareJid, exists| {
             references::write(user, &self.address, references::AFFILIATION, exists)

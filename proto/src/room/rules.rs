@@ -5,6 +5,9 @@
 //! Delivery rules are the operator's lists of who may exchange stanzas with whom. Users whom all
 //! rules treat alike form a *class*, so a join is compared with one user of each class.
 //! The *generation* is a number that changes when the rules or the shared groups change.
+//!
+//! `is_host_address` means the server itself, which no rule keeps out. The classes are in
+//! `granted.users`, next to the room's shared groups.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +38,7 @@ pub(super) struct UserClasses {
 }
 
 impl UserClasses {
+    /// Notes a user for the next `follow_rules`. Without rules it does nothing.
     pub(super) fn add(&mut self, user: &BareJid) {
         self.unchecked
             .extend((self.generation > 0).then(|| user.clone()));
@@ -82,6 +86,7 @@ impl Room {
             .chain(unchecked.iter().filter(is_other));
 
         let to_room = Traffic::new(TrafficKind::Room, user, &self.address).decide(env.options);
+        // The first decision that stops the user is the result.
         to_room.and(others.map(|other| self.decide_meeting(user, other, env)))
     }
 
@@ -92,6 +97,7 @@ impl Room {
     /// stops the message itself. The record names the user as the sender, and counts against that
     /// user's share of such records.
     pub fn send_for(&mut self, user: &Jid, message: Stanza, step: &mut Step<'_, Self>) {
+        // `of_service` decides only on messages to other servers and components. Others pass here.
         let decision = of_service(&message, step);
         if !decision.stops() {
             return step.route(message);
@@ -152,6 +158,8 @@ impl Room {
 
         let mut updates = vec![];
         for RankedUser { user, class, .. } in ranked {
+            // The classes contain only the users who have passed before this one, so the earlier of
+            // two separated users stays.
             let decision = self.decide_admission(&user, step);
             if !decision.stops() {
                 self.granted
@@ -163,6 +171,8 @@ impl Room {
                 continue;
             }
 
+            // Increments the counters of the matching rules. `Role::None` with
+            // status 307 is a kick.
             decision.count();
             for occupant in self.occupants.of_user(&user).cloned().collect::<Vec<_>>() {
                 let notice = Notice {

@@ -86,6 +86,7 @@ impl Room {
                 Some(FieldKind::Boolean) => {
                     form.boolean(var)?.map(|yes| if yes { "1" } else { "0" })
                 }
+                // An empty choice counts as absent. An empty text resets the setting below.
                 Some(FieldKind::ListSingle) => form.filled(var),
                 _ => form.value(var),
             };
@@ -100,6 +101,7 @@ impl Room {
                 &mut new.0
             };
 
+            // `field.first()` is the default that the feature has declared, which is not stored.
             if value.is_empty() || value == field.first() {
                 values.remove(var);
             } else if value.len() <= TEXT_BYTES_MAX && is_offered && is_valid(value) {

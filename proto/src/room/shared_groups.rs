@@ -8,6 +8,10 @@
 //! With the setting `archive.inbox`, a private room also notifies its absent members of
 //! messages. A *version* is a hash of the affiliation lists, by which clients keep their copies
 //! current (`versions.rs`).
+//!
+//! The *generation* is a number that changes when the groups or the delivery rules change. The room
+//! is *busy* while it waits for the store before a change. It is *restricted* if it is
+//! members-only, moderated or has a password. `is_host_address` means the server itself.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -62,6 +66,7 @@ impl Room {
     }
 
     /// Whether the nickname is the user name of members of the groups, and not that of `user`.
+    /// Such names are reserved only with `archive.inbox`; otherwise the result is `false`.
     pub(super) fn is_name_of_other_member(&self, nick: &Nickname, user: &BareJid) -> bool {
         let Granted {
             names: Some(names),
@@ -85,6 +90,7 @@ impl Room {
     }
 
     /// The affiliation under which the lists of the room show a user.
+    /// A ban of the user's whole domain cancels a membership through a group.
     pub(super) fn listed_affiliation(&self, user: &BareJid) -> Affiliation {
         let is_banned = || {
             self.affiliations
@@ -122,8 +128,9 @@ impl Room {
         members
     }
 
-    /// An upper bound of [`Room::notified_members`]. It is 0 in a public room, with a password, and
-    /// above `limits.room_occupants_max`.
+    /// An upper bound of [`Room::notified_members`]. It is 0 without `archive.inbox`, with a
+    /// password, and above `limits.room_occupants_max`. It is also 0 unless the room is *private*:
+    /// members-only, or with real JIDs visible to all.
     pub(super) fn notified_count(&self, env: &Env<'_>) -> usize {
         let is_private = self.config.members_only || self.config.whois == Whois::Anyone;
         if !env.options.inbox || !is_private || self.config.password.is_some() {
@@ -158,6 +165,7 @@ impl Room {
         all.filter(|user| {
             is_local(user, env.options) && self.listed_affiliation(user) >= Affiliation::Member
         })
+        // Leaves out the members who may not read the room, for example because of a delivery rule.
         .filter(|user| self.shows_content(&Requester::of(user), env))
         .collect()
     }
@@ -178,6 +186,8 @@ impl Room {
         }
 
         let lists = step.options.groups.of_room(&self.address);
+        // After several changes in a row, the lists from before the first one stay, because the
+        // occupants know those.
         if known.is_some() && lists != self.granted.lists && self.granted.announced.is_none() {
             self.granted.announced = Some((self.granted.lists.clone(), self.version_if_wanted()));
         }
@@ -212,6 +222,8 @@ impl Room {
         self.follow_rules(step);
         self.end_registrations(step);
 
+        // More than `CHANGES_MAX` changes of absent users are not announced at all. `since` is
+        // `None` if no client uses versions.
         let absent = self.changed_absent(&old);
         for (user, before) in absent.iter().filter(|_| absent.len() <= CHANGES_MAX) {
             self.broadcast_absent_affiliation(user, *before, since.clone(), step);
@@ -239,6 +251,8 @@ impl Room {
                 versions: versions.take(),
                 ..Notice::default()
             };
+            // Also gives the occupant the matching role, and removes a non-member from a
+            // members-only room.
             updates.push(self.reaffiliate(occupant, now, notice, step));
         }
 
@@ -248,6 +262,7 @@ impl Room {
 
     /// The absent users who have gained or lost their membership since the `old` lists, with their
     /// former affiliations.
+    /// Empty if the room has no occupant who could be told.
     fn changed_absent(&self, old: &[MemberList]) -> Vec<(BareJid, Affiliation)> {
         let new = &self.granted.lists;
         let mut users = BTreeSet::new();
@@ -366,6 +381,8 @@ impl Room {
             ..initial.clone()
         };
 
+        // As in any creation, the room begins locked and temporary. `reconfigure` then unlocks it
+        // with the real configuration, without waiting for the store.
         self.commit(
             Change::Created {
                 config: Config {

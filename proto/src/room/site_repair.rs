@@ -4,6 +4,9 @@
 //! Afterwards the room and the accounts of its occupants send each other *checks*: probes that ask
 //! whether the other side still knows the client as an occupant. Only a side that disagrees
 //! answers. The client then leaves with status 333, and can enter again.
+//!
+//! `is_local` means an account of a hosted domain, at any site. `is_here` means that this site runs
+//! it. A *kept* session stays in a persistent room through a restart (`kept_sessions.rs`).
 
 use std::collections::BTreeSet;
 
@@ -56,6 +59,8 @@ impl Room {
 
         match phase {
             RepairStep::Refresh => {
+                // `may_have_been_at`: that site is the account's home, or the
+                // account has moved lately.
                 let there = sessions.filter(|jid| step.options.may_have_been_at(jid, site));
                 let there: Vec<FullJid> = there.cloned().collect();
                 // The room has moved here from another site. That site did not store the sessions
@@ -87,6 +92,9 @@ impl Room {
     /// Handles the check that an account sends for its client. The room answers with a removal if
     /// the client is no occupant. It also removes a client that it restored from the store, because
     /// that client's list of occupants is from before the restart.
+    ///
+    /// The check of a sleeping device has another id than `CHECK_ID`. Such a device has no list of
+    /// occupants, so it stays.
     pub(super) fn answer_check(
         &mut self,
         from: &FullJid,

@@ -43,6 +43,8 @@ impl Room {
                 && (own.quota.rooms_max.is_some() || self.has_domain_quota(env))
         });
 
+        // The session of a user who has logged in without an account adds `<guest/>` to the join.
+        // `options.domain` is `Some` for a domain that this service hosts.
         let is_guest = x.is_some_and(|x| x.has_child("guest", ns::GUEST));
         let has_account = options.domain(home).is_some() && !is_guest && !crosses_quota;
         let may = match options
@@ -79,7 +81,8 @@ impl Room {
         self.is_unlisted(user) && !self.is_service_admin(user, env)
     }
 
-    /// Whether the limit of the service allows one more connection of this user. Another server may
+    /// Whether the limit of the service allows one more connection of this user. Users who
+    /// are no strangers may exceed it by a reserve. The strangers of one other server may
     /// fill half of the room.
     pub(super) fn has_capacity_for(&self, user: &Requester, env: &Env<'_>) -> bool {
         let taken = self.occupants.session_count();

@@ -42,16 +42,20 @@ impl Room {
     pub(super) fn open_with_defaults(&mut self, step: &mut Step<'_, Self>) {
         let config = self.offered_config(step);
         if config.persistent && !self.config.persistent {
+            // The room counts against its creator's limit of persistent rooms (`quota.rs`).
             self.count_for_creator(step);
             step.persist(self.writes_for_whole_room(&config));
         }
 
+        // Unlocks the room at once, without waiting for the store. `None`: no setting of
+        // a feature changes.
         self.reconfigure(config, None, step);
     }
 
     /// The configuration that the form shows and changes. A locked room is not stored. So it is not
     /// persistent before it is unlocked, also if the operator's default is a persistent room.
     pub(super) fn offered_config(&self, env: &Env<'_>) -> Config {
+        // `must_stay_temporary`: the creator has reached the limit of persistent rooms.
         let is_default = env.options.rooms.persistent && !self.writing.must_stay_temporary();
         let persistent = self.config.persistent || (self.locked && is_default);
         Config {

@@ -88,11 +88,13 @@ impl Room {
                 .flat_map(|list| list.digest().to_be_bytes()),
         );
 
+        // The hash is keyed with the room's secret, so nobody can test guessed lists against it.
         self.digest(&lists)
     }
 
     /// Sends a new occupant the lists that it can see, unless the client has the present version
     /// (§5.2.1). Returns the element for the presence of the occupant itself.
+    /// `None`: the `<x/>` of the join does not ask for versions, or the occupant may see no list.
     pub(super) fn send_affiliations(
         &mut self,
         x: Option<&Element>,
@@ -189,6 +191,8 @@ impl Room {
         step: &mut Step<'_, Self>,
     ) {
         let new = self.listed_affiliation(user);
+        // Clients that use versions must learn the new version, even if the
+        // affiliation is the same.
         if new == old && since.is_none() {
             return;
         }
@@ -196,6 +200,7 @@ impl Room {
         let may_see = |occupant: &&Occupant| {
             let is_visible = |list| {
                 list == Affiliation::None
+                    // `|| true` says that the reader is in the room.
                     || self.is_list_visible(list, occupant.affiliation, || true)
             };
             is_visible(Affiliation::Member) && is_visible(old) && is_visible(new)

@@ -108,6 +108,7 @@ impl Room {
 
         if visitor.role == Role::Visitor {
             let affiliation = visitor.affiliation;
+            // This tells the visitor, and `announce` tells the others.
             let updates = self.set_affiliation_and_role(
                 visitor,
                 affiliation,

@@ -4,6 +4,10 @@
 //! the same change to its replica. A *managed* client uses stream management (XEP-0198). A *shared
 //! message* is one message with copies for several clients. All its copies have the same number,
 //! their `copy_group`.
+//!
+//! A client is *detached* while its session waits for a resumption without a connection. `h` is the
+//! client's count of received stanzas (XEP-0198). `anonymous` marks a guest, whose account ends
+//! with its last session.
 
 use super::{Change, Offline, Resource, Roster, Session};
 use crate::machine::SessionId;
@@ -72,6 +76,7 @@ impl Session {
                 }
             }),
             Change::Item(contact, item) => self.roster.set(&contact, item),
+            // The shared groups whose members are contacts of the account have changed.
             Change::Shared(updates) => self.roster.share(&self.address, updates),
             Change::Request(contact, Some(request)) => drop(self.requests.insert(contact, request)),
             Change::Request(contact, None) => drop(self.requests.remove(&contact)),
@@ -79,6 +84,7 @@ impl Session {
                 self.offline.id_last = id;
                 self.offline.count += 1;
             }
+            // The store was down, so an offline message was delivered from memory.
             Change::OfflineBypassed => self.offline.count = self.offline.count.saturating_sub(1),
             Change::OfflineSent(count, id) => self.offline.mark_sent(count, id),
             Change::OfflineConfirmed(id) => self.offline.confirm(id),
@@ -98,6 +104,7 @@ impl Session {
             Change::Managed(sid, managed) => {
                 self.update_resource(sid, |resource| resource.managed = Some(Box::new(managed)));
             }
+            // The number of the client's own stanzas that the account has handled.
             Change::InboundHandled(sid, number) => {
                 self.update_sm_queue(sid, |managed| managed.set_inbound_handled(number))
             }
@@ -118,6 +125,7 @@ impl Session {
                 let acked = self.update_sm_queue(sid, |managed| managed.resume(h));
                 self.apply_ack_result(acked);
             }
+            // The account remembers a session that can no longer be resumed, until its `until`.
             Change::Expired(ended) => {
                 self.expired.push(ended);
                 self.expired

@@ -50,6 +50,7 @@ impl Session {
         }
 
         let bound: Vec<SessionId> = self.resources.iter().map(|resource| resource.sid).collect();
+        // `transient` is state that is not replicated. `value` creates the entry if it is missing.
         let UnwrittenBacklog(clients) = self.transient().value();
         clients.retain(|other, _| bound.contains(other));
 
@@ -116,6 +117,8 @@ impl Session {
             .iter()
             .filter(|it| it.managed.as_ref().is_none_or(|queue| queue.is_attached()));
         let connected: Vec<_> = connected
+            // `wants_messages`: the client is available, its priority is not negative, and it is
+            // not closing. Only such a client reads the stored messages.
             .map(|resource| (resource.sid, resource.wants_messages()))
             .collect();
 

@@ -29,7 +29,9 @@ pub fn without_content(bounce: &Stanza) -> Stanza {
 }
 
 impl Session {
-    /// Whether the stanza is a bounce that the account can store now.
+    /// Whether the stanza is a bounce that the account can store now. `is_bounce` excludes errors
+    /// for chat states and receipts. `Overfull` means that the queue of writes to the store has
+    /// reached twice its limit.
     #[inline]
     pub fn keeps_bounce(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
         stanza.kind == Kind::Message(MessageType::Error)

@@ -12,6 +12,10 @@
 //!
 //! `budget/reserve.rs` has an extra allowance for entering rooms. `budget/senders.rs` has the
 //! budgets that other users have at this account.
+//!
+//! For a `TokenBucket`, `wait_time(n)` is the time until `n` tokens are available, so
+//! `wait_time(0)` is the debt. `charge` takes tokens even if that causes a debt. `take` takes them
+//! only if they are available, and returns whether it did.
 
 mod reserve;
 mod senders;
@@ -143,7 +147,10 @@ struct ExtraBudgets {
 
 impl Budget {
     /// Charges a cost, and returns the time until the account is within its budget. More than
-    /// [`DEBT_MAX`]: the stanza was refused.
+    /// [`DEBT_MAX`]: the stanza was refused, and nothing was charged.
+    ///
+    /// With `is_message` the cost is in bytes and goes to the budget for messages. Otherwise it is
+    /// in points and goes to the budget for work.
     pub(crate) fn charge(
         &mut self,
         is_message: bool,
@@ -200,7 +207,8 @@ impl Budget {
         self.messages.full_at().max(self.work.full_at())
     }
 
-    /// Reports that an account exceeds a budget. A refusal is logged at most once
+    /// Builds the report that an account exceeds a budget. The caller puts it into the
+    /// step's output, and the entity counts and logs it. A refusal is logged at most once
     /// in [`LOG_INTERVAL`].
     pub(crate) fn excess(
         &mut self,
@@ -325,6 +333,7 @@ impl Session {
         };
 
         if is_message && !self.fits_daily_quota(cost, step) {
+            // An endless wait always leads to a refusal.
             return self.throttle_or_refuse(sid, DAILY_LIMIT, Duration::MAX, step);
         }
         // Joins and queries of rooms come in bursts at login. If the budget for work is too low for
@@ -339,6 +348,7 @@ impl Session {
             self.transient.unstored.add(cost, step.now);
         }
 
+        // With more than `CLIENTS_FREE` clients, the copies of a message also cost work.
         let copies = if is_message {
             self.copy_cost(stanza)
         } else {
@@ -521,8 +531,10 @@ impl Session {
     /// `Session::deliver` calls this for each stanza to a client. Only stanzas of at least
     /// `points::SENT_BYTES` cost anything.
     pub(super) fn charge_answer(&mut self, stanza: &Stanza, env: &Env<'_>) {
+        // `inner` is the XML of the stanza's children.
         let points = stanza.inner.len() as u64 / points::SENT_BYTES;
         let is_of_server = |from: &Jid| {
+            // `remote` is `Some` for another server or a component.
             from.resource().is_none() && env.options.remote(from.domain().as_str()).is_none()
         };
         let is_answer = || {
@@ -555,10 +567,14 @@ impl Session {
 
     /// The cost of a stanza other than a message, in points.
     fn work_cost(&self, sid: SessionId, stanza: &Stanza, address_kind: AddressKind) -> u64 {
+        // `len_max` is an upper bound of the roster's size, including the contacts
+        // from shared groups.
         let contacts = self.roster.len_max() as u64 / points::CONTACTS;
         let more = match stanza.kind {
             Kind::Message(_) | Kind::Iq(IqType::Result | IqType::Error) => 0,
             Kind::Presence(kind) if stanza.to.is_none() => {
+                // `is_away` means that the client has no available presence yet, and not
+                // the status `away`.
                 let is_away = || {
                     self.resource(sid)
                         .is_some_and(|resource| !resource.is_available())
@@ -573,6 +589,7 @@ impl Session {
                 let first = asked.min(points::FIRST_CONTACTS);
                 1 + first * points::CONTACT + contacts + self.copy_cost(stanza)
             }
+            // `Facts::MUC`: the presence has the `<x/>` of a join.
             Kind::Presence(PresenceType::Available) if stanza.facts.contains(Facts::MUC) => {
                 points::JOIN
             }
@@ -582,6 +599,8 @@ impl Session {
                 let payload = stanza.payload.as_ref().map(|payload| &*payload.ns);
                 match (kind, payload.unwrap_or_default()) {
                     (IqType::Set, ns::MAM) => points::ARCHIVE,
+                    // `Rooms` is the address of a conference service, and `Room`
+                    // below that of one room.
                     (_, ns::DISCO_ITEMS)
                         if matches!(address_kind, AddressKind::Rooms | AddressKind::PubSub) =>
                     {

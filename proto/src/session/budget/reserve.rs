@@ -9,6 +9,10 @@
 //! A *deferred* stanza waits in its session until flow control admits it (`pacing.rs`). If
 //! the session ends first, the deferred stanzas with a lasting effect are executed at
 //! once, and leave a debt.
+//!
+//! For a `TokenBucket`, `wait_time(n)` is the time until `n` tokens are available, and
+//! `wait_time(0)` is the *debt*: the time until an overdraft is paid. `charge` can cause a debt.
+//! `take` takes tokens only if they are available.
 
 use std::time::Duration;
 
@@ -33,6 +37,7 @@ const OWED_MAX: Duration = Duration::from_secs(3 * 60);
 /// The reserve lets [`CLIENTS_FREE`] clients each discover and join the maximum number of rooms,
 /// and query their archives.
 fn reserve_rate(limits: &Limits) -> Rate {
+    // Each joined room is a receiver of directed presence, so that limit bounds a client's rooms.
     let rooms = (CLIENTS_FREE * limits.directed_presence_max) as u64;
     Rate {
         tokens: rooms * (points::QUERY + points::JOIN + points::ARCHIVE),
@@ -128,7 +133,8 @@ impl Session {
         self.work_cost(sid, stanza, self.address_kind(stanza.to.as_ref(), env))
     }
 
-    /// Whether the debt stays within [`OWED_MAX`] if these points are charged at once.
+    /// Whether the debt stays within [`OWED_MAX`] if these points are charged at once. It charges
+    /// only a copy of the bucket. An account in `limits.exempt_accounts` always passes.
     pub(in crate::session) fn may_owe(&self, points: u64, env: &Env<'_>) -> bool {
         let now = Duration::from_millis(env.now.0);
         let rate = work_rate(&env.options.limits);
@@ -214,8 +220,9 @@ impl Session {
     }
 }
 
-/// The points that must be available for a cost, so that the stanza is accepted
-/// also after refusals.
+/// The points that must be available for a cost, so that the stanza is accepted also after
+/// refusals. Once `Budget::charge` has refused a stanza, it refuses all until this part of the
+/// budget has recovered.
 fn with_margin(cost: u64, limits: &Limits) -> u64 {
     cost.max(work_rate(limits).tokens / RECOVERY_DIVISOR)
 }

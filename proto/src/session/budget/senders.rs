@@ -5,6 +5,14 @@
 //! `SenderBudget`. Publishers, and contacts who get last items, have one bucket each. *Nodes* are
 //! the account's publish-subscribe nodes (XEP-0163), and *last items* are their newest items, which
 //! a contact gets when it comes online. Work is measured in the points of `budget.rs`.
+//!
+//! *Contacts* are the roster, the user's own clients and the user's server. *Rooms* are other
+//! addresses to which a client has sent directed presence. Everybody else is a *stranger*,
+//! including the account's own bare JID, because strangers can cause its messages.
+//!
+//! For a `TokenBucket`, `wait_time(n)` is the time until `n` tokens are available, and
+//! `wait_time(0)` is its debt. `charge` can cause a debt. `take` takes tokens only if
+//! they are available.
 
 use std::time::Duration;
 
@@ -107,6 +115,7 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) -> Option<Result<(), StanzaError>> {
         if !matches!(answer.kind, Kind::Iq(IqType::Result | IqType::Error))
+            // Without `extra`, no request has been counted.
             || self.transient.budget.extra.is_none()
         {
             return None;
@@ -144,6 +153,8 @@ impl Session {
         let now = Duration::from_millis(step.now.0);
         let rate = event_rate(&step.options.limits);
         if self
+            // `quota_key` is the account of a local user. All users of another
+            // server share one key.
             .user_bucket(step.options.quota_key(by), now)
             .is_some_and(|bucket| bucket.take(bytes as u64, &rate, now))
         {
@@ -182,8 +193,10 @@ impl Session {
             }
             // The backlog of another site arrives faster than its senders have written it.
             Kind::Message(_) if step.backlog_time().is_some() => 0,
+            // The account is in `limits.exempt_accounts`.
             Kind::Message(_) if self.is_exempt(step) => 0,
             Kind::Message(MessageType::Chat | MessageType::Normal | MessageType::Headline) => {
+                // This is 0 unless the account has more than `CLIENTS_FREE` clients.
                 self.copy_cost(stanza)
             }
             // No client gets this stanza.
@@ -206,6 +219,7 @@ impl Session {
                     .iter()
                     .any(|client| client.is_attached() && stanza.to.as_ref() == Some(&client.jid))
         };
+        // `has_full_queue`: the queue of a disconnected client that can still resume is full.
         let is_full = self.has_full_queue(step) && !is_awaited();
 
         // The account itself asks its user to approve the subscription of a
@@ -218,8 +232,8 @@ impl Session {
             if self.is_own(from) {
                 is_full && from.is_bare() && is_form()
             } else {
-                // Senders whom the user blocks must not use up the budget that they
-                // share with others.
+                // Senders whom the user blocks, or whom a delivery rule separates from the user
+                // (`hides_presence`), must not use up the budget that they share with others.
                 !self.hides_presence(&from.to_bare(), step)
             }
         };
@@ -261,7 +275,7 @@ impl Session {
     }
 
     /// The time until a contact may get the last items of the account once more. Zero: it gets them
-    /// now, and is charged.
+    /// now, and is charged unless they are smaller than [`ITEMS_FREE`].
     pub(crate) fn delay_of_items(
         &mut self,
         contact: &BareJid,
