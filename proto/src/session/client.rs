@@ -57,6 +57,9 @@ impl Session {
     ///
     /// `is_closing` means that the stanza was deferred and its session now ends, so the rate limit
     /// must not refuse it.
+    ///
+    /// The filters and hooks are those of features, such as blocking or the archive. The stanza is
+    /// ignored if its session has ended.
     pub(super) fn handle_client(
         &mut self,
         sid: SessionId,
@@ -125,6 +128,8 @@ impl Session {
 
         match (stanza.kind, self.destination(stanza.to.as_ref(), step)) {
             (Kind::Presence(kind), destination) => {
+                // Presence to a hosted domain or service itself is dropped. Only a subscription
+                // request gets an error.
                 if stanza.to.is_none() || !matches!(destination, Destination::Host(_)) {
                     self.presence_out(sid, kind, stanza, step);
                 } else if kind == PresenceType::Subscribe {
@@ -135,6 +140,7 @@ impl Session {
             (_, Destination::Host(HostKind::PubSub)) if needs_service(&stanza, step) => {
                 step.route(stanza)
             }
+            // The session answers this itself, in the name of the domain or service.
             (Kind::Iq(_), Destination::Host(host)) => self.answer(host.into(), &stanza, step),
             (Kind::Message(kind), Destination::Host(_)) => {
                 // RFC 6121 §8.4: the server itself accepts no messages.
@@ -144,6 +150,8 @@ impl Session {
                     self.bounce(sid, &stanza, error, step);
                 }
             }
+            // The stanza stays in this entity, but passes the same checks and delivery rules as one
+            // from another address.
             (Kind::Iq(_) | Kind::Message(_), Destination::Own) => self.handle_inbound(stanza, step),
             (Kind::Iq(_) | Kind::Message(_), Destination::Other) => step.route(stanza),
         }
@@ -203,6 +211,8 @@ impl Session {
     }
 
     /// Classifies the receiver of a stanza. A stanza without `to` is for the account itself.
+    ///
+    /// An address at a service that has a local part, such as a room, is `Other`.
     fn destination(&self, to: Option<&Jid>, env: &Env<'_>) -> Destination {
         let Some(to) = to else {
             return Destination::Own;
@@ -223,6 +233,8 @@ impl Session {
     /// client had sent it.
     ///
     /// Push notifications and requests to approve a publish-subscribe subscription use this check.
+    /// It applies only the restrictions for guests and the filters of features. It charges no rate
+    /// limit, and sends nothing.
     pub fn may_send(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) -> bool {
         // `is_isolated_from`: the account is anonymous, and may not reach other servers.
         let is_isolated = stanza
@@ -283,6 +295,7 @@ fn needs_service(stanza: &Stanza, env: &Env<'_>) -> bool {
     PubsubNode::name_in(stanza).is_some() || !env.options.sites.is_primary() && reads_lists()
 }
 
+/// The type of a subscription stanza, such as `subscribe`. `None` for all other stanzas.
 pub(super) fn verb(stanza: &Stanza) -> Option<Verb> {
     match stanza.kind {
         Kind::Presence(kind) => Verb::of(kind),

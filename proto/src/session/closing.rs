@@ -45,8 +45,8 @@ impl Resource {
                 .is_some_and(|closing| closing.0)
     }
 
-    /// Whether the resource counts as absent for this stanza. Answers to its own last
-    /// stanzas still reach it.
+    /// Whether the resource counts as absent for this stanza. Answers to its own last stanzas still
+    /// reach it. These include the results of its archive queries, which have `Facts::RESULT`.
     pub(super) fn is_absent_for(&self, stanza: &Stanza) -> bool {
         let is_message = matches!(
             stanza.kind,
@@ -60,6 +60,9 @@ impl Resource {
 
     /// Whether a client that binds this name together with its login is the
     /// client of this resource.
+    ///
+    /// The part after the last `/` of such a name identifies the client. The parts before it can
+    /// differ between two logins.
     pub(super) fn is_of_client(&self, name: &str) -> bool {
         self.jid.resource().as_str().rsplit('/').next() == name.rsplit('/').next()
     }

@@ -73,6 +73,9 @@ fn rate(limits: &Limits) -> Rate {
 impl Session {
     /// The stored budget. A charge with a date in the future comes from a wrong clock,
     /// and does not count.
+    ///
+    /// `SKEW_MAX` is the greatest difference between two correct clocks. The
+    /// default bucket is full.
     fn daily_budget(&self, env: &Env<'_>) -> TokenBucket {
         let sent = self.features.get::<DailyUsage>();
         sent.filter(|it| it.charged_at <= env.date.after(SKEW_MAX))
@@ -81,6 +84,7 @@ impl Session {
     }
 
     /// Whether the account can send a message of this size today.
+    /// This only checks, and charges nothing.
     pub(super) fn fits_daily_quota(&self, bytes: u64, env: &Env<'_>) -> bool {
         let now = Duration::from_millis(env.date.0);
         let rate = rate(&env.options.limits);

@@ -37,6 +37,9 @@ pub enum DeliveryDecision {
 
 /// The rules of RFC 6121 §8.5. `resource` is the resource of the stanza's address, `resources` are
 /// the bound resources.
+///
+/// `exists` says whether the account exists. A client `wants_messages` if it is available with a
+/// priority of at least zero, and its stream is not closing.
 pub fn decide_delivery(
     kind: Kind,
     exists: bool,
@@ -164,6 +167,7 @@ impl Session {
         // If this probe has caused the load, `exists` was read after it was sent, and is current.
         let caused_load =
             self.transient.is_just_loaded && stanza.kind == Kind::Presence(PresenceType::Probe);
+        // An answer (an error or an IQ result) never causes an error, so it needs no query.
         if self.exists || stanza.is_answer() || caused_load {
             return self.handle_inbound(stanza, step);
         }
@@ -178,6 +182,7 @@ impl Session {
                     }
                     session.handle_inbound(stanza, step);
                 }
+                // The sender of a replay has got its answer already, and must not get an error now.
                 Err(_) if step.is_replay() => {}
                 Err(error) => step.refuse(&stanza, store_error(&error)),
             },
@@ -269,6 +274,7 @@ impl Session {
         let is_stale = Self::is_stale_leave_confirmation(&stanza)
             && !self.is_for_occupant(&stanza, step)
             || self.is_stale_room_presence(&stanza, step);
+        // A stanza without both addresses is dropped in the same way.
         if stanza.to.is_none() || stanza.from.is_none() || is_stale {
             return crate::events::on_stale_presence(&mut Cx::of_account(self, step), &stanza);
         }
@@ -340,6 +346,7 @@ impl Session {
                 self.deliver_to_sessions(sids, &stanza, step)
             }
             DeliveryDecision::StoreOffline => {
+                // `store_offline` returns `false` if it has refused the message.
                 self.store_offline(stanza.clone(), step).then(Vec::new)
             }
             DeliveryDecision::Refuse(_) if matches!(stanza.kind, Kind::Message(_)) => {
@@ -400,8 +407,9 @@ impl Session {
     ) -> Option<Vec<SessionId>> {
         let is_message = matches!(stanza.kind, Kind::Message(_));
 
-        // Stored messages are still there although a reader is available: the former owner died
-        // during their delivery.
+        // Stored messages can still be there although a reader is available, if the former owner
+        // died during their delivery. A *reader* is a client that takes messages to the bare JID.
+        // `retry_at` is set after a failed read of the store, and then the next read follows below.
         if is_message && self.transient.delivery.retry_at.is_none() {
             self.deliver_offline(step);
         }
@@ -478,6 +486,8 @@ impl Session {
                 .filter(Filter::ToClient, &mut cx, &mut stanza)
                 == Verdict::Pass
         {
+            // `write` sends the stanza to the connection, and queues it for a client with stream
+            // management. A filter may instead have held it back, such as for an inactive client.
             self.write(sid, stanza, step);
         }
     }

@@ -24,6 +24,10 @@ const EXEMPT_FACTOR: usize = 20;
 
 impl Session {
     /// A client has sent presence to a specific address.
+    ///
+    /// `kind` is `Available` or `Unavailable`. Available presence adds the receiver to
+    /// `Resource::directed`, and unavailable presence removes it. `Change::Directed` does that with
+    /// `true` or `false`.
     pub(super) fn send_directed_presence(
         &mut self,
         sid: SessionId,
@@ -45,6 +49,7 @@ impl Session {
         };
 
         let is_tracked = resource.directed.contains(&to);
+        // These are the client's other nicknames in the same room.
         let mut stale = if is_local_room {
             self.other_nicknames(sid, &to)
         } else {
@@ -64,6 +69,8 @@ impl Session {
             };
             let is_full = !has_nickname
                 && resource.directed.len() / factor >= step.options.limits.directed_presence_max;
+            // A subscriber or the user's own account needs no entry: the client's unavailable
+            // presence reaches it in any case.
             let gets_broadcast = resource.is_available() && self.receives_broadcasts(&to);
 
             if !is_tracked && !gets_broadcast {
@@ -126,6 +133,8 @@ impl Session {
 
     /// Tells clients that their rooms were lost with a node, so that they can join
     /// again (XEP-0045 §11.1).
+    ///
+    /// `lost` tells for a bare address whether its state was lost.
     pub(super) fn rooms_lost(&mut self, lost: &LostAddresses, step: &mut Step<'_, Self>) {
         let is_lost = |jid: &&Jid| {
             step.options.conference(jid.domain().as_str()).is_some() && lost(&jid.to_bare())
@@ -158,6 +167,7 @@ impl Session {
         presence: &Stanza,
         step: &mut Step<'_, Self>,
     ) {
+        // A room marks the presence about the client's own occupant with status 110.
         let is_confirmed = match presence.kind {
             Kind::Presence(PresenceType::Available) if classify(presence).is_self_presence() => {
                 true
@@ -187,6 +197,8 @@ impl Session {
                 self.commit(Change::Directed(sid, other, false), step);
             }
         } else if is_tracked && (!others.is_empty() || is_conflict()) {
+            // The room has refused this nickname. It is removed if the client has another one in
+            // the room, or if somebody else has this one.
             self.commit(Change::Directed(sid, occupant.clone(), false), step);
         }
     }
@@ -195,6 +207,7 @@ impl Session {
     /// After a cut, the room answers the request of an earlier session with the same address. The
     /// client would never learn that this session has left.
     pub(super) fn is_stale_room_presence(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
+        // `arrival` is set only for a stanza from another site.
         let (Some(_), Some(from), Some(to)) = (env.arrival, &stanza.from, &stanza.to) else {
             return false;
         };

@@ -21,8 +21,8 @@ struct Rank {
     /// cannot evict all others.
     has_other_credential: bool,
     is_connected: bool,
-    /// Some stanzas of the client are not safe yet. The client would send them
-    /// again in a new session.
+    /// Some stanzas of the client were received, but are not *safe* yet: their effects are not
+    /// replicated, stored or answered. The client would send them again in a new session.
     has_pending_stanzas: bool,
     /// The expiry of a disconnected session, or the start of a client's silence. For all others it
     /// is the present time.
@@ -33,6 +33,8 @@ impl Rank {
     /// Ranks a session. `device_password` is the id of the per-device password with which the new
     /// client has logged in, if any. `id_of` reads such an id from the name of a resource.
     fn of(resource: &Resource, device_password: Option<&str>, now: ClusterTime) -> Self {
+        // `managed` is the queue of a session with stream management (XEP-0198). It is `detached`
+        // while the session waits for a resumption.
         let managed = resource.managed.as_deref();
         let expiry = managed
             .and_then(|managed| managed.detached)
@@ -43,6 +45,7 @@ impl Rank {
         Self {
             has_other_credential: device_password
                 .is_some_and(|id| id_of(&resource.jid) != Some(id)),
+            // A client without stream management is closing when its stream has ended.
             is_connected: resource.is_attached() && !resource.is_closing(),
             has_pending_stanzas: managed
                 .is_some_and(|managed| managed.received() != managed.inbound_handled),

@@ -11,6 +11,8 @@ use crate::xml::el;
 
 impl Session {
     /// Whether this is a guest who may not exchange stanzas with the server of that address.
+    ///
+    /// Hosted domains, their services and components are not foreign.
     pub fn is_isolated_from(&self, other: &Jid, env: &Env<'_>) -> bool {
         self.anonymous
             && env.options.is_foreign(other)
@@ -43,6 +45,7 @@ impl Session {
             return Err(Condition::NotAllowed.text("You need an account to reach other servers."));
         }
 
+        // Here, local means the guest's own account or a conference service of this server.
         let is_local = stanza
             .to
             .as_ref()

@@ -62,6 +62,7 @@ fn route(presence: Stanza, hidden: &[FullJid], step: &mut Step<'_, Session>) {
         .iter()
         .filter(|jid| belongs_to(jid, &account))
         .collect();
+    // `is_local`: the receiver is an account of a hosted domain, also at another node or site.
     if !resources.is_empty() && is_local(&account, step.options) {
         let names = resources
             .iter()

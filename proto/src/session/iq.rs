@@ -53,6 +53,10 @@ impl Session {
     }
 
     /// Reverts a change of an open request. Returns `false` if a later change has superseded it.
+    ///
+    /// Each `Undo` has what is needed to detect that: a digest of the feature's state or of the
+    /// publish-subscribe nodes after the change, or the contact's states before and after it. An
+    /// account that does not exist has nothing to revert.
     pub(super) fn revert(&mut self, undo: Undo, step: &mut Step<'_, Self>) -> bool {
         match undo {
             _ if !self.exists => {}
@@ -76,6 +80,7 @@ impl Session {
         iq: &Stanza,
         step: &mut Step<'_, Self>,
     ) {
+        // A well-formed request has an id and exactly one child.
         let Some(payload) = iq.payload.as_ref().filter(|_| hooks::is_well_formed(iq)) else {
             return step.refuse(iq, Condition::BadRequest);
         };
@@ -95,6 +100,7 @@ impl Session {
             return self.roster_iq(iq, step);
         }
 
+        // `respond` sends the feature's answer, or an error if no feature has taken the request.
         hooks::respond(
             intercepted.or_else(|| cx.step.features.answer(&mut cx, iq)),
             iq,

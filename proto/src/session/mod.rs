@@ -305,12 +305,14 @@ impl Machine for Session {
         Ok(())
     }
 
+    /// Whether the input erases the account's stored data, whatever is stored.
     fn is_removal(&self, input: &Input, _: &Env<'_>) -> bool {
         matches!(input, Input::Order(Order::Remove))
     }
 
     fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
         let first = step.out.effects.len();
+        // No message is being delivered to several clients at the start of a step (`unacked.rs`).
         self.transient.share = None;
         // If the shared groups have changed, the roster follows now or in a timer.
         self.notice_groups(step);
@@ -356,12 +358,15 @@ impl Machine for Session {
             Input::Stanza(stanza) if self.is_check_request(&stanza) => {
                 self.check_sleeping_devices(step)
             }
+            // A probe can wait here until this node knows a new shared group (`shared_groups.rs`).
             Input::Stanza(stanza) => self.receive_or_hold(stanza, step),
             Input::Bundle(stanzas) => {
                 for stanza in stanzas {
                     self.receive(stanza, step);
                 }
             }
+            // This message was unacknowledged when the entity stopped, and the snapshot
+            // could not be used.
             Input::Undelivered(stanza) => self.redeliver(
                 vec![UnackedStanza {
                     stanza,
@@ -390,6 +395,7 @@ impl Machine for Session {
                 sessions::check_index(&mut Cx::of_account(self, step))
             }
             Input::Order(Order::CheckState(change)) => self.check_state(Some(change), step),
+            // The domain was suspended or is being removed. This is not the shutdown of a node.
             Input::Shutdown => self.end_if_inactive(step),
             Input::Order(Order::CheckArchive) if self.exists => {
                 crate::archive::check_limits(self, step)
@@ -401,6 +407,8 @@ impl Machine for Session {
         }
 
         self.transient.is_just_loaded = false;
+        // `delivered` names the clients that got this input from a former owner. It does not apply
+        // to the deferred work below.
         step.out.delivered.clear();
         // The step for a client's stanza must have the same changes when it is repeated, so it
         // releases no deferred work.
@@ -471,6 +479,7 @@ impl Machine for Session {
         self.finish_step(first, step);
     }
 
+    /// Whether the entity can end, and later be loaded from the store without a difference.
     fn is_idle(&self) -> bool {
         self.resources.is_empty()
             && self.expired.is_empty()
@@ -483,6 +492,7 @@ impl Machine for Session {
     }
 
     fn next_timer(&self) -> Option<ClusterTime> {
+        // This calls the inherent method in `resume.rs`, and is no recursion.
         self.next_timer()
     }
 

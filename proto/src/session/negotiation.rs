@@ -41,8 +41,9 @@ impl Session {
         request: BindRequest,
         step: &mut Step<'_, Self>,
     ) {
-        // An empty archive needs no query, and the login does not wait for a store that is
-        // behind with its writes.
+        // An empty archive needs no query, and the login does not wait for a store that is behind
+        // with its writes. Without the query, `oldest` stays `None`, and the client is told no
+        // range for an archive that has messages.
         if self.last_archive_id == 0 || step.queue != QueueState::Normal {
             return self.bind(socket, request, step);
         }
@@ -80,12 +81,16 @@ impl Session {
         let requests = xml::parse(requests.as_bytes());
         for request in requests.iter().flat_map(Element::children) {
             let mut cx = Cx::new(AddressKind::Account, self, Some(sid), step);
+            // A feature executes each request that it knows, for example to enable carbons or
+            // stream management. Unknown requests are ignored.
             bound = bound.children_of(cx.step.features.handle_inline_bind(&mut cx, request));
         }
 
         // The client will read this range in the archive, so offline delivery skips
         // the messages in it.
         if let Some((first, last)) = ends {
+            // `oldest_retained` leaves out the messages that the archive's age limit removes within
+            // the next hour. The client still gets those from the offline store.
             let part = ReadsArchive(
                 first.max(archive::oldest_retained(&self.address, step)),
                 last,
@@ -127,6 +132,8 @@ impl Session {
 }
 
 /// Starts stream management for a client that requests it with its resource (XEP-0198 §9.1).
+///
+/// Returns `<enabled/>`, or `<failed/>` for an invalid request.
 pub fn manage(cx: &mut Cx<'_, '_>, request: &Element) -> Option<Element> {
     let managed = cx
         .sid

@@ -99,7 +99,11 @@ impl Session {
         // A message that returns from a disconnected client has a time stamp already.
         // So has a late message from another site.
         let has_stamp = has_own_delay(&stanza, domain.as_str());
+        // `arrival` is set for a stanza from another site. Features are told only about a new
+        // message, so not again about one that returns from a client.
         let is_new = !has_stamp || step.arrival.is_some();
+        // The store of a guest takes no message. Above `limits.offline_messages_max`, a reserve
+        // remains, mostly for contacts (`strangers.rs`).
         if !self.fits_offline_store(&stanza, step) {
             return self.overflow(&stanza, is_new, step);
         }
@@ -108,6 +112,7 @@ impl Session {
             stanza.push(&delay(domain.as_str(), step.date, Some("Offline Storage")));
         }
 
+        // The id is the date in microseconds, and always rises.
         let id = (step.date.0 * 1_000).max(self.offline.id_last + 1);
         let mut writes = vec![OFFLINE.append(&self.address, id, &stanza)];
         if self.offline.is_empty() {

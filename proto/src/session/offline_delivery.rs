@@ -131,6 +131,8 @@ impl Session {
         let reads_unwritten = takes_more && self.are_all_unwritten();
         let delivery = &mut self.transient.delivery;
         delivery.reads_unwritten = reads_unwritten;
+        // The delivery stays active while it is paused. `continue_delivery` continues it after an
+        // acknowledgement or a report, and `deliver_unwritten` at the end of this step.
         if !takes_more || delivery.reads_unwritten {
             delivery.paused = Some(PausedDelivery { first, until });
             return;
@@ -212,6 +214,8 @@ impl Session {
     /// Whether a new message must wait behind stored ones (RFC 6120 §10.1).
     pub(super) fn has_older_messages(&self, env: &Env<'_>) -> bool {
         let delivery = &self.transient.delivery;
+        // `is_storing`: a message is unwritten, or writes of a former owner are being repeated. A
+        // queue that is not `Normal` means that the store accepts no writes or is far behind.
         let is_delayed = self.transient.is_storing() || env.queue != QueueState::Normal;
         !delivery.is_overtaken() && (delivery.is_active || self.offline.count > 0 && is_delayed)
     }
@@ -233,6 +237,8 @@ impl Session {
             return;
         }
 
+        // Unwritten messages up to `last_sent` were sent already. The others are delivered now, so
+        // they leave the count, and their records are removed after they are written.
         let delivered =
             delivery.unwritten.len() - delivery.unwritten_after(self.offline.last_sent).len();
         for (id, message) in delivery.unwritten.split_off(delivered) {
@@ -306,6 +312,7 @@ impl Session {
 
         let all = self.message_receivers();
         for (id, text) in messages {
+            // A damaged record is reported and skipped.
             let Some(message) = codecs::stanza(&OFFLINE, &self.address, id, text) else {
                 continue;
             };
@@ -385,6 +392,8 @@ impl Session {
         }
 
         let confirmed = self.offline.confirmed;
+        // `trim` removes the records up to this id. `WAITING` lists the accounts that
+        // have stored messages.
         if confirmed > confirmed_before {
             let mut writes = vec![OFFLINE.trim(&self.address, confirmed)];
             if self.offline.is_empty() {

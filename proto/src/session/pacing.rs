@@ -61,7 +61,8 @@ pub(super) fn is_archive_query(stanza: &Stanza) -> bool {
             .is_some_and(|payload| &*payload.ns == ns::MAM && &*payload.name == "query")
 }
 
-/// Whether the effect of the stanza outlasts the session.
+/// Whether the effect of the stanza outlasts the session. That holds for subscription stanzas,
+/// which have a `verb`, and for IQ sets other than archive queries.
 fn is_lasting(stanza: &Stanza) -> bool {
     verb(stanza).is_some() || stanza.kind == Kind::Iq(IqType::Set) && !is_archive_query(stanza)
 }
@@ -95,6 +96,9 @@ impl Session {
         }
 
         let is_bulk = is_join(&stanza) || is_archive_query(&stanza);
+        // The account is far over its budget if the rate limit would refuse the stanza now.
+        // `work_delay` is the time until the budget can pay for it. A join or a query waits
+        // for any such delay.
         let is_in_debt = self.is_far_over_budget(sid, &stanza, step);
         let waits = is_in_debt
             || self
@@ -145,6 +149,8 @@ impl Session {
             // The end of the sessions would execute all lasting stanzas at once. `may_owe` limits
             // the debt that this would leave.
             && (points == 0 || self.may_owe(all_points, step));
+        // Keeping the stanza costs a little work, and can slow the client down. This fails only if
+        // the stanza does not fit.
         if let Err(error) = self.charge_deferral(sid, stanza, fits, step) {
             return self.bounce(sid, stanza, error, step);
         }
@@ -174,6 +180,7 @@ impl Session {
             step,
         );
 
+        // The timer runs `release_deferred` right after this step.
         self.transient.windows.entry(sid).wake_at(step.now);
     }
 
@@ -253,6 +260,7 @@ impl Session {
     }
 
     /// Occupies a part of the client's window until a join or a query is answered.
+    /// Other stanzas take no part of it.
     fn expect_answer(&mut self, sid: SessionId, stanza: &Stanza, env: &Env<'_>) {
         let expected = match &stanza.id {
             _ if is_join(stanza) => Expected::JoinComplete,
@@ -277,6 +285,7 @@ impl Session {
     /// may call this, because such a step must have the same changes when it is repeated.
     pub(super) fn release_deferred(&mut self, step: &mut Step<'_, Self>) {
         for sid in self.transient.windows.sids() {
+            // This removes the requests that have timed out from the window.
             self.transient.windows.entry(sid).begin_release(step.now);
             self.release_stanzas(sid, step);
             // The same window paces the roster pushes for changed shared groups, and the probes
@@ -286,6 +295,8 @@ impl Session {
 
             let is_bound = self.resource(sid).is_some();
             let has_work = self.deferred(sid).is_some();
+            // The window is removed if its session has ended, or if it has neither open requests
+            // nor deferred work.
             self.transient.windows.end_release(sid, is_bound, has_work);
         }
     }
@@ -297,6 +308,7 @@ impl Session {
             .iter()
             .filter(|client| client.features.get::<DeferredWork>().is_some())
         {
+            // `entry` creates the window. `release_deferred` visits only clients that have one.
             self.transient.windows.entry(client.sid);
         }
 
@@ -319,6 +331,8 @@ impl Session {
             }
 
             let next = self.deferred(sid).and_then(|deferred| deferred.stanza(0));
+            // `work_delay` is the time until the account's budget can pay for the stanza. After a
+            // delay, the next turn of the loop sets the timer and returns.
             match next
                 .map(|next| self.work_delay(sid, &next, step))
                 .filter(|delay| !delay.is_zero())

@@ -47,11 +47,14 @@ impl Session {
                 match found
                     .ok()
                     .flatten()
+                    // An invitation admits the contact if it is one for a contact, and is either
+                    // still open or was used by this same contact.
                     .filter(|invitation| invitation.admits(&contact, step.date))
                 {
                     Some(invitation) if session.fits_roster(&contact, step) => {
-                        // A used invitation does not renew a subscription that
-                        // either side has ended.
+                        // This contact has used the invitation before. If the roster has an item
+                        // for it, the request is an ordinary one. So a used invitation does not
+                        // renew a subscription that either side has ended.
                         if invitation.used_by.is_some() {
                             return match session.roster.personal(&contact) {
                                 Some(_) => session.subscription_in(&stanza, step),
@@ -94,6 +97,8 @@ impl Session {
         };
         let item = self.item_for_state(&contact, after);
 
+        // `approve` only sends `subscribed`. `persist_contact` below changes and pushes the item,
+        // and its `None` removes a waiting request of the contact.
         self.approve(&contact, step);
         self.send_presence_to(&contact, step);
         if !before.to {

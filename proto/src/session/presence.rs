@@ -24,6 +24,8 @@ pub fn gone_presence(client: FullJid) -> Stanza {
 
 impl Session {
     /// One of the account's clients has sent presence.
+    ///
+    /// The caller has set `from`, and has applied the limits and the filters.
     pub(super) fn presence_out(
         &mut self,
         sid: SessionId,
@@ -86,10 +88,14 @@ impl Session {
             self.notify_features(Some(sid), &Event::Available(&stanza), step);
         }
 
+        // With this presence or priority, the client may now take the stored messages.
         self.deliver_offline(step);
     }
 
     /// The probe of a client that needs the presence and the last items of contacts.
+    ///
+    /// Features add the request for the last published items (XEP-0163). Their filter can only add
+    /// children, so its verdict is ignored.
     pub(super) fn probe_of(&mut self, sid: SessionId, step: &mut Step<'_, Self>) -> Stanza {
         let mut probe = Stanza::presence(PresenceType::Probe);
         probe.from = self.resource(sid).map(|client| client.jid.clone().into());
@@ -104,6 +110,9 @@ impl Session {
     }
 
     /// Unavailable presence, sent by the client itself or by the server for a lost client (§4.5).
+    ///
+    /// `by_itself` means that the client has sent it. Only then does that client get its
+    /// own presence back.
     pub(super) fn broadcast_unavailable(
         &mut self,
         sid: SessionId,
@@ -132,6 +141,7 @@ impl Session {
             .cloned();
         // A room confirms a leave. If the server leaves for a lost client, the presence gets an id
         // by which `is_stale_leave_confirmation` recognises and drops that confirmation.
+        // Any full address outside the hosted user domains can be an occupant of a room.
         let may_confirm = |jid: &Jid| {
             !by_itself && jid.is_full() && step.options.domain(jid.domain().as_str()).is_none()
         };
@@ -149,6 +159,7 @@ impl Session {
             self.deliver_to_own_resources(stanza, (!by_itself).then_some(sid), step);
         }
 
+        // This change also clears the client's receivers of directed presence.
         self.commit(Change::Presence(sid, None), step);
         // With sites, the account records which clients of other sites it shows as available.
         // Without an available client of its own it needs no such record.
@@ -242,6 +253,9 @@ impl Session {
     }
 
     /// The sessions of these contacts ended with their node, so the contacts are unavailable.
+    ///
+    /// `lost` tells for a bare address whether its state was lost. `addresses` always includes the
+    /// contacts from shared groups.
     pub(super) fn contacts_lost(&mut self, lost: &LostAddresses, step: &mut Step<'_, Self>) {
         let gone: Vec<_> = self
             .roster
@@ -290,6 +304,9 @@ impl Session {
     }
 
     /// The contacts that are subscribed to the user's presence.
+    ///
+    /// They include all contacts from shared groups. They exclude those that the user has blocked,
+    /// or that a delivery rule separates from the user.
     pub(super) fn presence_subscribers(&self, env: &Env<'_>) -> Vec<Jid> {
         let watchers = self.roster.addresses(None, |item| item.from).into_iter();
         let seeing = watchers.filter(|contact| !self.hides_presence(contact, env));

@@ -40,6 +40,9 @@ pub(super) fn generation(credentials: &Credentials) -> Option<FeatureChange> {
 
 impl Session {
     /// The account was created after this machine was loaded.
+    ///
+    /// This marks it as existing, and records its *generation*, which distinguishes it from an
+    /// earlier account with the same address.
     pub(super) fn created(&mut self, credentials: &Credentials, step: &mut Step<'_, Self>) {
         self.commit(Change::Exists, step);
         if let Some(change) = generation(credentials) {
@@ -61,6 +64,8 @@ impl Session {
 
     /// Ends all streams, so that the clients have to log in again.
     pub(super) fn end_streams(&mut self, step: &mut Step<'_, Self>) {
+        // The default revocation covers all sessions. `Evicted(None)` makes all sleeping devices
+        // leave their rooms.
         self.end_revoked(&Revocation::default(), step);
         self.notify_features(None, &Event::Evicted(None), step);
     }
@@ -77,6 +82,8 @@ impl Session {
             .filter_map(|resource| self.managed(resource.sid));
         clients
             .filter(|(_, managed)| managed.is_attached() && !managed.queue.is_empty())
+            // For a client with stream management, the connection turns `ReportWritten`
+            // into that request.
             .map(|(socket, _)| (socket, ToSocket::ReportWritten(super::pacing::REPORT_ID)))
             .collect()
     }
@@ -106,7 +113,8 @@ impl Session {
     /// Ends all sessions if the domain is suspended or removed. Tokens and push registrations stay.
     pub(super) fn end_if_inactive(&mut self, step: &mut Step<'_, Self>) {
         let domain = self.address.domain().as_str();
-        // Anybody can be a guest, so guests do not learn the reason.
+        // Anybody can be a guest, so guests do not learn the reason. Both texts are `None` while
+        // the domain is active. The explanation adds the administrator's reason.
         let text = if self.anonymous {
             step.options.unavailability(domain)
         } else {
@@ -159,6 +167,8 @@ impl Session {
         for sid in self.sids() {
             if self
                 .resource(sid)
+                // A revocation can be limited to one device, and can spare one session or the
+                // sessions that began after it.
                 .is_some_and(|client| revocation.ends(client, step.date))
             {
                 self.refuse_deferred(sid, step);
@@ -188,6 +198,7 @@ impl Session {
             );
         }
 
+        // A sleeping device with this name leaves its rooms too.
         self.notify_features(None, &Event::Evicted(Some(name)), step);
     }
 
@@ -231,6 +242,8 @@ impl Session {
         // The keys of the password were removed before (`records::closing`). Keys that exist now
         // belong to a new account.
         let mut writes: Vec<_> = records::erasure_writes(&self.address).collect();
+        // The account's publish-subscribe nodes leave the index of rights, which
+        // is explained below.
         writes.extend(pubsub::unindex(&Cx::of_account(self, step)));
         // `references` is the index of who holds a right for whom. This account leaves it for each
         // local contact, and then confirms its own removal.
@@ -249,6 +262,7 @@ impl Session {
 
         writes.push(references::confirmation(&self.address, &self.address));
         step.persist(writes);
+        // This change resets the state in memory to that of an account that does not exist.
         self.commit(Change::Removed, step);
     }
 

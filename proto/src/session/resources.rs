@@ -28,8 +28,8 @@ pub struct Resource {
     pub jid: FullJid,
     /// The connection.
     pub socket: SocketId,
-    /// The last available presence, broadcast or directed. `None` before the first one and
-    /// after `unavailable`.
+    /// The last available presence that the client has broadcast. `None` before the first one and
+    /// after `unavailable`. Directed presence does not change it.
     pub presence: Option<Stanza>,
     /// The priority in that presence.
     pub priority: i8,
@@ -88,6 +88,7 @@ impl Resource {
     }
 
     /// Whether the client gets messages to the account (RFC 6121 §4.7.2.3).
+    /// A client without stream management gets none once its stream is closing.
     pub fn wants_messages(&self) -> bool {
         self.is_available() && self.priority >= 0 && !self.is_closing()
     }
@@ -124,6 +125,9 @@ impl Session {
     /// A connection has logged in and requests a session. If another connection has that session,
     /// the requesting connection must first confirm that it is still open. Requests can be delayed,
     /// so the client may have reconnected through another node since.
+    ///
+    /// The connection gets `HeldBy` with the other connection. It confirms by sending its request
+    /// again, with that connection in `instead_of`.
     pub(super) fn handle_session_request(
         &mut self,
         socket: SocketId,
@@ -196,6 +200,8 @@ impl Session {
                 name.and_then(|name| self.resource_named(name))
                     .or(evicted.filter(|it| it.is_attached()))
             }
+            // A session without a connection needs no confirmation, unless the request is outdated:
+            // its client has since acknowledged more stanzas than `h`.
             SessionRequest::Resume { id, h } => stream_management::parse_resumption_id(id)
                 .and_then(|(sid, _)| self.resource(sid))
                 .filter(|it| {
@@ -317,6 +323,8 @@ impl Session {
         // The roster gets the current contacts of shared groups before the client can ask for it.
         self.follow_groups(step);
         self.confirm_bind(socket, sid, jid, request, step);
+        // A client that binds with its login gets a new resource name each time, so the check above
+        // does not find its former session.
         if request.inline.is_some() {
             self.end_previous_session(sid, step);
         }
@@ -346,6 +354,9 @@ impl Session {
     }
 
     /// Ends one stream and releases its resource.
+    ///
+    /// The session cannot be resumed. `close` sends its unavailable presence, and delivers its
+    /// unacknowledged messages again.
     pub(super) fn end(&mut self, sid: SessionId, reason: StreamError, step: &mut Step<'_, Self>) {
         let Some(resource) = self.resource(sid) else {
             return;

@@ -26,8 +26,8 @@ impl Session {
         // The generation distinguishes this account from another one that had the same address.
         if self.exists && generation == restored.receiver_generation {
             if restored.account == self.address {
-                // The contacts have their items again, so the restored account asks them for
-                // its subscriptions.
+                // The contacts have their items again, so the restored account repeats the
+                // subscription requests that are still pending in its roster.
                 self.repeat_requests(step)
             } else {
                 self.reconnect(restored, step)
@@ -51,12 +51,14 @@ impl Session {
         }
 
         if self.roster.personal(account).is_none() && !self.is_roster_full(step) {
+            // A waiting subscription request of the account stays, unless the item grants it.
             let request = self.requests.get(account).filter(|_| !item.from).cloned();
             self.persist_contact(account.clone(), Some(item.clone()), request, step);
         }
 
         let state = self.subscription_state(account);
         if state.from {
+            // `approve` only sends `subscribed`, and changes no state.
             self.approve(account, step);
             self.send_presence_to(account, step);
         }

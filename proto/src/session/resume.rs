@@ -3,6 +3,10 @@
 //! A *managed* client has enabled stream management. Its session is *attached* while it has a
 //! connection, and *detached* while it waits for a resumption. `h` is the XEP-0198 count of handled
 //! stanzas. A *guest* is an anonymous user.
+//!
+//! A client's stanza is first *received*. It counts as *handled* only when its effects are *safe*:
+//! replicated, stored or answered. A *failover* gives the account another owner node, while the
+//! connections stay open.
 
 use std::time::Duration;
 
@@ -38,6 +42,7 @@ impl Session {
         event: SmEvent,
         step: &mut Step<'_, Self>,
     ) {
+        // An event of a connection that no longer has the session is ignored.
         let Some(resource) = self
             .resource(sid)
             .filter(|resource| resource.socket == socket)
@@ -54,6 +59,8 @@ impl Session {
                     self.refresh_presence(sid, step);
                 }
             }
+            // The client has gone, but its connection waits until its last stanzas are safe. The
+            // mark keeps new messages away from this session (`closing.rs`).
             (None, SmEvent::Closing) => {
                 self.commit(
                     Change::ClientFeature(sid, FeatureChange::new::<Closing>(&true)),
@@ -102,6 +109,8 @@ impl Session {
                     self.on_client_stanza(sid, stanza, step);
                 }
             }
+            // The connection has handled this stanza itself. It still counts, and its answer goes
+            // through the queue like any stanza.
             SmEvent::Answered(number, answer) => {
                 if managed.accept(number, socket, step)
                     && let Some(answer) = answer
@@ -110,6 +119,8 @@ impl Session {
                 }
             }
             SmEvent::Acked(h) => self.acked(sid, h, step),
+            // The answer has the number of handled stanzas. If the connection has read stanzas that
+            // never arrived here, it is asked to repeat them.
             SmEvent::AckRequested(number) => managed.acknowledge(number, socket, step),
             SmEvent::Enable { .. }
             | SmEvent::Active(_)
@@ -131,6 +142,10 @@ impl Session {
 
     /// The owner of the account has died. The connection continues with this owner, and gets the
     /// stanzas that it has not written yet.
+    ///
+    /// `last_written` is the number of the last stanza that it has written, and `None` if its
+    /// stream is not managed yet. The connection is closed if this owner's state does not fit it.
+    /// Its client can then still resume a managed session.
     pub(super) fn reattach(
         &mut self,
         sid: SessionId,
@@ -193,6 +208,8 @@ impl Session {
         let id = managed
             .is_resumable()
             .then(|| stream_management::resumption_id(sid, managed.nonce));
+        // A guest cannot log in again as the same user, so its id is signed and serves
+        // as its credential.
         let id = id.map(|id| {
             if self.anonymous {
                 stream_management::guest_id(&id, &self.address, &step.options.sasl_secret.current())
@@ -257,7 +274,10 @@ impl Session {
         let found = stream_management::parse_resumption_id(id).and_then(|(sid, nonce)| {
             let resource = self.resource(sid)?;
             let managed = resource.managed.as_ref()?;
-            // A guest or a restricted login must not gain the rights of another credential.
+            // A guest or a restricted login must not gain the rights of another credential. A
+            // login with a device password is restricted. Its connection appends the id of that
+            // password, from `ID_START` on, to the resumption id. The session's resource must
+            // contain the same id.
             let has_credential = if id.contains(GUEST_SEPARATOR) {
                 self.anonymous
             } else {
@@ -268,6 +288,8 @@ impl Session {
                 .then_some((resource, managed))
         });
         let Some((resource, managed)) = found else {
+            // If the session has expired recently, the refusal tells the client how many of its
+            // stanzas were handled.
             let known = |(sid, nonce)| {
                 self.expired
                     .iter()
@@ -331,7 +353,7 @@ impl Session {
 
         let confirmed = self.offline.confirmed;
         self.commit(Change::Attached(sid, socket, h), step);
-        // Queued stanzas that features now withhold from the client are removed
+        // Queued stanzas that features now withhold, such as those of a blocked sender, are removed
         // before the rest is sent.
         self.remove_withheld(sid, step);
         self.replay(sid, step);
@@ -402,6 +424,8 @@ impl Session {
     }
 
     /// A client has lost its connection and can resume for a limited time.
+    ///
+    /// A session whose client has not asked for resumption ends at once.
     fn detach(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some((_, managed)) = self.managed(sid) else {
             return;

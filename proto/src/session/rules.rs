@@ -58,6 +58,10 @@ impl Session {
 
     /// See [`Traffic::is_contact`]. The accounts of the sender and of the receiver
     /// give the same answer.
+    ///
+    /// Two users are contacts if they have a subscription in either direction or share a group, or
+    /// if the receiver has asked the sender for a subscription. A request of the sender does not
+    /// count. The result is `None` if the other address is at a hosted service.
     fn is_contact(&self, traffic: &Traffic<'_>, env: &Env<'_>) -> Option<bool> {
         let is_sender = self.is_own(traffic.from);
         let other = if is_sender { traffic.to } else { traffic.from }.to_bare();
@@ -73,6 +77,8 @@ impl Session {
             Some(kind) => (kind == HostKind::Users).then(|| is_known(&other)),
             // The users of a gateway in the roster are contacts (XEP-0100).
             None if is_known(&other) || is_known(&other.to_domain()) => Some(true),
+            // `Relation::Room` means that a client sends directed presence there, mostly because
+            // it is in that room.
             None => (self.relation(Some(&other)) != Relation::Room).then_some(false),
         }
     }
@@ -96,6 +102,8 @@ impl Session {
     }
 
     /// Updates [`SeparatedContacts`]. Returns the added contacts and the removed ones.
+    ///
+    /// Only contacts with a subscription or from a shared group are compared.
     pub(super) fn record_separated(&mut self, step: &mut Step<'_, Self>) -> SeparationChanges {
         let old = self
             .features
@@ -176,6 +184,8 @@ impl Session {
             self.send_presence_to(contact, step);
         }
 
+        // Rules also end directed presence, which leaves rooms, and silently remove the waiting
+        // subscription requests that they now stop.
         if !step.options.rules.is_empty() {
             let env = step.env;
             self.end_directed_presence(|session, to| session.is_separated_from(to, &env), step);

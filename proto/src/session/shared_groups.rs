@@ -67,6 +67,8 @@ impl Session {
             return;
         }
 
+        // Without clients and waiting probes nobody must be told, so the roster takes the new lists
+        // at once. They are not replicated.
         if self.resources.is_empty() && self.transient.groups.early.is_none() {
             self.transient.groups.generation = generation;
             return self.roster.share_offline(
@@ -104,6 +106,8 @@ impl Session {
 
         // A new generation can also bring other delivery rules, which end or restore presence.
         self.follow_rules(step);
+        // `updates` is `None` if the lists are unchanged. `differences` gives each changed contact
+        // with its item before the change.
         if let Some(updates) = self.roster.updates(&lists) {
             let is_watched = self
                 .resources
@@ -160,6 +164,8 @@ impl Session {
     /// Handles a stanza from another address. A probe waits if its sender may have learned of a
     /// new group earlier.
     pub(super) fn receive_or_hold(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
+        // `receives_broadcasts`: the sender is this account, or is subscribed to its presence
+        // personally or through a group. `release_early_probes` answers a waiting probe later.
         let is_unknown =
             |from: &Jid| from.domain() == self.address.domain() && !self.receives_broadcasts(from);
         let has_room = |early: &EarlyProbes| {

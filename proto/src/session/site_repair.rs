@@ -132,6 +132,11 @@ impl Resource {
 
 impl Session {
     /// Does this account's part of one step of the repair after a cut from `site`.
+    ///
+    /// `Doubt` takes effect at once while the link is down. `LeaveRooms` names rooms whose stanzas
+    /// were lost. `Recovered` means that the site has restarted without the occupants of its rooms.
+    /// `Forget` means that the site was removed: its clients become unavailable at once, and the
+    /// selected rooms no longer exist.
     pub(super) fn repair(
         &mut self,
         Repair { site, step: phase }: Repair,
@@ -190,6 +195,8 @@ impl Session {
     fn refresh(&self, client: &Resource, site: SiteId, step: &mut Step<'_, Self>) {
         let env = step.env;
         let options = step.options;
+        // `is_local` means an account of a hosted domain, at whichever site. So
+        // this excludes rooms.
         let is_there = |to: &Jid| is_local(&to.to_bare(), options) && options.is_at(to, site);
 
         if let Some(presence) = &client.presence {
@@ -217,6 +224,8 @@ impl Session {
             );
         }
 
+        // This also checks a room whose record of its site may be gone, such as a
+        // lost temporary room.
         let rooms = client
             .occupant_addresses()
             .filter(|to| step.options.may_be_room_of(to, site));
@@ -342,6 +351,7 @@ impl Session {
             return true;
         }
 
+        // A room addresses its presence to one client, so there is only one session.
         let Some(client) = sids.first().and_then(|sid| self.resource(*sid)) else {
             return true;
         };
@@ -352,6 +362,8 @@ impl Session {
         // The presence can belong to an earlier occupancy, in which case no
         // confirmation follows it.
         let shows_first_occupant = is_available && from.is_full() && !was_joined;
+        // Otherwise only the presence about the client's own occupant, with status 110,
+        // changes the record.
         if !shows_first_occupant && !classify(presence).is_self_presence() {
             return true;
         }
@@ -405,10 +417,13 @@ impl Session {
         let (Some(client), Some(to)) = (self.resource(sid), &presence.to) else {
             return;
         };
+        // Only presence to an account of a hosted domain that this site does not run is kept.
         if !is_local(&to.to_bare(), step.options) || step.options.is_here(to) {
             return;
         }
 
+        // The caller has updated `directed` already, so unavailable presence
+        // removes its entry here.
         let is_kept =
             client.directed.contains(to) && presence.content_bytes() <= DIRECTED_BYTES_MAX;
         let xml = is_kept.then(|| String::from_utf8_lossy(&presence.to_xml()).into_owned());
@@ -436,6 +451,7 @@ impl Session {
         contact: &BareJid,
         step: &mut Step<'_, Self>,
     ) -> bool {
+        // `Location::At` means that another site runs the contact.
         let Location::At(site) = step.options.location(contact) else {
             return false;
         };

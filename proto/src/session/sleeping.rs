@@ -111,6 +111,8 @@ impl Session {
                 .is_some_and(|from| from.as_str() == self.address.domain().as_str())
     }
 
+    /// Handles a `check_request`. If the domain is suspended or removed, all sessions end and the
+    /// sleeping devices leave their rooms first.
     pub(super) fn check_sleeping_devices(&mut self, step: &mut Step<'_, Self>) {
         self.end_if_inactive(step);
         if let Some(hooks) = step.features.sleep_hooks() {

@@ -124,6 +124,9 @@ impl Session {
     }
 
     /// The origin of a message, unless it has used up its share of the offline store.
+    ///
+    /// The result is also `None` if `offline_messages_max` origins are counted already, which
+    /// bounds the size of the counts.
     fn origin_with_share<'a>(&self, message: &'a Stanza, env: &Env<'_>) -> Option<&'a str> {
         let origin = env.options.quota_key(message.from.as_ref()?);
         let max = env.options.limits.offline_messages_max;

@@ -66,6 +66,9 @@ pub fn envelope(account: &BareJid, mut message: Stanza) -> Stanza {
 impl Session {
     /// The message in an [`envelope`], with its sender. `None`: the stanza is no
     /// envelope of this account.
+    ///
+    /// The sender is the bare address of the account. For a room it is a device of the user that is
+    /// in that room, if there is one.
     pub fn submitted(&self, stanza: &Stanza, env: &Env<'_>) -> Option<Stanza> {
         if !stanza.trace.is_awaited()
             || stanza.is_answer()
@@ -100,6 +103,7 @@ impl Session {
 
     /// The newest client that is in a room, or else a device that sleeps there. A room knows
     /// occupants only by full addresses.
+    /// A *sleeping* device stays in rooms without a session.
     fn device_in(&self, room: &BareJid, env: &Env<'_>) -> Option<FullJid> {
         let client = self
             .resources
@@ -154,6 +158,7 @@ impl Session {
         };
 
         // A room of this server also takes the messages of absent members.
+        // `from` is still the bare address if `submitted` has found no device in the room.
         let is_absent = message.kind == Kind::Message(MessageType::Groupchat)
             && message.from == stanza.from
             && message
@@ -166,6 +171,8 @@ impl Session {
         } else if is_absent {
             Err(Condition::NotAcceptable.text("No device of the sender is in this room."))
         } else {
+            // This refuses the message if the queue of writes to the store is full. The empty
+            // closure means that such a refusal is not replicated.
             write_queue::check(&message, step.queue, || ())
                 .and_then(|()| self.send_as_account(message.clone(), step))
         };

@@ -74,6 +74,7 @@ impl Session {
             return self.bounce(sid, &stanza, roster_full(step), step);
         }
 
+        // `persist_contact` replaces the contact's waiting request with this one, or removes it.
         let request = if transition.state.pending_in {
             self.requests.get(&contact).cloned()
         } else {
@@ -81,6 +82,7 @@ impl Session {
         };
 
         if verb == Verb::Unsubscribed && before.from {
+            // This sends unavailable presence, unless the contact is shared.
             self.withdraw_presence(&contact, step);
         }
         if transition.is_forwarded {
@@ -195,6 +197,7 @@ impl Session {
         });
 
         if verb == Verb::Unsubscribe && before.from {
+            // This sends unavailable presence, unless the contact is shared.
             self.withdraw_presence(&contact, step);
         }
         if transition.is_forwarded {

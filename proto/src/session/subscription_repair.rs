@@ -72,6 +72,8 @@ fn counterpart(other: State) -> State {
 
 impl Session {
     /// Sends a comparison, if the contact has a hosted account.
+    ///
+    /// `seen` is `None` in a comparison that asks, and the contact's state in one that answers.
     pub(super) fn compare_subscription(
         &self,
         contact: &BareJid,
@@ -124,6 +126,7 @@ impl Session {
         seen: Option<State>,
         step: &mut Step<'_, Self>,
     ) {
+        // `arrival` names the site from which the comparison comes.
         let (Some(table), Some(arrival)) = (step.options.sites.table(), step.env.arrival) else {
             return;
         };
@@ -135,12 +138,15 @@ impl Session {
             return;
         }
 
+        // The higher site id breaks a tie between equal generations.
         let recovery = |site: SiteId| (table.get(site).map_or(0, |it| it.generation), site);
         match (recovery(table.me) > recovery(home), seen) {
             (false, None) => self.compare_subscription(contact, Some(theirs), step),
+            // An answer is never answered by the side that keeps its state, so the exchange ends.
             (false, Some(_)) => {}
             // The removal of a lost account ends its subscriptions.
             (true, _) if !self.exists => {}
+            // The answer must correct the present state, and must come from the contact's home.
             (true, Some(seen)) if seen == own && arrival.site == home => {
                 let is_trusted = step.options.trusts(home);
                 self.adopt_subscription(contact, counterpart(theirs), is_trusted, step);
@@ -200,10 +206,13 @@ impl Session {
 
         match (old.from, new.from) {
             (false, true) => self.send_presence_to(contact, step),
+            // This sends unavailable presence, unless a shared group keeps the contact.
             (true, false) => self.withdraw_presence(contact, step),
             _ => {}
         }
 
+        // A new subscription needs the contact's presence, unless a block or a
+        // delivery rule forbids it.
         if new.to
             && !old.to
             && self.available().next().is_some()

@@ -40,6 +40,7 @@ impl Session {
             AccountQuery::state(&self.address),
             move |session, found, step| {
                 let Ok(found) = found else { return };
+                // Only a disabled account has an explanation, which is the text for its user.
                 let explanation = found.and_then(|found| found.explanation());
 
                 // The state changes first, because the end of a session can cause notifications.

@@ -83,7 +83,8 @@ impl Session {
     }
 
     /// Takes out the state that a snapshot lacks, and returns a closure that puts it into a session
-    /// which was restored from a snapshot. Returns `None` while probes wait for a group.
+    /// which was restored from a snapshot. Returns `None` while probes wait for a shared group, or
+    /// while the roster has yet to follow changed groups.
     ///
     /// The entity calls this when it becomes passive, that is, when it keeps only a
     /// compressed snapshot.
@@ -103,6 +104,9 @@ impl Session {
 
     /// Ends a step whose effects start at index `first`: charges broadcasts, delivers local answers
     /// and counts pending queries.
+    ///
+    /// A *query* here is any effect with a continuation. The entity does not end
+    /// while one is pending.
     pub(super) fn finish_step(&mut self, first: usize, step: &mut Step<'_, Self>) {
         // Offline messages that are still in memory are delivered, and sessions whose queue of
         // unacknowledged stanzas has overflowed in this step end.
@@ -146,6 +150,7 @@ impl Session {
             step.out.effects.push(effect);
         }
 
+        // The answers that the loop has delivered can have overflowed a queue too.
         self.end_overflowing(step);
     }
 

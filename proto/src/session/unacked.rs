@@ -53,6 +53,8 @@ impl Session {
     /// Sends a stanza to the connection of a client, if there is one, and queues it until
     /// it is acknowledged.
     pub fn write(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
+        // Features withhold some stanzas from all clients: those of a blocked sender, and delayed
+        // messages that were retracted.
         if step.features.withholds(self, &stanza, step) {
             return;
         }
@@ -119,6 +121,9 @@ impl Session {
 
     /// Removes the stanzas that a resuming client may not get any more. The client has received
     /// none of its queue, so the other stanzas can have new numbers.
+    ///
+    /// These are, for example, stanzas of a sender whom the user has blocked since. The caller has
+    /// applied the client's count, which removes the stanzas that it has received.
     pub(super) fn remove_withheld(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some((_, managed)) = self.managed(sid) else {
             return;
@@ -153,6 +158,7 @@ impl Session {
     }
 
     /// The bytes that a client may leave unacknowledged while it is disconnected.
+    /// The limit depends on the number of the account's managed clients.
     pub(super) fn unacked_bytes_max(&self, env: &Env<'_>) -> usize {
         let clients = self
             .resources
@@ -167,6 +173,7 @@ impl Session {
         let bytes_max = self.unacked_bytes_max(env);
         self.managed(sid).is_some_and(|(_, managed)| {
             // The first check is cheap. The second one visits the whole queue.
+            // The two numbers are the stanzas and bytes that the queue may have above its limit.
             if !managed.overflows(bytes_max, 0, 0, env) {
                 return false;
             }
@@ -211,6 +218,8 @@ impl Session {
             .iter()
             .filter_map(|resource| resource.managed.as_ref())
             .any(|managed| {
+                // `missed` counts the stanzas since the connection was lost, and is
+                // `None` while connected.
                 managed.missed().is_some_and(|missed| {
                     missed >= env.options.limits.resume_queue_max
                         || managed.bytes >= self.unacked_bytes_max(env)
@@ -263,6 +272,7 @@ impl Session {
 
             // An error for a message of the user counts as a chat message here (`bounces.rs`).
             match self.delivery_kind(&stanza, step) {
+                // A feature now withholds the message, for example because its sender was blocked.
                 Kind::Message(_) if step.features.withholds(self, &stanza, step) => {}
                 Kind::Message(MessageType::Normal | MessageType::Chat) => {
                     let stanza = with_delay(
@@ -284,6 +294,9 @@ impl Session {
 
     /// The messages that no client has confirmed and that are not stored offline, each once
     /// and with its date.
+    ///
+    /// The entity saves them when it stops. If its snapshot cannot be used, they are delivered
+    /// again. Messages that only their session needs, such as those of rooms, are left out.
     pub fn undelivered(&self, clocks: Clocks) -> Vec<Stanza> {
         let mut copy_groups = BTreeSet::new();
         let domain = self.address.domain().as_str();
@@ -314,6 +327,7 @@ impl Session {
         match decide_delivery(
             self.delivery_kind(&stanza, step),
             self.exists,
+            // `None` ignores the resource in `to`, so the rules for the bare JID apply.
             None,
             &self.resources,
         ) {

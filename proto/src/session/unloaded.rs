@@ -34,6 +34,9 @@ impl Unloaded {
             return Self::Load;
         };
 
+        // Without a client, the account would drop presence and publish-subscribe events, and would
+        // answer a probe with unavailable presence. A probe that asks for last published items
+        // needs the stored nodes.
         let answer = match stanza.kind {
             Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => None,
             Kind::Message(MessageType::Headline)
@@ -70,6 +73,7 @@ impl Unloaded {
 /// Whether the probed account `to` sees `from` in a shared group with more than
 /// [`LOADED_GROUP_MAX`] members.
 fn share_large_group(from: &Jid, to: &Jid, options: &Options) -> bool {
+    // The generation is 0 as long as this node has known no group.
     if options.groups.generation() == 0 || to.is_full() || from.domain() != to.domain() {
         return false;
     }

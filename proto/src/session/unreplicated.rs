@@ -53,6 +53,10 @@ impl Session {
 
     /// Divides the changes of a step among the nodes of `clients`. `None`: the backup node
     /// needs the changes now.
+    ///
+    /// `clients` are those whose nodes can keep a copy. A stanza `ends_with_session` if no other
+    /// client needs it, such as presence or a room's message. `may_lose_ack` means that the
+    /// acknowledgement covers only such stanzas.
     pub fn unreplicated_outputs(
         &self,
         out: &Out<Self>,
@@ -99,6 +103,9 @@ impl Session {
 
     /// Adds an applied change to those that the replica lacks, and removes those that it
     /// supersedes. Returns the bytes of the removed stanzas.
+    ///
+    /// The caller passes only changes of a step that `unreplicated_outputs` has accepted. So a
+    /// `ClientFeature` here only holds back presence.
     pub fn defer_change(&self, deferred: &mut Vec<Change>, change: Change) -> usize {
         let Change::Acked(sid, _) = change else {
             if let Change::InboundHandled(sid, _) = change {
@@ -207,6 +214,8 @@ impl Session {
 
         for (number, at, stanza) in copy.stanzas {
             if number == managed.sent.wrapping_add(1) {
+                // A copy has only stanzas that no other client needs. `DELIVERED_ELSEWHERE` keeps
+                // them from being delivered again when the session ends.
                 managed.push(UnackedStanza {
                     stanza,
                     at,
@@ -226,6 +235,8 @@ impl Session {
     /// The feature that holds back presence asks this. If it is true, the held stanza need
     /// not be replicated.
     pub fn can_probe_for(&self, sid: SessionId, stanza: &Stanza, step: &Step<'_, Self>) -> bool {
+        // The contact must be a user of a hosted domain who is certainly at this site. The user
+        // must be subscribed to it, and no block or delivery rule may forbid presence.
         let is_local_contact = |from: &jid::Jid, env: &Env<'_>| {
             let contact = from.to_bare();
             env.options.domain(contact.domain().as_str()).is_some()
@@ -234,6 +245,8 @@ impl Session {
                 && !self.hides_presence(&contact, env)
         };
 
+        // `is_unrecorded` means that the account has no replica, so there is nothing to save.
+        // `MUC_USER` marks the presence of a room.
         !step.out.is_unrecorded
             && stanza.kind == Kind::Presence(PresenceType::Available)
             && !stanza.facts.contains(Facts::MUC_USER)
@@ -255,6 +268,7 @@ impl Session {
             return;
         };
 
+        // The empty request asks for presence only, without the last published items.
         let probe = client.is_available().then(|| {
             Stanza::presence(PresenceType::Probe)
                 .with_from(client.jid.clone())

@@ -77,6 +77,7 @@ impl Session {
         iq.payload
             .as_ref()
             .filter(|payload| *payload.name == *PAYLOAD)?;
+        // Only the server can send from the address of a hosted domain or service.
         iq.from
             .as_ref()
             .filter(|from| step.options.is_host_address(from))?;
@@ -110,6 +111,9 @@ impl Session {
     }
 
     /// Searches the sessions that can be resumed, newest first.
+    ///
+    /// A password must equal the kept one. For SCRAM, any verifier with the wanted hash function
+    /// matches, and the connection checks the login against it.
     fn find_verifier(&self, query: &VerifierQuery) -> VerifierAnswer {
         let mut answer = VerifierAnswer::Absent;
         for resource in self.resources.iter().rev() {

@@ -55,6 +55,8 @@ impl Session {
             && let free =
                 WINDOW.saturating_sub(self.transient.windows.get(sid).map_or(0, Window::load))
             && free >= WINDOW / 2
+            // The client must have read most of its stanzas. Otherwise its next acknowledgement, or
+            // the report of its connection, continues the work.
             && self.has_read_enough(sid, step)
         {
             let next = self
@@ -73,6 +75,8 @@ impl Session {
                 self.push_to_client(sid, contact, remaining, step);
             }
 
+            // Only a contact whose presence the user is subscribed to is probed, and only if no
+            // block or delivery rule forbids presence between them.
             let is_visible = |contact: &BareJid| {
                 self.roster.is_to(contact) && !self.hides_presence(contact, step)
             };
@@ -99,6 +103,7 @@ impl Session {
             return;
         }
 
+        // Features add requests to the probe, such as that for the contact's last published items.
         let probe = self.probe_of(sid, step);
         let window = self.transient.windows.entry(sid);
         for contact in contacts.iter() {

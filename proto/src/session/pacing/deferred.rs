@@ -47,7 +47,8 @@ pub(in crate::session) struct DeferredStanza {
 /// The later stanzas of the client that must not overtake a deferred stanza (RFC 6120 §10.1).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Precedes {
-    /// None. This is a query of the account's archive, which is answered later in any case.
+    /// Only joins and archive queries. This is a query of the account's archive, which is answered
+    /// later in any case.
     Nothing,
     /// Requests and presence to this address.
     RequestsTo(BareJid),

@@ -74,6 +74,8 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) {
         let probe = self.marked(probe);
+        // `len_max` is an upper bound of the roster's size. A small roster is probed at once, and
+        // takes no part of the window.
         if self.roster.len_max() <= WINDOW {
             let contacts = self.next_contacts(None, &scope, WINDOW, step);
             return self.send_probe(sid, probe, contacts, step);
@@ -105,6 +107,10 @@ impl Session {
     }
 
     /// Up to `count` receivers of a probe that follow this contact.
+    ///
+    /// The receivers are contacts whose presence the user is subscribed to, including all contacts
+    /// from shared groups. `hides_presence` excludes those that the user has blocked, or that a
+    /// delivery rule separates from the user.
     fn next_contacts(
         &self,
         after: Option<&BareJid>,
@@ -145,6 +151,7 @@ impl Session {
                 return;
             }
 
+            // The probe is dropped if its client has become unavailable. `Probed(None)` removes it.
             let Some(probe) = Stanza::parse(next.xml.as_bytes())
                 .ok()
                 .filter(|_| is_available)
@@ -154,6 +161,7 @@ impl Session {
             };
 
             let contacts = self.next_contacts(next.after.as_ref(), &next.scope, free, step);
+            // Fewer contacts than requested mean that the probe is complete.
             let last = contacts.last().filter(|_| contacts.len() == free).cloned();
             self.change_deferred(sid, &DeferredChange::Probed(last), step);
 

@@ -71,6 +71,10 @@ impl Window {
 
     /// Adds a request to this address. A site that is cut off sends no answer, so it takes no
     /// part of the window.
+    ///
+    /// *Sites* are several clusters that serve the same domains. `Location::At` names another
+    /// site. `Location::Here` holds for the addresses of this site and of other servers, and
+    /// always without sites.
     pub(super) fn expect(&mut self, from: BareJid, expected: Expected, env: &Env<'_>) {
         let location = env.options.location(&from);
         if matches!(location, Location::At(site) if env.options.sites.is_down(site)) {
@@ -174,6 +178,8 @@ impl Windows {
             belongs_to(from, &request.from)
                 && match &request.expected {
                     Expected::Presence | Expected::Optional => true,
+                    // A room sends its history and its subject, which are messages, after all
+                    // occupants. An error ends the join too.
                     Expected::JoinComplete => {
                         matches!(
                             stanza.kind,

@@ -16,6 +16,9 @@ use crate::store::Write;
 
 impl Session {
     /// Changes the item and the subscription request of a contact because of an accepted stanza.
+    ///
+    /// `None` removes the item or the request. The write is repeated until the store has it, so
+    /// nothing is reverted.
     pub(in crate::session) fn persist_contact(
         &mut self,
         contact: BareJid,
@@ -112,6 +115,7 @@ impl Session {
             self.commit(Change::Request(contact.clone(), new_request.clone()), step);
         }
 
+        // Nothing of an anonymous account is stored.
         (!writes.is_empty() && !self.anonymous).then_some(writes)
     }
 

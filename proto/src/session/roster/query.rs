@@ -31,6 +31,9 @@ struct RosterUpdate {
 
 impl Session {
     /// A roster get or set.
+    ///
+    /// The server's requests come from the address of a hosted domain or service, which no client
+    /// or other server can have.
     pub(in crate::session) fn roster_iq(&mut self, iq: &Stanza, step: &mut Step<'_, Self>) {
         // §2.3.3: only the account's clients, privileged components and the server (for
         // administrators) may read or change the roster.
@@ -100,6 +103,7 @@ impl Session {
                 self.roster_set(contact.clone(), item, iq.clone(), step);
                 match changed {
                     Some(true) => self.send_presence_to(&contact, step),
+                    // This sends unavailable presence, unless a shared group keeps the contact.
                     Some(false) => self.withdraw_presence(&contact, step),
                     None => {}
                 }
@@ -154,6 +158,7 @@ impl Session {
         // An empty item would keep a shared contact in the roster after the end of the group.
         let is_needed = item != Item::default() || self.roster.personal(&contact).is_some();
         let item = (is_needed || !self.roster.is_shared(&contact)).then_some(item);
+        // `save` pushes a changed item itself, so this covers only an unchanged one.
         if self.roster.personal(&contact) == item.as_ref() && !step.is_repeating() {
             self.push_roster_item(&contact, step); // §2.3.2: a set is pushed, whatever it changes
         }
@@ -165,6 +170,7 @@ impl Session {
             .filter(|_| !item.as_ref().is_some_and(|item| item.from))
             .cloned();
 
+        // `save` changes the roster at once, and reverts that if the write fails.
         self.save(contact, item, request, step, move |_, done, step| {
             answer(&iq, done, step)
         });
@@ -194,12 +200,14 @@ impl Session {
             step.route(unsubscribe);
         }
         if state.from {
+            // This sends unavailable presence, unless a shared group keeps the contact.
             self.withdraw_presence(&contact, step);
         }
         if state.from || state.pending_in {
             step.route(unsubscribed);
         }
 
+        // The two `None` remove the item and a waiting subscription request of the contact.
         self.save(contact, None, None, step, move |_, done, step| {
             answer(&iq, done, step)
         });
@@ -212,6 +220,8 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) {
         for sid in self.sids() {
+            // `unannounced_len` counts the changed shared contacts whose pushes still
+            // wait for this client.
             self.push_to_client(sid, contact, self.unannounced_len(sid), step);
         }
     }

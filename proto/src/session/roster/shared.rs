@@ -100,6 +100,7 @@ impl SharedContacts {
 
 /// A personal item keeps its name and its groups. The subscription is `both` as long as a group
 /// shares the contact.
+/// The flags `ask` and `approved` of the personal item are not shown meanwhile.
 pub(super) fn merge(personal: Option<&Item>, shared: Option<Item>) -> Option<Cow<'_, Item>> {
     let Some(mut item) = shared else {
         return personal.map(Cow::Borrowed);
@@ -194,6 +195,7 @@ impl Roster {
         let mut contacts = BTreeSet::new();
         for list in lists {
             match self.lists().iter().find(|old| is_same_group(old, list)) {
+                // These are the members that only one of the two lists has, or whose names differ.
                 Some(old) => contacts.extend(list.differences(old)),
                 None => contacts.extend(list.addresses().cloned()),
             }

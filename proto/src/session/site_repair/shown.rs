@@ -109,6 +109,7 @@ impl Session {
                 .map(|(jid, _)| jid.clone())
                 .into_iter()
                 .collect();
+            // Unavailable presence from a bare address covers all clients of that account.
             if from.is_bare() {
                 gone.extend(
                     clients
@@ -129,12 +130,15 @@ impl Session {
             return;
         }
 
+        // A doubted client counts as new, so that recording it again removes the doubt.
         let is_new = self
             .shown()
             .is_none_or(|shown| match shown.clients.get(from) {
                 Some(known) => *known != (site, None),
                 None => shown.clients.len() < SHOWN_MAX,
             });
+        // Only users of hosted domains are recorded, and only while this user has
+        // an available client.
         if is_new
             && step.options.domain(from.domain().as_str()).is_some()
             && self.available().next().is_some()
