@@ -18,16 +18,21 @@ impl Fingerprint {
     /// The fingerprint of a stanza at the entity with this address. All copies of a message or a
     /// presence have the same one.
     pub fn of_stanza(address: &BareJid, stanza: &Stanza) -> Self {
+        // A stanza that comes from a client has no `from` yet. Its sender is the
+        // account at `address`.
         let sender = stanza
             .from
             .as_ref()
             .map_or_else(|| address.clone(), Jid::to_bare);
         let sender = sender.as_str().as_bytes();
         let kind = stanza.kind.type_name().unwrap_or_default().as_bytes();
+        // `extra` has the namespace declarations and foreign attributes of the stanza's element.
+        // `inner` has its children as bytes.
         let extra = stanza.extra.as_deref().unwrap_or_default().as_bytes();
 
         match (stanza.kind, &stanza.id) {
-            // A room adds another archive id to the content each time.
+            // A room adds another archive id to the content each time, so only the length of
+            // the content counts.
             (Kind::Message(_), Some(id)) => Self::of(&[
                 sender,
                 kind,

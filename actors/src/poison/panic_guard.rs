@@ -18,7 +18,7 @@ use crate::runtime::redacted::Redacted;
 const PANICS_MAX: usize = 5;
 /// How long a panic counts.
 const WINDOW: Duration = Duration::from_secs(60);
-/// Number of addresses that are remembered. Beyond it the oldest are forgotten.
+/// With so many addresses, those whose panics no longer count are forgotten.
 const ADDRESSES_MAX: usize = 10_000;
 
 /// Counts panics by address.

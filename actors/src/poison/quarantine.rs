@@ -94,6 +94,8 @@ impl Quarantine {
     /// Opens the crash log in the node's data directory. Without one, the node still refuses the
     /// inputs that other nodes have found.
     pub fn open(&self, directory: &Path) {
+        // `memory_kills` is the kernel's count of kills for lack of memory. By it, the log tells
+        // whether the previous process was killed for that reason.
         match CrashLog::open(directory, now(), memory_kills()) {
             Ok(log) => {
                 let log = self.log.get_or_init(|| log);
@@ -228,6 +230,8 @@ impl Quarantine {
         }
         counts.retain(|_, count| *count >= CRASHES_MAX);
 
+        // `is_pending`: the deadline is in the future, and not so far that it must come
+        // from a wrong clock.
         self.is_active.store(
             deaths.recording_until.is_pending(now, RETENTION) || !counts.is_empty(),
             Ordering::Relaxed,

@@ -17,6 +17,9 @@ impl NodeContext {
     /// Sends the replicas of a dead owner in these slots to its successor. Returns the slots for
     /// which the link had no room.
     /// Called when the successor asks for these slots.
+    ///
+    /// The successor starts the entities from these *orphans*. A replica that was sent is removed
+    /// here, as is one that can never be sent, for example because it is too large.
     pub fn send_orphans(
         &self,
         dead_owner: Incarnation,
@@ -48,6 +51,8 @@ impl NodeContext {
                 } else {
                     // The replica stays here until the new owner asks for its slot again.
                     failed.insert(slot_of(&address));
+                    // With epoch zero, it does not keep a later snapshot of another owner
+                    // from replacing it.
                     registry
                         .replicas
                         .insert(dead_owner, Epoch::ZERO, lsn, address, snapshot);
@@ -82,6 +87,7 @@ impl NodeContext {
                 !owns(old, of, slot) && owns(new, of, slot) && !is_awaited(of, slot)
             });
             for (address, replica) in outdated {
+                // On this error, an entity that still sends its changes here sends a new snapshot.
                 self.send_replica_error(
                     replica.owner,
                     registry.kind.id,
@@ -148,6 +154,8 @@ impl NodeContext {
 
     /// Drops a replica that its owner no longer needs, and tells the holders of older
     /// replicas to drop theirs.
+    ///
+    /// Nothing happens if the replica here belongs to another owner than `of`.
     pub fn drop_replica(&self, of: Incarnation, kind: KindId, address: &BareJid) {
         if let Some(registry) = self.kinds.get(kind) {
             self.send_drop_replica(registry.replicas.forget(of, address), kind, address);
@@ -155,6 +163,9 @@ impl NodeContext {
     }
 
     /// Sends snapshots of all entities whose slot has another backup now.
+    ///
+    /// `moved` selects these slots. Each entity sends its snapshot itself, when
+    /// it handles the call.
     pub fn replicate_to_new_backups(&self, moved: impl Fn(Role, Slot) -> bool) {
         for registry in self.kinds.iter() {
             registry.call_in_slots(

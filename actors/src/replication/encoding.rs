@@ -53,6 +53,10 @@ pub fn is_needed<M: EntityKind>(machine: &M, slot: Slot) -> bool {
 
 impl Encoding {
     /// Encodes a snapshot for this node. The entity gets the result as [`Call::Encoded`].
+    ///
+    /// `message` is the `Snapshot` message without its body. The machine and its tracker are
+    /// cloned at once, so later steps do not change the snapshot. An entity that has ended
+    /// meanwhile gets no result.
     pub fn begin<M: EntityKind>(
         context: &Arc<NodeContext>,
         to: Incarnation,

@@ -4,6 +4,9 @@
 //! A *snapshot* is the whole state of an entity, from which the backup node makes a replica. It
 //! is *in flight* until that node confirms it. `Call::Replicate` makes an entity send its snapshot,
 //! or queue itself if too many are in flight.
+//!
+//! `missing` lists all entities that lack a replica, by slot. `waiting` is the queue of those that
+//! have found no room for their snapshots.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -88,6 +91,7 @@ impl NodeContext {
     /// Sends missing snapshots. Called repeatedly.
     ///
     /// If no snapshot is in flight or queued, every entity that still lacks a replica tries again.
+    /// That reaches the entities whose last snapshot has failed, which are in no queue.
     pub fn send_missing_snapshots(self: &Arc<Self>) {
         self.send_queued_snapshots(IN_FLIGHT_MAX);
 

@@ -3,6 +3,9 @@
 //!
 //! To *revoke* a replica means to make its holder drop it. Otherwise a failover could start the
 //! entity from a copy that lacks committed changes.
+//!
+//! `send_essential` sends a message that even a full link takes. It is lost only if one of the two
+//! nodes is no longer a member. A node is *dead* if the view lacks it or lists it as down.
 
 use jid::BareJid;
 use muster_cluster::{Incarnation, reached};

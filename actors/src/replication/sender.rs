@@ -20,6 +20,11 @@
 //! The *delta* of a step has its handled input and its *pending effects*, which a new owner
 //! would repeat. To *revoke* a replica means to have it dropped, so that no failover
 //! promotes an outdated copy.
+//!
+//! A change is *committed* when its effects may be released. The log is *in sync* when the holder
+//! has confirmed its snapshot, and no other node has a replica. A *former* holder gets no further
+//! changes, and blocks all commits until its replica is revoked. `state` is the address, the
+//! machine and the delivery tracker of the entity, from which a snapshot is made.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -99,6 +104,7 @@ impl<C: Serialize> ReplicaSender<C> {
             return membership.backup(role, slot);
         }
 
+        // The slot has another owner in the table, so the entity is about to be handed over.
         let next_owner = || Some(membership.table().owner(role, slot)?.incarnation);
         let present = self.holder().filter(|node| !membership.is_dead(*node));
         present
@@ -172,12 +178,15 @@ impl<C: Serialize> ReplicaSender<C> {
         changes: &mut Vec<C>,
         delta: &mut TrackerDelta,
     ) -> bool {
-        // A later step of the batch could close an open request, and a replica removes entries
+        // `delta.copies` changes the list of sockets whose nodes keep deferred changes, and a
+        // batch has no place for it. `pending_earlier` can have requests that this step has
+        // opened. A later step of the batch could close one, and a replica removes entries
         // before it adds any.
         if !self.log.is_in_sync() || delta.copies.is_some() || !delta.pending_earlier.is_empty() {
             return false;
         }
 
+        // A change without a size must be sent at once. That is the default for a kind of entity.
         let Some(bytes) = changes.iter().map(M::batch_bytes).sum::<Option<usize>>() else {
             return false;
         };
@@ -207,9 +216,12 @@ impl<C: Serialize> ReplicaSender<C> {
         may_wait: bool,
     ) -> Lsn {
         let (address, ..) = state;
-        // Changes that are not recorded count as one. So does a removal of writes.
+        // `changes` is empty if the step has not recorded them (see `is_unreplicated`), or if
+        // the entry only removes the store writes of an earlier step from the tracker. Both
+        // count as one change.
         let lsn = self.extend_log(changes.len().max(1));
 
+        // The node that should hold the replica, and the node that gets the changes now.
         match (self.replica_holder(context, M::ROLE, slot), self.holder()) {
             (None, _) => self.drop_backup::<M>(context, address),
             (Some(backup), Some(at)) if backup == at => {
@@ -248,6 +260,7 @@ impl<C: Serialize> ReplicaSender<C> {
         if self.unsent.is_none() {
             return;
         }
+        // If another node should hold the replica now, its snapshot will contain the changes.
         let Some(at) = self
             .holder()
             .filter(|at| self.replica_holder(context, M::ROLE, slot) == Some(*at))
@@ -271,6 +284,9 @@ impl<C: Serialize> ReplicaSender<C> {
         slot: Slot,
         state: MachineRef<'_, M>,
     ) {
+        // `can_wait`: all unsent changes are deferred ones, and the replica is not stale. Then
+        // the frame carries only `done`, the numbers of the safe effects, and the changes are
+        // put back afterwards.
         let Some(mut deferred) = self.unsent.take_if(|unsent| unsent.can_wait()) else {
             return self.flush(context, slot, state);
         };
@@ -331,12 +347,14 @@ impl<C: Serialize> ReplicaSender<C> {
 
         match context.send_with(at, message, &body) {
             Ok(()) => {}
+            // The link reports this if the version of the other node cannot decode the message.
             Err(Condition::FeatureNotImplemented) => self.send_snapshot(context, slot, at, state),
             Err(_) => self.fail::<M>(context, slot, address),
         }
     }
 
     /// Sends a snapshot to the slot's backup, if the backup has no replica.
+    /// If the slot has no backup node, the entity continues as `drop_backup` decides.
     pub fn refresh<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
@@ -381,6 +399,10 @@ impl<C: Serialize> ReplicaSender<C> {
     }
 
     /// Sends a snapshot. It is encoded on another thread if `in_background` is set.
+    ///
+    /// The node `backup` becomes the holder, and the previous holder becomes a former one.
+    /// During the pause after a failed snapshot nothing is sent, and the entity only counts as
+    /// lacking a replica.
     fn send_snapshot_with<M: EntityKind<Change = C>>(
         &mut self,
         context: &Arc<NodeContext>,
@@ -475,6 +497,7 @@ impl<C: Serialize> ReplicaSender<C> {
 
         let failure = self.failure.get_or_insert_default();
         failure.paused_until = Some(Instant::now() + began.elapsed() * PAUSE_FACTOR);
+        // A full link and an unreachable node are temporary. Any other error would occur again.
         failure.is_permanent = !matches!(
             condition,
             Condition::ResourceConstraint | Condition::RecipientUnavailable
@@ -484,6 +507,9 @@ impl<C: Serialize> ReplicaSender<C> {
     }
 
     /// Records that the backup node lacks a change. The next change or the repair sends a snapshot.
+    ///
+    /// Commits wait for that snapshot. Only after a permanent failure does the entity continue as
+    /// if it had no backup node.
     pub fn fail<M: EntityKind>(
         &mut self,
         context: &Arc<NodeContext>,
@@ -495,6 +521,8 @@ impl<C: Serialize> ReplicaSender<C> {
         }
 
         self.retire_holder();
+        // Dropping the entry frees its place among the snapshots in flight. A new
+        // entry is made below.
         self.missing = None;
 
         if self
@@ -508,7 +536,8 @@ impl<C: Serialize> ReplicaSender<C> {
         self.mark_missing::<M>(context, slot, address);
     }
 
-    /// Continues with one copy, unless two copies are required.
+    /// Continues with one copy, unless two copies are required. In that case nothing is committed
+    /// until a backup node exists, and the time for `is_replica_overdue` begins.
     fn drop_backup<M: EntityKind>(&mut self, context: &NodeContext, address: &BareJid) {
         if context.repair.copies_min == 1 {
             return self.revoke_all::<M>(context, address);
@@ -539,6 +568,8 @@ impl<C: Serialize> ReplicaSender<C> {
         holders: Vec<Incarnation>,
     ) {
         for holder in holders {
+            // `sabotage` breaks this rule on purpose in a test build. It is
+            // always off in a release.
             if sabotage::is_on(sabotage::REPLICAS_STAY)
                 || !context.revoke_replica(holder, M::ID, address)
             {
@@ -609,6 +640,9 @@ impl<C: Serialize> ReplicaSender<C> {
                     .log
                     .unconfirmed_snapshot()
                     .is_some_and(|snapshot| lsn <= snapshot) => {}
+            // `Changes`: the node lacks a change, or cannot decode one. `Outdated`: it has refused
+            // the snapshot because it keeps that of a later owner, or has dropped a replica from
+            // this owner's earlier time.
             ReplicaError::Changes | ReplicaError::Outdated => self.replace(context, slot, state),
             // The node could not decode another snapshot either. The repair tries again
             // from time to time.

@@ -3,6 +3,11 @@
 //! A *deferred* change has its second copy elsewhere, or needs none. A *batch* has the steps that
 //! ran while an earlier frame was unconfirmed, or while further inputs waited. Their effects wait
 //! for the backup as usual (group commit).
+//!
+//! A *frame* is one message with changes. *Pending effects* are those that a new owner would
+//! repeat, until they are *safe*: confirmed by their receivers or by the store. A replica
+//! is *stale* if it still has stanzas that a client has acknowledged, or lacks the idempotency keys
+//! of handled inputs.
 
 use crate::delivery::completion::IdempotencyKey;
 use crate::delivery::tracker::{PendingEffects, TrackerDelta};
@@ -116,6 +121,8 @@ impl<C> Unsent<C> {
     }
 
     /// Puts everything before the changes of a later step.
+    ///
+    /// `deferred` is not included. The caller has moved it with `count_deferred`.
     pub(super) fn prepend_to(self, changes: &mut Vec<C>, delta: &mut TrackerDelta) {
         drop(changes.splice(..0, self.changes));
         delta.seen_earlier = self.seen;

@@ -3,6 +3,9 @@
 //!
 //! An *incarnation* identifies one membership of a node: a node that joins again gets a new one.
 //! A *link* is the ordered connection between two nodes. An *active* member is up or draining.
+//!
+//! `Membership::others` lists the other members that are not down, so it includes joining ones.
+//! Each `Executor` is one thread of actors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -230,6 +233,8 @@ impl Requests {
     /// Reserves an id for a response. It also serves for stanzas that the server sends itself. So
     /// it is unpredictable, and no client can forge the response.
     pub(crate) fn expect_response(&self, from: Option<Incarnation>) -> PendingRequest {
+        // `Trace::awaited` sets one bit of the number. A message that has this id as its trace is
+        // thereby marked as one whose refusal must be reported.
         let id = Trace::awaited(simulation::random()).0;
         let (sender, response) = oneshot::channel();
         self.pending.lock().insert(
@@ -303,7 +308,9 @@ impl Requests {
         respond: impl FnOnce(Response) + Send + 'static,
     ) {
         let admitted = self.handler(name).and_then(|handler| {
-            // The part that depends on the order of messages also runs on a busy node.
+            // `from_node` decodes the request and runs its `on_arrival`. It returns the function
+            // that starts the answer. That happens before the check for a free permit, because
+            // `on_arrival` depends on the order of messages and must also run on a busy node.
             let answer = (handler.from_node)(self, json)?;
             let permit = self
                 .answers

@@ -202,6 +202,8 @@ impl Requests {
         self.register_on::<R>(state, Executor::Arbiter(Arbiter::current()));
     }
 
+    /// Registers the handler of a request, which answers nodes on `executor`. The handler refers to
+    /// `state` weakly, so the request counts as unknown once the state is dropped.
     fn register_on<R: Request>(&self, state: &Arc<R::State>, executor: Executor) {
         let handler = Handler {
             state: Arc::<R::State>::downgrade(state),

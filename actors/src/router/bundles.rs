@@ -52,6 +52,8 @@ impl Part {
             Kind::Message(MessageType::Headline) if stanza.facts.contains(Facts::PUBSUB_EVENT) => {
                 Some(Self::Notification)
             }
+            // `facts` are flags for the known children of a stanza. Here the `<result/>` of an
+            // archive must be the only one.
             Kind::Message(MessageType::Normal) if stanza.facts == Facts::RESULT => {
                 Some(Self::ArchiveResult)
             }
@@ -141,6 +143,7 @@ impl Bundler {
             return;
         };
 
+        // A bundle of one stanza is routed as a plain stanza.
         let Some(account) = first
             .to
             .as_ref()
@@ -167,6 +170,9 @@ fn is_for_local_client(stanza: &Stanza, context: &NodeContext) -> bool {
         return false;
     };
 
+    // `sites.others()` is `None` unless the cluster is one of several sites. `host` finds a served
+    // domain or one of its services. A stanza that a suspended or closed domain must refuse takes
+    // the usual route, which refuses it.
     to.is_full()
         && from.node().is_some()
         && context.sites.others().is_none()

@@ -5,6 +5,11 @@
 //! confirms it. The confirmation settles the sender's completion. The idempotency key of a delivery
 //! lets the entity recognise a repetition. Its *first epoch* is that of the view by which it was
 //! first routed.
+//!
+//! Work is *safe* when it is replicated, stored or answered. `RoutedMessage::must_be_delivered` is
+//! false only for single stanzas whose senders can repeat them after an error: IQ requests, and
+//! chat or normal messages other than archive results. A full link refuses these, and all other
+//! messages wait in the queue `unsent`.
 
 use std::sync::Arc;
 
@@ -71,7 +76,8 @@ impl NodeContext {
         routed: RoutedMessage,
         mut delivery: DeliveryContext,
     ) -> Result<(), DeliveryError> {
-        // A stanza from a timer or a task has no key yet, and this node may repeat it.
+        // A stanza from a timer or a task has no key yet, and this node may repeat it. A *volatile*
+        // key is a random one, which only this node repeats.
         if delivery.key.is_none() && routed.stanza().is_some() {
             delivery.key = Some(IdempotencyKey::volatile());
         }
@@ -79,6 +85,7 @@ impl NodeContext {
         let epoch = table.epoch();
         let key = delivery.key;
         let arrival = delivery.arrival.clone();
+        // The message carries its first epoch only if that differs from the current one.
         let first_epoch = delivery.first_epoch.filter(|first| *first != epoch);
 
         let number = {
@@ -137,6 +144,8 @@ impl NodeContext {
                     in_flight.delivery,
                     condition,
                 )),
+                // Something else has removed the message meanwhile, such as a new table, and is
+                // responsible for it.
                 None => Ok(()),
             },
         }
@@ -277,8 +286,9 @@ impl NodeContext {
             context: self.clone(),
             id,
         };
-        // A confirmation can wait for the next batch on the link, unless a client or another
-        // site waits for it.
+        // A confirmation can wait for the next batch on the link, unless a client or another site
+        // waits for it. `is_awaited` is false for broadcasts such as presence, for which only the
+        // sending entity waits. `arrival` is set if the input has come from another site.
         let is_urgent = routed.is_awaited(&self.options.load()) || arrival.is_some();
         let completion = Completion::new(move || open.confirm(is_urgent));
 
@@ -302,6 +312,8 @@ impl NodeContext {
                 self.call(kind, &address, Call::Input(input, delivery))
             }
             RoutedMessage::Fanout(stanza, to) => {
+                // All receivers of a fan-out are accounts. Each copy gets a key of its own and a
+                // clone of the completion, so the message is confirmed when all copies are safe.
                 for receiver in to {
                     let address = receiver.to_bare();
                     let delivery = delivery.copy_for(&receiver);
@@ -336,6 +348,7 @@ impl NodeContext {
     /// Applies a new table. Messages to dead nodes go to the new owners before any message that is
     /// routed with the new table.
     pub fn change_table(self: &Arc<Self>, new: &Arc<RoutingTable>, dead: &HashSet<Incarnation>) {
+        // The old table lacks this node if the node has just joined, for the first time or again.
         let is_new_here = self
             .membership
             .table()
@@ -353,6 +366,7 @@ impl NodeContext {
                 void.extend(unconfirmed.values_mut().map(|it| it.get_mut().clear()));
             }
 
+            // `into_repetitions` splits each fan-out into one message for each receiver.
             let orphans: Vec<InFlight> = dead
                 .iter()
                 .filter_map(|node| unconfirmed.remove(node))
@@ -389,6 +403,8 @@ impl NodeContext {
             }
         }
 
+        // Both can end a completion, so they follow the release of the lock. Routing a receipt
+        // only settles it.
         drop(void);
         for (routed, delivery) in refused {
             self.route_message(routed, delivery);

@@ -3,6 +3,9 @@
 //! Such a stanza comes from an address of the server itself, so it is routed like any other. The
 //! resource of that address contains the node and the id of the request. A message shows its sender
 //! to users, so it carries the id in its trace, and its refusal is reported to all nodes.
+//!
+//! The *trace* is a number that accompanies a stanza inside the cluster, and that its error
+//! inherits. An *answer* is an error or the result of an IQ.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,6 +58,7 @@ impl NodeContext {
             return Err(stanza);
         };
 
+        // Any other stanza for such an address is dropped.
         if stanza.is_answer() {
             self.respond(node, response(id, &stanza));
         }
@@ -72,7 +76,8 @@ impl NodeContext {
                 .is_some_and(|to| self.options.domain(to.domain().as_str()).is_some())
     }
 
-    /// Reports a refusal to the node that waits for it.
+    /// Reports a refusal to the node that waits for it. The trace has only the id of the request
+    /// and not the node, so all nodes get the report. Those that do not know the id ignore it.
     pub(crate) fn report_awaited_refusal(&self, error: &Stanza) {
         for node in self
             .membership
@@ -94,6 +99,7 @@ impl NodeContext {
         self: &Arc<Self>,
         request: Stanza,
     ) -> impl Future<Output = Result<Stanza, RequestError>> + use<> {
+        // `None`: the response can come from any node, so the death of one does not end the wait.
         let pending = self.requests.expect_response(None);
         let from = self.options.domains.first().and_then(|domain| {
             Jid::new(&format!(

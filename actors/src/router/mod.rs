@@ -9,6 +9,11 @@
 //! A call is *parked* while its slot is moving to this node. Its *first epoch* is that of the view
 //! by which it was first routed, and restores the order of parked calls. A *site* is one of several
 //! clusters for the same domains, and an address runs only at its *home* site.
+//!
+//! Work is *safe* when it is replicated, stored or answered. A completion that is dropped
+//! without being settled confirms nothing, so the sender repeats the input. `sites.others()` is
+//! `None` unless the node runs as a part of one of several sites. An *inactive* domain is
+//! suspended, or is being removed.
 
 pub(crate) mod bundles;
 mod deliveries;
@@ -62,6 +67,8 @@ impl NodeContext {
             if let Some(site) = self.options.asking_site(&stanza) {
                 return self.route_elsewhere(Location::At(site), Content::Stanza(stanza), delivery);
             }
+            // `take_response` gives the stanza back, unless it is for the address at which a node
+            // awaits a response.
             match self.take_response(stanza) {
                 Ok(()) => return delivery.completion.settle(),
                 Err(stanza) => stanza,
@@ -93,6 +100,8 @@ impl NodeContext {
         stanza: Stanza,
         delivery: DeliveryContext,
     ) {
+        // A stanza that an inactive domain must refuse is not sent to another site. `route_here`
+        // answers it with the error.
         if location == Location::Here || self.options.refusal_while_inactive(&stanza).is_some() {
             return self.route_here(stanza, delivery);
         }
@@ -136,6 +145,8 @@ impl NodeContext {
             );
         }
 
+        // If no kind of entity serves the address, the error says that it does not exist here, or
+        // that its server is not allowed or cannot be reached.
         let refusal = refusal.unwrap_or_else(|| self.options.load().refusal(to.domain().as_str()));
         self.route_error(&stanza, refusal, &delivery);
         delivery.completion.settle();
@@ -151,6 +162,8 @@ impl NodeContext {
     ) {
         if let Some(error) = stanza.error(error).filter(|_| !delivery.is_replay()) {
             self.diagnostics.tracer.refused_by_node(stanza, &error);
+            // The key of the error is derived from the input's key, so a repeated input
+            // gives no second error.
             self.route(error, delivery.for_effect(KeySource::Refusal(0)));
         }
     }
@@ -177,6 +190,8 @@ impl NodeContext {
                         .or_default()
                         .push(receiver);
                 }
+                // Receivers on this node, those that are not local accounts, and those without an
+                // owner are routed one by one.
                 _ => {
                     let delivery = delivery.copy_for(&receiver);
                     self.route(stanza.clone().with_to(receiver), delivery);
@@ -222,7 +237,8 @@ impl NodeContext {
         delivery: impl Fn(Completion) -> DeliveryContext,
     ) -> Result<(), RequestError> {
         // An account that waits for its own operation cannot leave, so the order must not wait for
-        // it at the next owner.
+        // it at the next owner. While the slot leaves this node, the order therefore goes to the
+        // entity here first. If no entity runs here or confirms the order, it is routed as usual.
         let registry = self.kind_at(account);
         let slot = Slot::of(account.as_str().as_bytes());
         let is_leaving = self
@@ -240,6 +256,8 @@ impl NodeContext {
 
         let send = |completion| self.order(account, order, delivery(completion));
         match self.options.load().location(account) {
+            // Too many orders and notices of this node already wait for the
+            // outboxes to other sites.
             Location::At(_) if self.sites.are_retries_full() => Err(RequestError::Busy),
             _ => until_safe(send).await,
         }
@@ -264,6 +282,8 @@ impl NodeContext {
     fn kind_at(&self, address: &BareJid) -> &EntityRegistry {
         match self.kinds.entity_for(address, None, &self.options.load()) {
             Some((registry, entity)) if entity == *address => registry,
+            // No kind claims the address. It is guessed from its form: a domain or a partition of
+            // one belongs to another server, and anything else is an account.
             _ if address.node().is_none() || partition::number(address) > 0 => {
                 self.kinds.of::<RemoteDomain>()
             }
@@ -310,6 +330,8 @@ impl NodeContext {
                         return self.refuse_call(call, Condition::ResourceConstraint);
                     }
                     ParkResult::ToOwner(call) => call,
+                    // The slot has left this node, and the call was first routed before that.
+                    // It follows the slot.
                     ParkResult::Forward(next_owner, call) => {
                         reached!("message-follows-its-slot", if receiver != Some(next_owner));
                         receiver = Some(next_owner);
@@ -330,6 +352,8 @@ impl NodeContext {
             }
 
             let options = self.options.load();
+            // With `checks`, the registry applies the bound of the mailbox, and can skip a stanza
+            // that an account without an actor does not need.
             let checks = Some((&**options, &self.store_outage));
             match registry.call(slot, address, call, checks, || {
                 self.membership.is_current_table(&table)
@@ -384,6 +408,8 @@ impl NodeContext {
                 self.call_remote(other, &table, kind, address, call)
                     .map_err(Undelivered::Moved)
             }
+            // `None`: the call has already waited in a bounded queue, so the mailbox takes it
+            // even if it is full.
             None => registry.call(slot, address, call, None, || {
                 self.membership.is_current_table(&table)
             }),
@@ -407,6 +433,7 @@ impl NodeContext {
         };
 
         let slot = Slot::of(address.as_str().as_bytes());
+        // While the slot is still arriving, the call is parked instead.
         let Some(call) = self
             .handovers
             .park_repetition(&registry.kind, slot, address, call)
@@ -420,6 +447,8 @@ impl NodeContext {
     }
 
     /// Sends a call to another node. Gives the call back if `table` is no longer the current one.
+    ///
+    /// Only inputs cross a link. Any other call concerns an entity on this node, and is dropped.
     fn call_remote(
         self: &Arc<Self>,
         owner: Incarnation,
@@ -488,6 +517,8 @@ impl NodeContext {
             // Each node tells its own entities.
             Input::NodeLost(_) | Input::AddressesLost(_) | Input::Shutdown => return Ok(()),
             Input::GroupsChanged | Input::Repair(_) => return Ok(()),
+            // The remaining inputs come from a socket, such as logins and the stanzas of clients.
+            // This node does not keep them.
             input => {
                 let first_epoch = delivery.first_epoch.filter(|first| *first != epoch);
                 NodeMessage::Input {
@@ -532,6 +563,8 @@ impl NodeContext {
     }
 
     /// Sends a message to a socket on any node.
+    ///
+    /// If the link does not take the message, it is counted and dropped.
     pub fn send_to_socket(self: &Arc<Self>, socket: SocketId, message: ToSocket) {
         if socket.node == self.membership.me() {
             return self.sockets.send(self, socket, message);

@@ -3,6 +3,10 @@
 //! An input is refused if, for example, a mailbox or a link is full. A *poison* input is one that
 //! was being handled when two processes crashed or hung. The *quarantine* is the set of these
 //! inputs, and an entity checks it before a step.
+//!
+//! A *managed* stream uses stream management (XEP-0198), which numbers the client's stanzas.
+//! `delivery.origin` names the socket from which an input came. `too_busy` interrupts that
+//! connection, and its client can resume the session.
 
 use std::sync::Arc;
 
@@ -66,6 +70,7 @@ impl NodeContext {
         };
 
         if let Some(number) = number {
+            // The session counts this number as handled, and sends the error to the client.
             return SmEvent::Answered(number, error);
         }
         if let Some(error) = error {
@@ -82,6 +87,8 @@ impl NodeContext {
             condition,
             Condition::ResourceConstraint | Condition::InternalServerError
         ) {
+            // This records overload as a present cause of refusals, for the operator. The
+            // cause has no subject.
             RefusalCause::Overload.report("");
         }
 
@@ -112,6 +119,8 @@ impl NodeContext {
                     self.route_error(last, condition, delivery);
                 }
             }
+            // The entities that share the connections of another server or a component are
+            // its *partitions*. Only a stanza that one relays to another has a sender to inform.
             Input::Order(Order::Partition(message)) => {
                 if let PartitionMessage::Relay(_, _, stanza) = *message {
                     self.route_error(&stanza, condition, delivery);
@@ -133,6 +142,7 @@ impl NodeContext {
                 let Some(InputOrigin { socket, .. }) = delivery.origin else {
                     return;
                 };
+                // The stanza of a client has no `from` yet, because its session sets that.
                 match stanza.from {
                     None => {
                         if let Some(error) = stanza.error(condition) {
@@ -144,6 +154,7 @@ impl NodeContext {
                     Some(_) => self.send_to_socket(socket, too_busy()),
                 }
             }
+            // Only an input in quarantine comes here, because `refuse` handles the others.
             Input::Outbox(input) => self
                 .sites
                 .notify(NodeEvent::OutboxRefused(&input, delivery)),
@@ -170,6 +181,9 @@ impl NodeContext {
 
     /// Refuses an input that is in quarantine. Returns the input that the machine
     /// gets in its place.
+    ///
+    /// Only the stanza of a socket has such a replacement. For any other input the result is
+    /// `None`, and the caller settles the completion.
     pub(crate) fn refuse_quarantined(
         self: &Arc<Self>,
         address: &BareJid,

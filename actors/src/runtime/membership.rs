@@ -121,6 +121,9 @@ impl Membership {
     ///
     /// With a hash for each of a few partitions, one node could keep half of them while
     /// the cluster grows.
+    ///
+    /// Only members that are up, have the role for sessions and have a weight above zero take part.
+    /// `None`: the name has no owner among them.
     pub fn owner_of_partition(&self, name: &str, partition: u8) -> Option<Incarnation> {
         let table = self.table.load();
         let (role, slot) = slot_of_name(name);

@@ -74,6 +74,8 @@ impl Request for ChangeList {
     type Response = ();
 
     fn on_arrival(&self, state: &Arc<Subscriptions>) {
+        // `pending` has an entry for a source only on the node that subscribes to it. Any other
+        // node ignores a notification from its own site.
         if self.is_of_site {
             tell_subscriber(&state.context, self.event.clone());
         } else if let Some(pending) = state.pending.lock().get_mut(&self.event.source) {
@@ -144,6 +146,8 @@ pub(crate) fn start(context: &Arc<NodeContext>, on_owner: OnOwner) {
             .collect::<Vec<_>>()
     };
 
+    // Each source gets its own `Subscriber`, on the node that owns the slot of that source. Without
+    // turns, no list waits for another.
     on_owner.for_each(task, Arc::default(), sources, move |assignment| {
         let state = state.clone();
         let source = assignment.work.clone();
@@ -176,8 +180,10 @@ struct ListCopy {
     hashes: Arc<Hashes>,
 }
 
-/// Reads the lists that have changed. Their former subscribers erase those that the
-/// settings no longer have.
+/// Updates this node's copies from the store, and gives them to the rules. Only a list with a
+/// new revision is read.
+///
+/// A stored list that the settings no longer have is erased, by the node that was its subscriber.
 async fn refresh(context: &NodeContext, copies: &mut Copies) -> Outcome {
     let lists = &context.options.load_full().block_lists;
     let store = &*context.providers;
@@ -288,6 +294,8 @@ impl Subscriber {
         let store = &*self.state.context.providers;
         match changes.len() {
             0 => {}
+            // `on_arrival` stops collecting at this number, so changes can be missing. The error
+            // makes `step` schedule a fetch.
             ENTRIES_MAX => return Err("too many notifications have arrived".into()),
             _ => {
                 write(store, &self.source, |hashes| {
@@ -324,7 +332,8 @@ impl Subscriber {
         Ok(())
     }
 
-    /// Reads the list from its service, page by page. It stops early if the list exceeds its limit.
+    /// Reads the list from its service, page by page. It stops early if the list exceeds its limit,
+    /// and `write` then refuses the result.
     async fn fetch(&self, list: &BlockList) -> Result<Hashes, Box<dyn Error>> {
         let mut hashes = Hashes::new();
         let mut after = None;

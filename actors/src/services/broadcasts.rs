@@ -3,6 +3,9 @@
 //!
 //! A *barrier* is a request that a node answers after it has handled all earlier messages of the
 //! sender. The *write queue* of a node has the writes that wait for the store.
+//!
+//! An *active* member is up or draining. `Membership::others` also includes joining members.
+//! `sites.others()` is `None` unless the cluster is one of several sites.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +52,9 @@ const READS_AT_ONCE: usize = 32;
 /// responds as to a barrier.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Broadcast {
+    /// A domain, and a message for each of its accounts that has an entity on this node.
     Announce(Box<str>, String),
+    /// A domain, the name of a setting, and its new value as JSON. `None`: the setting was removed.
     Changed(Box<str>, Box<str>, Option<Box<str>>),
 }
 
@@ -110,6 +115,8 @@ impl Request for CountSessions {
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<OnlineUsers, String> {
         let (users, mut counted) = watch::channel(OnlineUsers::default());
         let node = context.clone();
+        // `inspect` runs the closure later, in each selected entity of this node. `is_in_use` means
+        // that a client is connected, active and not away.
         context.inspect(
             |address| address.domain().as_str() == &*self.0,
             move |session: &Session| {
@@ -154,6 +161,8 @@ impl NodeContext {
     /// notice of changed credentials.
     pub async fn await_nodes(self: &Arc<Self>) -> bool {
         let nodes = self.membership.others();
+        // This repeats the notices of changed credentials that a full link has refused. It returns
+        // the nodes whose links are still full.
         let uninformed = self.send_missed_notices();
         let barrier = |node| self.requests.barrier(node, CONFIRM_TIME_MAX);
         let answers = join_all(nodes.iter().copied().map(barrier)).await;
@@ -181,6 +190,8 @@ impl NodeContext {
 
     /// Replaces this node's copy of a domain's settings by the stored ones.
     async fn read_settings(&self, domain: &str) -> Result<(), StoreError> {
+        // `replace` does nothing if a broadcast has changed a setting during the read, which
+        // raises the revision.
         let revision = self.options.runtime_settings.revision(domain);
         let fields = SETTINGS.raw().all(domain).read(&*self.storage).await?;
         self.options
@@ -279,7 +290,8 @@ impl NodeContext {
             QueueState::Normal
         };
 
-        // A normal state is sent once, when it returns. Other states are repeated at each call.
+        // A normal state is sent once, when it returns: `report` records the state, and returns
+        // whether the previous one was not normal. Other states are repeated at each call.
         if outage.report(self.membership.me(), state) || state != QueueState::Normal {
             for node in self.membership.others() {
                 if self.send(node, NodeMessage::WriteQueue(state)).is_err() {
@@ -288,6 +300,8 @@ impl NodeContext {
             }
         }
 
+        // This counts the duration of an outage, and the time after it in which mailboxes
+        // have extra capacity.
         outage.tick();
     }
 
@@ -307,6 +321,9 @@ impl NodeContext {
 }
 
 /// Keeps the settings of administrators up to date while the node runs.
+///
+/// A step reads the domains that were reported as changed. At the start, after the interval and
+/// after a failure, `is_all` is set and it reads all domains.
 pub fn follow_settings(node: &Arc<NodeContext>) {
     let context = node.clone();
     let read = async move |changes: Changes<String>| {
@@ -350,6 +367,8 @@ impl Request for ReloadGroup {
     type Response = ();
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+        // This waits until the task `groups` has read the group, and has told its entities. The
+        // barrier below then waits until their threads have run the queued work.
         if !context.group_reloads.refresher.refresh(Some(self.0)).await {
             return Err("the group cannot be read".into());
         }

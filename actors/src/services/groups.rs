@@ -39,6 +39,9 @@ const WAKE_PAUSE: Duration = Duration::from_millis(5);
 impl NodeContext {
     /// Starts the task that follows the groups, and waits until it has read them. A node must do
     /// this before it owns a slot.
+    ///
+    /// A further call starts no task, and only waits for another read of all groups.
+    /// `refresh(None)` requests that read, and returns whether it has succeeded.
     pub(crate) async fn load_groups(self: &Arc<Self>) {
         let context = self.clone();
         let refresher = &self.group_reloads.refresher;
@@ -78,6 +81,9 @@ impl NodeContext {
     }
 
     /// Reads one group or all changed groups.
+    ///
+    /// It then tells the affected rooms and accounts that run on this node. Domains whose rules
+    /// have changed are passed to the task `rule-changes`.
     async fn reload_groups(self: &Arc<Self>, id: Option<GroupId>) -> Result<(), StoreError> {
         let host = self.accounts();
         let mut affected = Affected::default();
@@ -116,6 +122,7 @@ impl NodeContext {
         };
 
         for registry in [self.kinds.of::<Room>(), self.kinds.of::<Session>()] {
+            // The closure returns no call, so this only collects the addresses.
             let mut addresses = vec![];
             registry.call_each(|address| {
                 addresses.extend(is_concerned(address).then(|| address.clone()));

@@ -6,6 +6,10 @@
 //!
 //! An IP address is *familiar* to an account that has recently logged in from it. Most limits spare
 //! familiar addresses, so an attacker cannot lock the user out.
+//!
+//! A limit is a bucket of *tokens*. A running attempt reserves a token, because it can still
+//! fail. `source` is the client's IP network, and `secret` says what is tested, such as the
+//! password of an account.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,6 +69,8 @@ pub(crate) async fn attempt(
 
         // The limit of one account at one address applies to familiar addresses too.
         let spares_familiar = blocked != Blocked::Refused(AddressLimit::FailuresPerAccountMax);
+        // The node may not know yet that the address is familiar. So a blocked attempt asks the
+        // store, at most once, and tries again.
         if let Secret::Password(account) = secret
             && spares_familiar
             && std::mem::take(&mut may_be_familiar)
@@ -113,6 +119,7 @@ pub(crate) fn start(context: &Arc<NodeContext>) {
                 )
                 .await;
                 let mut results = results.into_iter();
+                // Only the logins for which the store was unavailable are tried again.
                 logins.retain(|_| match results.next() {
                     Some(Err(StoreError::Unavailable(_))) => true,
                     Some(Err(error)) => {
@@ -129,7 +136,8 @@ pub(crate) fn start(context: &Arc<NodeContext>) {
             }
 
             // A storm of logins leaves a long queue. Work that slows down only for waiting users
-            // would keep them waiting.
+            // would keep them waiting. So a busy node assumes the highest delay, for which
+            // `pause_after` gives nine times the duration of the work.
             let is_busy = node.overload.load.utilization() >= UTILIZATION_MAX;
             let delay = if is_busy {
                 Duration::MAX

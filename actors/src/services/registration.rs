@@ -46,6 +46,7 @@ impl NodeContext {
         registrant: Registrant,
         from: Option<IpAddr>,
     ) -> Result<(), StanzaError> {
+        // A domain that is suspended, or is being removed, has such a text.
         if let Some(text) = self
             .options
             .unavailability(registrant.account.domain().as_str())
@@ -61,6 +62,8 @@ impl NodeContext {
                 .is_some_and(|token| self.is_official(token))
         });
 
+        // `register` counts the account at once, and returns whether the address may have it. A
+        // failed creation is subtracted again below.
         if let Some(peer) = from.filter(|peer| !self.overload.rate_limits.register(*peer)) {
             crate::runtime::metrics::muster_registrations_refused_total().increment(1);
             tracing::info!(%peer, "too many accounts were registered from one address");
@@ -79,6 +82,8 @@ impl NodeContext {
 
     /// Whether the server itself or an administrator has made the invitation.
     fn is_official(&self, token: &Token) -> bool {
+        // The owner of a token is the inviting account, or a domain if the server has
+        // made the invitation.
         token.owner.node().is_none()
             || self
                 .options

@@ -205,8 +205,9 @@ impl Shard {
             .then_some(first)
     }
 
-    /// Decides for a stanza to an account, which can have this entity. `None`: the
-    /// entity gets the stanza.
+    /// Decides for a stanza to an account, which can have this entity. `None` and `Unloaded::Load`:
+    /// the entity gets the stanza. `Unloaded::Skip` has the answer, if any, that the account would
+    /// give without being started.
     fn decide(
         &self,
         slot: Slot,
@@ -293,6 +294,8 @@ impl EntityRegistry {
         let bound = match (&call, checks) {
             // The window of a connection bounds its stanzas.
             (Call::Input(input @ (Input::Stanza(_) | Input::Bundle(_)), _), Some((_, outage))) => {
+                // `fans_out` is true for rooms and similar kinds. An *owed* stanza is one that no
+                // sender would repeat after an error, such as a presence or an answer.
                 let bound = match self.kind.fans_out && input::is_groupchat(input) {
                     true => GROUPCHAT_MAILBOX_MAX,
                     false if input::is_owed(input) => MAILBOX_MAX + MUST_DELIVER_MAX,
@@ -304,10 +307,12 @@ impl EntityRegistry {
                     bound
                 }
             }
+            // An outbox is the entity that queues entries for another site.
             (Call::Input(Input::Outbox(_), _), Some(_)) => MAILBOX_MAX + OUTAGE_MAILBOX_MAX,
             _ => usize::MAX,
         };
 
+        // An entry whose actor has ended counts as absent, and is replaced below.
         let entity = actors.get_mut(address).filter(|it| it.is_alive());
         // A stanza that an account without an actor does not need is skipped. A call without
         // `checks` is never skipped: its caller can hold the lock of the unconfirmed messages,
@@ -427,6 +432,7 @@ impl EntityRegistry {
             *entity = RunningEntity {
                 activity: Activity::Passive(Box::new(passive)),
                 slot,
+                // A passive entity has no connections.
                 socket_nodes: 0,
             };
         }
@@ -479,6 +485,8 @@ impl EntityRegistry {
 
     /// Starts an entity from the replica of a dead owner, unless it is running already.
     pub fn inherit(&self, slot: Slot, address: &BareJid, mut snapshot: EntitySnapshot) {
+        // The tracker counts the dead owners, by which sockets recognise stanzas that a
+        // new owner repeats.
         snapshot.tracker.count_death();
 
         let shard = self.shard(slot);
@@ -492,7 +500,8 @@ impl EntityRegistry {
         }
     }
 
-    /// Starts an entity from a machine that another node handed over.
+    /// Starts an entity from a machine that another node handed over, or that a stop has stored. An
+    /// entity that already runs at this address ends at once.
     pub fn adopt(&self, slot: Slot, address: &BareJid, snapshot: EntitySnapshot) {
         let shard = self.shard(slot);
         let mut actors = shard.actors();
@@ -641,7 +650,8 @@ impl EntityRegistry {
         }
     }
 
-    /// Removes these sleeping accounts, and requests the check that loads them.
+    /// Removes these sleeping accounts, and makes the hourly check due. This loads nothing itself.
+    /// The check later calls each account that has no summary, which loads it from the store.
     pub(crate) fn reload_sleeping(&self, is_selected: impl Fn(&BareJid) -> bool) {
         for shard in &self.shards {
             for account in shard
@@ -697,7 +707,7 @@ impl EntityRegistry {
         self.call_matching(|_, entity| entity.mailbox().map(|_| call()));
     }
 
-    /// Lets [`Self::call`] refuse all further calls.
+    /// Lets [`Self::call`] refuse all further calls, except for `Input::Undelivered`.
     pub(crate) fn freeze(&self) {
         self.is_frozen.store(true, Ordering::Relaxed);
     }
@@ -707,6 +717,8 @@ impl EntityRegistry {
         let bit = node_bit(node);
         let call = || Call::Input(Input::NodeLost(node), DeliveryContext::default());
         self.call_matching(|_, it| {
+            // A kind that shares connections learns of them without a login, so the filter
+            // lacks their nodes.
             (self.kind.shares_connections || it.socket_nodes & bit != 0).then(call)
         });
     }
@@ -845,7 +857,9 @@ impl KindInfo {
                     },
                     time,
                 );
-                // Without new entries, the owner has an acknowledgement of this number already.
+                // Without new entries, the owner has an acknowledgement of this number
+                // already. The flag tells whether the replica has the changes. If not, the
+                // owner must send a snapshot.
                 (entries != Some(0)).then_some((address, entries.is_some()))
             },
             decode: body::decode::<M>,

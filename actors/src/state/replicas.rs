@@ -6,6 +6,9 @@
 //!
 //! A replica is *stale* when the view no longer requires it here. It is kept for a while, because
 //! another node may still need it.
+//!
+//! A replica is *quiet* when it has had no change for `QUIET_TIME`. It is compressed then, if it is
+//! a *candidate*: its kind permits that in its present state, and it is not too large.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -135,6 +138,8 @@ impl Replicas {
             queued.len()
         };
 
+        // Only the first queued change schedules the work, which then applies all
+        // that have arrived.
         if count == 1 {
             let shard = shard.clone();
             executors[slot.index() % executors.len()].run(move || shard.apply_queued());
@@ -144,6 +149,9 @@ impl Replicas {
     }
 
     /// Stores a snapshot, unless a newer one is there. Returns whether it did.
+    ///
+    /// Only the replica of another owner with a higher epoch counts as newer. A snapshot of the
+    /// same owner always replaces the replica.
     pub fn insert(
         &self,
         owner: Incarnation,
@@ -188,6 +196,10 @@ impl Replicas {
     ///
     /// `None`: the replica lacks them. After a gap it stays unchanged until the owner sends a
     /// snapshot. If a change fails, the replica is dropped.
+    ///
+    /// `of` is the sending owner, and a replica of another owner does not count. `lsn` is the
+    /// number of the last entry. A *removal of writes* takes the store writes of an earlier step
+    /// out of the tracker. It has a number, but no item in `changes`.
     pub fn apply<M: EntityKind>(
         &self,
         panic_guard: &PanicGuard,

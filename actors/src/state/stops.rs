@@ -154,6 +154,9 @@ pub fn is_record_of_stop(record: &Record<'_>) -> bool {
 
 /// Whether any member may write this fenced batch: it changes only records of stops, or
 /// raises the fence of one.
+///
+/// Other fenced writes belong to the owner of the fence's slot. A batch without writes
+/// only raises the fence.
 pub fn is_batch_of_stop(batch: &Batch) -> bool {
     let has_fence_of = |owner: &str| {
         batch
@@ -206,6 +209,9 @@ pub(crate) async fn raise_fence(
 
 /// Removes the snapshots of an account that a command removes or creates. The sessions of a removed
 /// account must not continue.
+///
+/// An account can have two: that of its entity, and the header of its replica. The writes have no
+/// fence, because the command runs without a node.
 pub(crate) async fn discard_snapshot(
     store: &dyn Storage,
     account: &BareJid,
@@ -347,6 +353,8 @@ pub(crate) fn decode(
         undelivered,
     } = serde_json::from_slice(header).unwrap_or_default();
 
+    // A node reads snapshots of its own version and of the previous one. The guard below makes the
+    // decoder use the format of that version.
     let is_readable = wire::version()
         .checked_sub(version)
         .is_some_and(|age| age <= 1);

@@ -4,6 +4,10 @@
 //! is safe. The confirmation settles the *completion* of a message, which informs its origin. A
 //! *receipt* is an entry without receivers. With it, an entity waits for the node of a socket to
 //! confirm an output.
+//!
+//! Work is *safe* when it is replicated, stored or answered. `messages` has one place for
+//! each number from `first` on. A confirmed message leaves an empty place, until all earlier
+//! ones are gone too.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -132,6 +136,8 @@ impl UnconfirmedMessages {
         let in_flight = self.entry(number)?.take()?;
         self.count -= 1;
 
+        // A message that needed repetitions makes all others wait as long. A quick
+        // confirmation ends that.
         let has_recovered = self.last_repetitions > 0 && in_flight.since.elapsed() < RESEND.first;
         if in_flight.repetitions > 0 || has_recovered {
             self.last_repetitions = in_flight.repetitions;
@@ -154,6 +160,7 @@ impl UnconfirmedMessages {
             return 0;
         }
 
+        // `time_limit` returns its argument, except in simulations, which can shorten it.
         let wait = |it: &InFlight| {
             simulation::time_limit(RESEND.limit(it.repetitions.max(self.last_repetitions)))
         };
@@ -260,6 +267,8 @@ impl Deliveries {
 impl InFlight {
     /// Prepares the next attempt to send this message.
     fn repeat(&mut self, now: ClusterTime) {
+        // The key of a repetition tells when the message was first sent, in seconds of cluster
+        // time. A key that already has this time keeps it.
         let sent = seconds(now).saturating_sub(self.since.elapsed().as_secs() as u32);
         self.delivery.key = self.delivery.key.map(|key| key.repeated(sent));
         self.since = Instant::now();
@@ -292,6 +301,8 @@ impl InFlight {
             }
         };
 
+        // Each copy has its own key, and a clone of the completion. So settling the original here
+        // confirms nothing before all copies are safe.
         let all = to.into_iter().map(one).collect();
         self.delivery.completion.settle();
         all

@@ -66,7 +66,10 @@ impl Lagging {
     }
 }
 
-/// Starts to exchange the changes, if the store can lose any.
+/// Starts to exchange the changes, if the store can lose any. Otherwise it has no access log.
+///
+/// Each change that this node writes goes to all other members at once. A task then serves the
+/// members that a message has not reached, and sends all kept changes to a new member.
 pub(super) fn start(node: &Arc<NodeContext>) {
     let Some(log) = node.storage.access_log() else {
         return;
@@ -95,8 +98,9 @@ pub(super) fn start(node: &Arc<NodeContext>) {
         let me = context.membership.me();
         let others = context.membership.others();
 
-        // The oldest member has the most changes. It sends them after one interval, when all
-        // writers know the new member.
+        // The oldest member has the most changes, and the lowest incarnation. It sends them after
+        // one interval, when all writers know the new member. So `new` has the members that the
+        // previous step has found.
         let is_sender =
             |node: &&Incarnation| others.iter().all(|other| me < *other || other == *node);
         for node in new.iter().filter(is_sender) {

@@ -39,6 +39,8 @@ impl Request for SiteHasToken {
     type Response = bool;
 
     async fn answer(self, node: Arc<NodeContext>, _: SiteId) -> Result<bool, String> {
+        // This node is asked first, without the links. A node that fails to answer `ask_all` counts
+        // as not having the token.
         let is_here = node
             .requests
             .answer_here(NodeHasToken(self.0.clone()))

@@ -14,6 +14,10 @@ use crate::overload::ShareKey;
 
 impl AccountService {
     /// Checks a token, and finds or creates its account, unless the account has another home.
+    ///
+    /// `check.account` is the account that the client has named, if any. `share` names the
+    /// party, usually a network, in whose turn the check runs. The verdict has the provider's
+    /// discovery URL in any case.
     pub(crate) async fn verify_bearer(
         &self,
         check: BearerCheck,
@@ -71,6 +75,8 @@ impl AccountService {
                 })?;
         }
 
+        // This finds the account, or creates it for a user with an id. It refuses an account that
+        // belongs to another source or another user.
         single_sign_on::admit(self, user).await
     }
 }

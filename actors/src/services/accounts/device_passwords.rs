@@ -29,7 +29,8 @@ impl AccountService {
         lifetime: Option<Duration>,
     ) -> Result<String, AccountError> {
         // The password needs the salts of the source's keys. During an outage it gets others, and
-        // then works only with PLAIN.
+        // then works only with PLAIN. `scram` lists the SCRAM hashes that the domain offers.
+        // Without any, the salts do not matter.
         let domain = address.domain().as_str();
         let complete = match self.providers.capabilities(domain).scram {
             [] => None,
@@ -50,6 +51,7 @@ impl AccountService {
             options.sasl_iterations,
         );
 
+        // `offload` derives the keys on another thread, in the turn of this domain.
         let generated = key_derivation::offload(address.domain().as_str(), move || {
             DevicePassword::generate(&name, &salts, key_derivation::seed(), now)
         });
@@ -58,6 +60,7 @@ impl AccountService {
             .map_err(|error| StoreError::Failed(error.to_string()))?;
         device.expires = lifetime.map(|lifetime| Timestamp(now.0 + lifetime.as_secs() * 1_000));
 
+        // `add` fails if the account was disabled, or has lost its access, since `seen`.
         device_passwords::add(self, address, seen, &device).await?;
         Ok(password)
     }

@@ -37,12 +37,16 @@ impl Request for HasLockMessages {
 impl NodeContext {
     /// Permits messages under the lock with this condition. After an error, the lock may
     /// have another holder.
+    ///
+    /// `condition` is a write that changes nothing, and fails unless the caller still holds the
+    /// lock. This node reports unhandled messages until all clones of the result are dropped.
     pub(super) async fn check_lock(&self, condition: Write) -> Result<LockReference, StoreError> {
         let me = self.membership.me();
         let reference = self.deliveries.under_locks.open(&condition.key().owner);
         self.storage.write(Batch::unfenced(vec![condition])).await?;
 
-        // A later holder has not asked this node while it was no member.
+        // A later holder has not asked this node while it was no member. So the check fails if the
+        // node has joined again meanwhile, which changes `me`, or if it has no lease (`is_fenced`).
         (self.membership.me() == me && !self.is_fenced())
             .then_some(reference)
             .ok_or(StoreError::Stale)
@@ -50,6 +54,9 @@ impl NodeContext {
 
     /// Whether all members report that they have no unhandled message under the
     /// lock of this account.
+    ///
+    /// This node and the members that are up or draining count. No answer counts as an
+    /// unhandled message.
     pub(super) async fn are_lock_messages_handled(&self, account: BareJid) -> bool {
         let request = HasLockMessages(account);
         let answers = self

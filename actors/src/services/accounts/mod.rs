@@ -108,6 +108,9 @@ impl AccountService {
     }
 
     /// Whether a node has made this site the home of a new name, for an import or a restore.
+    ///
+    /// Such a command first puts a *mark* on the address. `is_new` says that the address did not
+    /// exist then. `me` is the id of this site.
     async fn is_claimed_for_maintenance(
         &self,
         address: &BareJid,
@@ -259,6 +262,7 @@ impl AccountEnvironment for AccountService {
         // store must have before the change, and `None` means that it has no such account.
         if matches!(change, Change::Create(_) | Change::Mirror(_, None)) {
             let was_site = self.options().sites.is_enabled();
+            // With several sites, this reserves the name for this site. Otherwise it does nothing.
             self.claim_name(address).await?;
             let domain = self.options().domain(address.domain().as_str());
             let has_quota = domain.is_some_and(|domain| domain.quota.accounts_max.is_some());
@@ -270,6 +274,8 @@ impl AccountEnvironment for AccountService {
                 None
             };
 
+            // This future runs only if `within_quota` needs the count. That function then calls
+            // `apply` with the condition that it still holds its lock.
             let count = self
                 .providers
                 .count(address.domain().as_str(), Selection::All);
@@ -294,6 +300,9 @@ impl AccountEnvironment for AccountService {
         Ok(())
     }
 
+    /// Makes this site the home of a new name. A command without a node cannot ask other sites. It
+    /// succeeds only if the store belongs to no site, or if a node has already claimed the name for
+    /// the command's import or restore.
     async fn claim_name(&self, address: &BareJid) -> Outcome {
         match &self.process {
             Process::Node(context) => context.sites.change_name(address, NameChange::Claim).await,
@@ -320,6 +329,8 @@ impl AccountEnvironment for AccountService {
         }
     }
 
+    /// Whether the API token that has created a link still exists, at this site or
+    /// at the token's own.
     async fn has_token(&self, token: &IssuingToken) -> Result<bool, StoreError> {
         let node = self.node()?;
         let request = || api_tokens::SiteHasToken(token.id.clone());
@@ -343,6 +354,8 @@ impl AccountEnvironment for AccountService {
         self.node()?.operate(account.clone(), operation).await
     }
 
+    /// Deletes an uploaded file. Returns `false` if that has failed, or if this process has no
+    /// access to the files.
     async fn delete_file(&self, place: FileLocation) -> bool {
         let Some(delete) = self.files.clone() else {
             return false;
@@ -362,6 +375,9 @@ impl AccountEnvironment for AccountService {
 
     /// Sends the messages of an operation, and returns whether all were confirmed. Barriers, checks
     /// and broadcasts run first, in their order. Orders and stanzas then leave together.
+    ///
+    /// Without a node nothing is sent, and the result is `false`. Running nodes complete
+    /// the operation later.
     async fn deliver(&self, messages: Vec<Message>) -> bool {
         let Process::Node(context) = &self.process else {
             return false;
@@ -372,6 +388,8 @@ impl AccountEnvironment for AccountService {
 
         for message in messages {
             match message {
+                // This waits until the other nodes have handled this node's earlier messages, such
+                // as those about changed credentials.
                 Message::Barrier => is_done &= context.await_nodes().await,
                 // The operation may have lost its lock in the store. It must send
                 // nothing further then.
@@ -384,6 +402,7 @@ impl AccountEnvironment for AccountService {
                 Message::AwaitLockMessages(account) => {
                     is_done &= context.are_lock_messages_handled(account).await
                 }
+                // The result is the number of nodes and sites that have not confirmed.
                 Message::Broadcast(what) => is_done &= context.broadcast_to_sites(what).await == 0,
                 Message::GroupChanged(id) => {
                     context.sites.notify(NodeEvent::GroupChanged);
@@ -392,6 +411,8 @@ impl AccountEnvironment for AccountService {
                 Message::RemoveAdministrator(account) => {
                     is_done &= context.removal_hooks.remove_administrator(account).await
                 }
+                // The other sites must remove the rights of the account, which was
+                // removed at this time.
                 Message::Removed(account, at) => {
                     is_done &= context
                         .sites

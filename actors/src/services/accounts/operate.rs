@@ -1,4 +1,9 @@
 //! Passes an operation on an account to the site that has its data.
+//!
+//! `Operation::location` names that site. It is the account's *home* site for its password, state
+//! and removal, and the *primary* site for settings and rights. `RevokeRights` removes a closed
+//! account of another site from its groups and from the administrators, so only the account's
+//! home may request it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +52,8 @@ impl Request for Operate {
         context: Arc<NodeContext>,
         from: SiteId,
     ) -> Result<OperationResult, String> {
+        // The asking site has taken this one for the right site. If it is not, the account is
+        // moving or has just moved.
         if self
             .operation
             .location(&self.account, &context.options.load())

@@ -4,6 +4,11 @@
 //! stored account without keys, so messages and rosters never wait for the source. An account is
 //! *unclaimed* while no user of a source is linked to it. `share` names the party, usually a
 //! network, in whose turn an expensive check runs.
+//!
+//! `providers.scram_keys` reads the stored account, from a cache during an outage of the store.
+//! `sources_of` gives all sources of the domain for an unknown or unclaimed name, the account's
+//! own source for a mirror, and none for a local account. An `External` has what a source
+//! reports about one user.
 
 use jid::BareJid;
 use muster_proto::accounts::{AccountEnvironment, AccountError, mirror};
@@ -36,6 +41,8 @@ impl AccountService {
         share: ShareKey,
     ) -> Result<Credentials, Refusal> {
         let check = self.check_password(address, password, iterations, share);
+        // `while_active` cancels the check and refuses the login if the domain
+        // stops accepting logins.
         while_active(self.options(), address.domain().as_str(), check).await?
     }
 
@@ -50,6 +57,7 @@ impl AccountService {
     ) -> Result<Credentials, Refusal> {
         let found = self.providers.scram_keys(address).await?;
         let sources = self.providers.sources_of(address, found.as_ref());
+        // An empty password is never sent to a source.
         if sources.is_empty() || password.is_empty() {
             return match self
                 .providers
@@ -63,6 +71,7 @@ impl AccountService {
         }
 
         for source in sources {
+            // `None` lets the next source try. An error ends the login.
             if let Some(external) = source.authenticate(address, password, share).await? {
                 return self
                     .mirrored(address, &external, found)
@@ -102,6 +111,7 @@ impl AccountService {
                 return Ok((account.map(with_keys), None));
             }
 
+            // The empty id marks the credentials as unclaimed.
             let unclaimed = Credentials::default().mirroring(&External::new(source.kind(), ""));
             return Ok((Some(with_keys(unclaimed)), Some(external)));
         }
@@ -169,6 +179,9 @@ impl AccountService {
     }
 
     /// The account of this user. `None`: the name belongs to a local account or to another source.
+    ///
+    /// `found` is the stored account, if the caller has read one. Unless it already agrees with
+    /// `external`, the mirror is created or updated in the store.
     async fn mirrored(
         &self,
         address: &BareJid,
@@ -209,6 +222,8 @@ impl AccountService {
         match mirrored {
             Ok(account) => Ok(Some(account)),
             Err(AccountError::Exists) => Ok(None),
+            // The settings give this name a role, such as administrator. Only an administrator may
+            // link such a name to a source's user.
             Err(error @ AccountError::HasRole) => {
                 Err(Failure::NotAuthorized.because(error.to_string()))
             }

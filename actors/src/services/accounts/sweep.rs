@@ -70,6 +70,9 @@ fn other_nodes(context: &NodeContext) -> Vec<Incarnation> {
 impl AccountService {
     /// Runs one [`sweep::step`] for a host. Returns whether more addresses follow.
     ///
+    /// `sweep::step` reads the stored position, calls `visit_after` with it, and stores the result.
+    /// It does nothing if the host has nothing to examine, or if the pass of this day has ended.
+    ///
     /// # Errors
     /// The store or the provider has failed before any progress. The next call repeats the step.
     pub async fn sweep_step(&self, (name, kind): (&str, HostKind)) -> Result<bool, StoreError> {
@@ -97,6 +100,7 @@ impl AccountService {
     ///
     /// Returns the position up to which all addresses are examined. After a failure, the next step
     /// continues there. So a pass ends even if each of its steps has a failure.
+    /// `None`: the list has ended.
     async fn sweep_pages(&self, pages: SweepPages) -> Result<Option<String>, StoreError> {
         let SweepPages {
             host,
@@ -141,6 +145,8 @@ impl AccountService {
 
         let (further, visited) = join(further, visit).await;
         match (further, visited.inspect_err(|error| log_failure(error))) {
+            // `further` is `None` if no next node was asked, or if it has failed. Then
+            // only this page counts.
             (further, Ok(())) => Ok(further.unwrap_or(next)),
             (_, Err(error)) => examined.map(|last| Some(last.to_string())).ok_or(error),
         }

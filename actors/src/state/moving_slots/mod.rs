@@ -4,6 +4,10 @@
 //! A call for a slot that is still arriving is *parked* until the slot starts. Its *first epoch* is
 //! that of the view by which it was first routed. A message of another node is *early* if its
 //! sender had a newer view than this node.
+//!
+//! To *promote* a replica means to start the entity from it after its owner has died. Each slot has
+//! a queue of *moves*, arrivals and departures, because several views can move it before the first
+//! move has finished.
 
 pub mod barriers;
 pub mod parked;
@@ -86,6 +90,8 @@ pub(crate) struct Moves {
 impl Moves {
     /// Records that this node has performed an action for these slots. A flush is the action that
     /// waits until all members have handled this node's earlier messages.
+    ///
+    /// A slot whose state machine is not running this action is left alone.
     pub(crate) fn finish(&mut self, action: Action, slots: &[SlotKey]) {
         for slot_key in slots {
             if let Some(moving) = self
@@ -171,7 +177,7 @@ pub(crate) struct EarlyMessages {
 pub enum ParkResult {
     /// The call goes to the owner of its slot.
     ToOwner(Call),
-    /// The call follows its slot to this node.
+    /// The slot has left this node. The call follows it to the named node.
     Forward(Incarnation, Call),
     /// The call waits for the slot.
     Waits,
@@ -231,6 +237,8 @@ impl Handovers {
         };
 
         let first_epoch = *delivery.first_epoch.get_or_insert(epoch);
+        // `Forward`: the call was first routed before the view that has moved the slot away.
+        // `Park`: the slot is arriving.
         match moving.handover.route(first_epoch) {
             Route::Forward(to) if !membership.is_dead(to) => return ParkResult::Forward(to, call),
             // The state machine learns of a death just after the router.
@@ -240,7 +248,8 @@ impl Handovers {
         }
 
         // A call of an older view can have had its effect, so it must get no error. The queue of
-        // its sender bounds such calls.
+        // its sender bounds such calls. An *owed* input is a stanza that no sender would repeat
+        // after an error, such as a presence or an answer.
         let parked_max = if input::is_owed(input) {
             PARKED_MAX + MUST_DELIVER_MAX
         } else {
@@ -251,7 +260,8 @@ impl Handovers {
         }
 
         // The call may have waited for the view that has removed its sender. It is dropped then,
-        // because others repeat all calls of that node in their order.
+        // because others repeat all calls of that node in their order. `replaceable_sender` is
+        // `None` for a call that nobody else would repeat.
         let parked = ParkedCall {
             kind: kind.id,
             address: address.clone(),
@@ -269,6 +279,8 @@ impl Handovers {
 
     /// Parks a call that this node had sent to a dead owner. Returns the call if its
     /// slot does not wait.
+    ///
+    /// The call is never refused, however many wait. Without a first epoch it counts as the oldest.
     pub fn park_repetition(
         &self,
         kind: &KindInfo,
@@ -377,6 +389,9 @@ impl Handovers {
 
     /// Defers a message whose sender had a newer view. Returns the message if it
     /// can be handled now.
+    ///
+    /// `epoch` is that of the sender's view. While any early message waits, later ones queue behind
+    /// it, which keeps their order.
     pub fn defer_if_early(
         &self,
         membership: &Membership,

@@ -23,6 +23,9 @@ pub(crate) struct ParkedCall {
 
 impl ParkedCall {
     /// The node from which the call came, if others repeat the call after the death of that node.
+    ///
+    /// `None` for a call that has begun on this node, and for one without a lasting idempotency
+    /// key. A *volatile* key was made up by the sending node, and only that node repeats the call.
     pub(super) fn replaceable_sender(&self) -> Option<Incarnation> {
         let Call::Input(_, delivery) = &self.call else {
             return None;
@@ -82,6 +85,7 @@ fn order_events(calls: impl Iterator<Item = ParkedCall>) -> Vec<ParkedCall> {
     let mut positions = Vec::new();
 
     for parked in calls {
+        // A socket numbers its events. Its login counts as number 0, so it comes before them.
         let origin = match &parked.call {
             Call::Input(Input::Login { socket, .. }, _) => Some(InputOrigin {
                 socket: *socket,

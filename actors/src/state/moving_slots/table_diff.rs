@@ -2,6 +2,9 @@
 //!
 //! A routing table names the owner and the backup node of each slot, for sessions and for rooms.
 //! When a node applies a new table, it starts its handovers and failovers from this comparison.
+//!
+//! A node is *alive* if the new view lists it in any state other than down. Only members that are
+//! up own slots in a table, but a draining member still hands over those that it had.
 
 use std::collections::BTreeSet;
 
@@ -107,6 +110,8 @@ impl TableDiff {
                 .is_some_and(|member| member.state == State::Up);
             self.owner_died.push(slot_key);
 
+            // With a backup node, the state is lost if that node has died too. Without one, it
+            // counts as lost here only if the slot gets no new owner.
             let is_lost =
                 previous_backup.map_or(was_up && owner.is_none(), |node| !self.is_alive(node));
             if is_lost {
