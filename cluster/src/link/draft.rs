@@ -1,6 +1,6 @@
 //! The draft of a link: a message that the application can extend until the lane writes. So related
-//! messages share their bytes without a further delay. A message that is sent directly follows the
-//! draft, which keeps the order.
+//! messages share their bytes without a further delay. A message that is sent directly follows a
+//! draft with urgent content, which keeps their order.
 //!
 //! The *lane* is the connection that carries application messages to one peer, and the *outbox* is
 //! its queue of encoded frames. To *flush* a draft is to encode it into the outbox.

@@ -160,27 +160,35 @@ fn ping(context: &LinkContext, remote: &Remote) {
 }
 
 /// Answers the peer's last ping, unless it is answered already.
+fn send_pong(context: &LinkContext, remote: &Remote) {
+    let promises =
+        !remote.withholds_promise.load(Ordering::Relaxed) && !ignores_pings(context, remote);
+
+    if let Some(sent) = take_pong(remote, promises, now(context)) {
+        remote.send_control(&Control::Pong {
+            sent,
+            received: remote.received.load(Ordering::Relaxed),
+        });
+    }
+}
+
+/// The time that the answer to the peer's last ping carries. `None`: that ping is answered already.
 ///
 /// The time for which an answer was held back is added to the time of the ping. So the peer does
 /// not count that delay as part of the round trip, and its lease does not become shorter by it.
-fn send_pong(context: &LinkContext, remote: &Remote) {
+fn take_pong(remote: &Remote, promises: bool, now: u64) -> Option<u64> {
     let behind = remote.pending_pong.swap(0, Ordering::Relaxed);
     if behind == 0 {
-        return;
+        return None;
+    }
+    if !promises {
+        return Some(NO_PROMISE);
     }
 
-    let promises =
-        !remote.withholds_promise.load(Ordering::Relaxed) && !ignores_pings(context, remote);
-    let sent = if promises {
-        now(context).wrapping_sub(behind)
-    } else {
-        NO_PROMISE
-    };
-
-    remote.send_control(&Control::Pong {
-        sent,
-        received: remote.received.load(Ordering::Relaxed),
-    });
+    // The promise counts from `heard`. It must begin as late as the peer's lease, however long
+    // this node has held the answer back.
+    remote.heard.store(now, Ordering::Relaxed);
+    Some(now.wrapping_sub(behind))
 }
 
 /// Whether the peer leaves pings unanswered. Such a peer does not receive what others send, and
@@ -196,4 +204,34 @@ fn now(context: &LinkContext) -> u64 {
 
 fn is_large_cluster(context: &LinkContext) -> bool {
     context.remotes.load().len() > LARGE_CLUSTER_PEERS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lease::{LEASE, PROMISE};
+    use crate::{Incarnation, Limits, NodeId, Peer};
+
+    #[test]
+    fn the_promise_outlasts_the_lease_however_late_the_answer_is() {
+        const SENT: u64 = 1_000_000;
+        const ARRIVED: u64 = SENT + 100;
+
+        for held_micros in [0, 500_000, 20_000_000] {
+            let peer = Peer {
+                node: NodeId::new("peer").unwrap(),
+                incarnation: Incarnation(1),
+            };
+            let address = ([127, 0, 0, 1], 1).into();
+            let remote = Remote::new(peer, address, Some(1), &Limits::default(), Arc::default());
+            remote.heard.store(ARRIVED, Ordering::Relaxed);
+            remote.pending_pong.store(ARRIVED - SENT, Ordering::Relaxed);
+
+            let lease_start = take_pong(&remote, true, ARRIVED + held_micros).unwrap();
+
+            let lease_end = Duration::from_micros(lease_start) + LEASE;
+            let margin = (remote.heard() + PROMISE).saturating_sub(lease_end);
+            assert!(margin >= PROMISE - LEASE, "{held_micros}: {margin:?}");
+        }
+    }
 }
