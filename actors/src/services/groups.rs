@@ -66,9 +66,11 @@ impl NodeContext {
                 "rule-changes",
                 POLL_INTERVAL,
                 changes,
-                async move |Changes { keys, .. }| {
-                    if !keys.is_empty() {
-                        context.wake_domains(&keys).await;
+                async move |changes: Changes<String>| {
+                    if changes.may_lack_keys() {
+                        context.wake_domains(&[ALL_DOMAINS.to_owned()]).await;
+                    } else if !changes.keys.is_empty() {
+                        context.wake_domains(&changes.keys).await;
                     }
                     Ok(Next::Interval)
                 },

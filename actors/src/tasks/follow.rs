@@ -27,6 +27,14 @@ pub struct Changes<K> {
     pub is_all: bool,
 }
 
+impl<K> Changes<K> {
+    /// Whether `keys` may lack a changed key, because the list was full. Only a task that has no
+    /// data to compare needs this; the others follow `is_all`.
+    pub fn may_lack_keys(&self) -> bool {
+        self.keys.len() >= KEYS_MAX
+    }
+}
+
 /// The requests for the next step, and the channel that reports its success.
 type Pending<K> = (Changes<K>, Option<watch::Sender<()>>);
 

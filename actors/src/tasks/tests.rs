@@ -109,7 +109,9 @@ fn a_follower_compares_all_data_after_the_interval_a_failure_or_too_many_keys() 
             "a",
             10 * SECOND,
             &refresher,
-            async move |Changes { keys, is_all }| {
+            async move |changes: Changes<usize>| {
+                assert_eq!(changes.may_lack_keys(), changes.keys.len() > 1);
+                let Changes { keys, is_all } = changes;
                 log.borrow_mut().push((keys.len(), is_all));
                 if keys == [0] {
                     Err("no store".into())
