@@ -100,7 +100,7 @@ pub struct NodeContext {
     pub providers: Arc<AccountProviders>,
     /// The entities and the replicas of each kind.
     pub kinds: Kinds,
-    /// The client connections of this node.
+    /// The connections of this node: of clients, other servers and components.
     pub sockets: Box<dyn Sockets>,
     /// The other sites of the domain.
     pub sites: SiteHandle,
@@ -223,6 +223,7 @@ impl NodeContext {
         parts: ContextParts,
         kinds: impl FnOnce(&Weak<Self>, &[Executor]) -> Kinds,
     ) -> Arc<Self> {
+        // With the secret, the guard hides addresses in its log lines.
         let panic_guard =
             PanicGuard::new((!parts.log_jids).then(|| parts.options.sasl_secret.clone()));
 
@@ -305,6 +306,7 @@ impl NodeContext {
     }
 
     /// The role and the slot of the entity that serves an address.
+    /// An address that no kind of entity serves is treated like an account.
     pub fn slot_of(&self, address: &BareJid) -> (Role, Slot) {
         match self.kinds.entity_for(address, None, &self.options.load()) {
             Some((registry, entity)) => (registry.kind.role, Slot::of(entity.as_str().as_bytes())),
@@ -433,6 +435,8 @@ impl NodeContext {
             return Ok(());
         };
 
+        // `offer` refuses when the link's queue is three quarters full. The rest is reserved for
+        // work that has begun.
         let sent = if message.is_new_work() {
             cluster.offer(to, message)
         } else {

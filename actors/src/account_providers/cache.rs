@@ -108,6 +108,8 @@ impl CredentialCache {
     }
 
     /// The answer of a provider, or the cached answer if the provider is unavailable.
+    ///
+    /// The answer also updates the cache: see `record`, which gets `is_complete`.
     pub(super) async fn read(
         &self,
         account: &str,
@@ -138,6 +140,7 @@ impl CredentialCache {
     /// Records the answer of a provider. `revision` is [`CredentialCache::revision`] from
     /// before the request. `is_complete` says whether the credentials suffice for a later
     /// login; others are ignored.
+    /// An account that no longer exists is removed from the cache.
     pub(super) fn record(
         &self,
         account: &str,
@@ -175,6 +178,8 @@ impl CacheEntries {
         };
         self.accounts.insert(name, entry);
 
+        // A full cache evicts the least recently confirmed account of the domain that
+        // has the most entries.
         if self.accounts.len() > accounts_max
             && let Some(oldest) = self.order.first()
         {

@@ -83,6 +83,9 @@ pub(crate) async fn while_active<T>(
     work: impl Future<Output = T>,
 ) -> Result<T, Refusal> {
     let mut work = std::pin::pin!(work);
+    // A domain that is suspended or being removed refuses here. One that is suspended with a reason
+    // still checks logins, because only correct credentials may reveal that reason. The check runs
+    // only when the task is woken.
     std::future::poll_fn(|cx| match registries.refusal_before_login(domain) {
         Some(why) => Poll::Ready(Err(Failure::AccountDisabled.because(why))),
         None => work.as_mut().poll(cx).map(Ok),

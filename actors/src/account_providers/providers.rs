@@ -236,6 +236,7 @@ impl AccountProviders {
         };
 
         range.after.clone_from(last);
+        // A stored name that is no address is logged as damage, and skipped.
         let address =
             |name: &String| BareJid::stored(name).map_err(|_| ACCOUNTS.report_damage(domain, name));
         Ok(Some(page.iter().flat_map(address).collect()))
@@ -307,7 +308,8 @@ impl AccountProviders {
                 )
             }
             AccountQuery::Count(domain, selection) => {
-                // A stored count saves the scan of a long list, but can be outdated.
+                // Only a long list has a stored count. It saves the scan of that list, but can be
+                // outdated.
                 match lists::stored_count(self, &stored::list(selection).key(&domain)).await? {
                     Some(count) => Reply::Count(count),
                     None => Reply::Count(self.count(&domain, selection).await?),
@@ -332,6 +334,8 @@ impl AccountProviders {
             return Err(AccountError::ReadOnly);
         }
 
+        // The account leaves this node's cache now. When the guard drops, it leaves the caches of
+        // all nodes, also if the change has failed.
         let _invalidation = self.cache.invalidate(address.as_str());
         match change {
             Change::Create(new) => provider.create(address, new, &mut related).await?,
@@ -351,6 +355,7 @@ impl AccountProviders {
             Change::Remove => provider.remove(address, &mut related).await?,
         }
 
+        // A provider that writes to the store has taken these writes into its own batch.
         if !related.is_empty() {
             self.write(related).await?;
         }
@@ -376,6 +381,7 @@ impl AccountProviders {
             return Ok(());
         };
 
+        // `require` makes the whole batch fail unless the credentials are still as they were read.
         writes.insert(0, credentials.require(address, &found));
         self.storage().write(Batch::unfenced(writes)).await
     }
@@ -412,6 +418,7 @@ fn can_serve_login(found: &Credentials) -> bool {
 }
 
 /// The answer to [`AccountQuery::Exists`]. It has no keys.
+/// It also omits all other details, such as the passwords of devices.
 fn state_reply(found: Option<Credentials>) -> Reply {
     let encode_state = |found: Credentials| {
         let state = Credentials {

@@ -77,7 +77,7 @@ pub trait AccountSource: Send + Sync + 'static {
     }
 }
 
-/// The hashes that all sources serve.
+/// The hashes that all sources serve. A domain without sources gets all hashes.
 pub(crate) fn common_hashes(sources: &[Arc<dyn AccountSource>]) -> &'static [Hash] {
     use Hash::{Sha1, Sha256, Sha512};
     const SETS: [&[Hash]; 7] = [
@@ -103,7 +103,8 @@ impl AccountProviders {
     }
 
     /// The sources that may speak for an account: all for an unknown or unclaimed name, and none
-    /// for a local account.
+    /// for a local account. A mirrored account gets only the source that its marker names. `found`
+    /// is the stored account, if there is one.
     pub(crate) fn sources_of(
         &self,
         address: &BareJid,

@@ -83,6 +83,8 @@ impl Accounts for StoredAccounts {
     }
 
     async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
+        // Damaged credentials give a disabled account without keys here.
+        // `scram_keys` fails for them.
         Ok(stored::account(
             address,
             &self.storage.query(stored::look_up(address)).await?,

@@ -60,6 +60,8 @@ impl Socket {
     /// A numbered stanza was written. Makes sure that a request follows.
     pub(super) fn request_ack_for(&mut self, stanza: &Stanza, ctx: &mut Context<Self>) {
         self.ack_requests.remove(AckRequests::QUIET);
+        // No request is needed if the stream has just asked by itself, or if the
+        // peer confirms nothing.
         if !self.stream.needs_ack_request() {
             self.ack_requests.remove(AckRequests::DUE);
             return;

@@ -28,6 +28,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Starts the actor of a connection when the queue admits it. From its first input on, a drain
 /// waits for the connection.
+///
+/// A connection that has sent nothing first waits for its first byte, for at most the time limit of
+/// a login. The waiting runs in a task on a random actor thread.
 pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
     // A site that relays a client has applied the rate of its address.
     let is_relayed = matches!(connection.transport, AcceptedStream::Relay(..));
@@ -71,6 +74,8 @@ pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
                 )
                 .await
         };
+        // The outer error means that a newer connection has evicted this one while it waited. A
+        // relayed connection cannot be evicted.
         let outcome = match connection.admission.evictable() {
             Some(holder) => holder.run(turn).await,
             None => Ok(turn.await),
@@ -94,6 +99,7 @@ pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
 
 /// Starts the actor of a connection that has got its turn.
 fn open(context: &Arc<NodeContext>, mut connection: Connection, turn: Box<LoginTurn>) {
+    // From now on, a new connection of the same address cannot evict this one.
     connection.admission.begin_login(turn);
     SocketRegistry::open(context, connection);
 }
@@ -182,6 +188,7 @@ fn refuse(
         return;
     };
 
+    // A temporary stream without a socket produces the XML of the error.
     let mut stream = new_stream(&listener, None, muster_proto::stream::Channel::Clear);
     let mut effects = Vec::new();
     stream.handle(end, &context.env(&context.options.load()), &mut effects);
@@ -209,6 +216,7 @@ impl Socket {
         };
         ctx.spawn(holder.evicted().into_actor(self).map(
             |eviction, socket, ctx| match socket.state {
+                // Nothing was evicted, or the connection has got its session meanwhile.
                 _ if eviction.is_none() || socket.admission.evictable().is_none() => {}
                 State::Open => {
                     socket.end(too_many_logins(), ctx);
@@ -228,6 +236,10 @@ impl Socket {
 
     /// Whether the login may take a step now. If its turn does not cover the step, it
     /// waits for another one.
+    ///
+    /// `covers_step` says whether the present turn permits the step. A connection without a
+    /// turn, such as an outgoing one, may always go on. While this returns `false`, the task is
+    /// woken at the next turn.
     pub(super) fn has_turn(
         &mut self,
         covers_step: fn(&LoginTurn) -> bool,
@@ -278,10 +290,12 @@ impl Socket {
             .login
             .as_ref()
             .filter(|_| matches!(request, SessionRequest::Bind { .. }));
+        // `pace_session` gives `None` if the rate permits a session at once.
         let Some(paced) = turn.and_then(|turn| turn.pace_session()) else {
             return self.request_session_if_valid(request, ctx);
         };
 
+        // The empty closure is the action for a client that leaves during the wait.
         self.await_for_client(
             paced,
             |_| (),

@@ -135,7 +135,8 @@ impl Socket {
         had_backlog
     }
 
-    /// Writes waiting data before the stream ends, up to the limit for the client.
+    /// Writes waiting data before the stream ends, up to the limit for the client. What exceeds
+    /// that limit is dropped here. The session of a managed client still has those stanzas.
     pub(super) fn write_all_waiting(&mut self, ctx: &mut Context<Self>) {
         while self.unsent.len() < self.context.options.load().limits.unsent_bytes_max
             && let Some(message) = self.backlog.as_mut().and_then(|backlog| backlog.pop())
@@ -153,9 +154,12 @@ impl Socket {
         // now waits for them.
         self.hasten_acks();
         match self.stream.is_managed() {
+            // This input makes the stream write `<r/>`. If none is needed, an earlier request
+            // covers all written stanzas.
             true if self.stream.needs_ack_request() => self.feed(Input::Timeout(Timeout::Ack), ctx),
             true => {}
-            // The client may be gone, so a write is no evidence of delivery.
+            // The peer has closed its stream or its connection, and may be gone. So a write is no
+            // evidence of delivery.
             false if self.state == State::AwaitingSafe => {}
             false => self.send_event(SessionEvent::SmEvent(SmEvent::Written(id))),
         }
@@ -216,6 +220,7 @@ impl Socket {
         let stream = self.stream.id();
         tracing::info!(peer = %self.peer(), jid, bytes, %stream, "a client does not read; its connection was closed");
 
+        // `true` keeps the session resumable.
         self.detach(true);
         self.close_now(ctx);
     }

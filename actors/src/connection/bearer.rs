@@ -19,6 +19,8 @@ impl Socket {
     /// limit applies to a JWT.
     pub(super) fn verify_bearer(&mut self, check: BearerCheck, ctx: &mut Context<Self>) {
         // The stream header can have named an account, whose password is not tested.
+        // `cancel_attempt` releases what was reserved for that password, without
+        // counting a failure.
         self.cancel_attempt();
 
         let is_counted =
@@ -51,6 +53,7 @@ impl Socket {
                 }
             }
         };
+        // The empty closure is the action for a client that leaves during the wait.
         self.await_for_client(allowed, |_| (), ctx, on_result);
     }
 
@@ -74,6 +77,7 @@ impl Socket {
                 .accounts()
                 .verify_bearer(check, &context.options.load_full(), share)
                 .await;
+            // The attempt is dropped at the end of this block, which counts it if it is a failure.
             if let Some(mut attempt) = attempt {
                 attempt.is_failure = matches!(verdict.outcome, Err(BearerError::Invalid(_)));
             }

@@ -6,6 +6,10 @@
 //!
 //! A waiting socket reads nothing and keeps its session. So it holds no more than an open
 //! connection, and counts for the same limits.
+//!
+//! An *event* is a stanza or a stream management element that the socket sends to its session. It
+//! is *safe* when the death of a node cannot lose its effects. The session then confirms it, which
+//! raises `events_handled`.
 
 use std::time::Duration;
 
@@ -22,7 +26,8 @@ use super::{Socket, State};
 const SAFE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 impl Socket {
-    /// Begins to wait for the unconfirmed events. Returns `false` if there are none.
+    /// Begins to wait for the unconfirmed events. Returns `false` if there are none, if the
+    /// connection has no session, or if it is no longer open.
     pub(super) fn await_safe(&mut self, ctx: &mut Context<Self>) -> bool {
         if self.state != State::Open
             || self.sid.is_none()
@@ -31,6 +36,7 @@ impl Socket {
             return false;
         }
 
+        // This last event tells the session that the socket waits for the confirmation.
         self.send_event(SessionEvent::SmEvent(SmEvent::Closing));
         self.state = State::AwaitingSafe;
 
@@ -52,6 +58,7 @@ impl Socket {
     pub(super) fn close_if_safe(&mut self, ctx: &mut Context<Self>) {
         if self.state == State::AwaitingSafe && self.events_handled == self.events_sent {
             self.write_all_waiting(ctx);
+            // The stream now writes its closing tag. `false`: the session cannot be resumed.
             self.feed(Input::Safe, ctx);
             self.begin_close(false, ctx);
         }

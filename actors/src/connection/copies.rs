@@ -9,6 +9,9 @@
 //!
 //! The copy also records the client's acknowledgements (XEP-0198), so the socket can delay them and
 //! send the session only one for many stanzas.
+//!
+//! Stanzas for the client have consecutive numbers, and `h` is the number of the last one that the
+//! client has acknowledged. These numbers wrap around, so `is_ahead` compares them.
 
 use std::time::Duration;
 
@@ -117,6 +120,10 @@ impl KeptCopy {
     }
 
     /// Records an acknowledgement of the client. Returns whether the session may get it later.
+    ///
+    /// The acknowledged stanzas leave the copy. The session gets the acknowledgement at once
+    /// if it has asked for it, if too much is delayed already, or if it covers a stanza that
+    /// was not in the copy.
     fn acknowledge(&mut self, h: u32, limits: &Limits) -> bool {
         if !is_newer(h, self.copy.acked) {
             return false;
@@ -168,6 +175,7 @@ impl Socket {
     /// Records an acknowledgement of the client. Returns whether a timer will send
     /// it to the session.
     pub(super) fn delay_ack(&mut self, h: u32, ctx: &mut Context<Self>) -> bool {
+        // The client acknowledges more than was written. That goes to the session at once.
         if is_newer(h, self.stream.last_written()) {
             return false;
         }
@@ -199,6 +207,7 @@ impl Socket {
 
     /// Applies `edit` to the copy, and sends the delayed acknowledgement to the
     /// session if there is one.
+    /// `may_wait` lets it wait for other traffic on the link to the session's node.
     pub(super) fn send_delayed_ack(&self, may_wait: bool, edit: fn(&mut KeptCopy)) {
         let h = self.with_copy(|kept| {
             edit(kept);

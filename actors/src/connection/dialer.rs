@@ -174,6 +174,7 @@ pub(super) fn connect_to_server(context: &Arc<NodeContext>, connect: Connect) {
         Duration::ZERO
     };
 
+    // `connect.sender` is the sender of the oldest stanza that waits for the connection.
     let sender = Share::of(&connect.sender, &context.options.load()).into();
     let receiver = ResultReceiver::Domain(partition::number(&connect.to), sender);
     dial_after(
@@ -202,7 +203,8 @@ pub(super) fn verify(
         };
         match is_pinned {
             Ok(true) => return Ok(true),
-            // The connection for dialback does its own lookups, with DANE.
+            // The rules accept a valid dialback key without a certificate. The connection for
+            // dialback does its own lookups, with DANE.
             _ if claim.key_suffices => {}
             Ok(false) => return Err(Condition::PolicyViolation),
             Err(LookupFailed) => return Err(Condition::RemoteServerTimeout),
@@ -238,6 +240,7 @@ async fn is_pinned(
         return Ok(false);
     };
 
+    // `true` selects the permits for claims. If none is free, the lookup counts as failed.
     let _permit = dialer.permit(domain, true).ok_or(LookupFailed)?;
     let resolver = Resolver::new(&rules, dialer.dns_cache.clone());
     let name = jid::dns_name(domain);
@@ -299,6 +302,7 @@ async fn dial_now(context: Arc<NodeContext>, mut attempt: Attempt, targets: Opti
         return;
     };
 
+    // An attempt that continues with a further target has its permits already.
     if attempt.permit.is_none() {
         let mut share = None;
         if let ResultReceiver::Domain(_, sender) = attempt.receiver {
@@ -439,7 +443,8 @@ impl Attempt {
         self.permit = None;
     }
 
-    /// Whether another target is tried if the present connection ends without a result.
+    /// Whether another target is tried if the present connection ends without a result. That needs
+    /// a further target, and somebody who still waits for the result.
     pub(crate) fn has_fallback(&self) -> bool {
         let is_awaited = match &self.receiver {
             ResultReceiver::Domain(..) => true,
@@ -507,6 +512,8 @@ impl Drop for Attempt {
             dial_after(&self.context, Duration::ZERO, next, self.fallback.take());
         }
 
+        // With a fallback, the receiver has moved to the next attempt, so nothing is reported here.
+        // A drain suppresses the report too: see `is_suspended`.
         if let Some(number) = self.partition().filter(|_| !self.is_suspended()) {
             let why = Unreachable {
                 from: self.outgoing.from.clone(),

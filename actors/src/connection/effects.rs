@@ -8,6 +8,9 @@
 //! the cost and the waits of that login. A *login attempt* reserves capacity in the limits
 //! for failed logins. The field `attempt` is unrelated: it is set for an outgoing
 //! connection to another server.
+//!
+//! A stanza of the peer is *safe* when the death of a node cannot lose its effects. The session
+//! confirms that to the socket.
 
 use std::task::{Poll, Waker};
 
@@ -42,8 +45,9 @@ impl Socket {
     pub(super) fn feed(&mut self, input: Input<'_>, ctx: &mut Context<Self>) {
         let mut effects = Vec::new();
         let context = self.context.clone();
-        // The stream may keep the keys of an account only while the limits for failed
-        // logins allow a guess.
+        // The stream may keep the keys of an account only while the limits for failed logins allow
+        // a guess. `login` is set until the connection has a session. `resume_attempt` reserves
+        // that capacity, and returns `false` if a limit refuses it.
         if self.login.is_some() && !self.resume_attempt() {
             self.stream.withdraw_credentials();
         }
@@ -135,6 +139,7 @@ impl Socket {
             Effect::Relay(effect) => self.perform_relay(effect, ctx),
             // The peer has closed its stream. Our closing tag waits until its
             // last stanzas are safe.
+            // `await_safe` returns `false` if there is nothing to wait for.
             Effect::AwaitSafe if self.await_safe(ctx) => {}
             Effect::AwaitSafe => self.feed(Input::Safe, ctx),
             Effect::Close(ending) => self.on_stream_closed(&ending, ctx),
@@ -176,10 +181,13 @@ impl Socket {
             }
         }
 
+        // This adds to the login history only if the client has authenticated and
+        // has no session yet.
         if let CloseReason::Failed(error) = ending {
             self.record_no_session(error.text.as_deref().unwrap_or(error.condition.name()));
         }
 
+        // `has_sent_end`: a planned close has written our closing tag first.
         if *ending == CloseReason::Closed && !self.stream.has_sent_end() {
             // A peer that has closed first still reads the remaining output (RFC 6120 §4.4), if
             // that can be written.
@@ -191,7 +199,8 @@ impl Socket {
         }
 
         // A peer without acknowledgements does not send its last stanzas again. If its connection
-        // is lost, the socket therefore stays until they are safe.
+        // is lost, the socket therefore stays until they are safe. `await_safe` begins that wait,
+        // and returns `false` if there is nothing to wait for.
         if *ending != CloseReason::Lost || self.stream.peer_gets_acks() || !self.await_safe(ctx) {
             self.begin_close(ending.is_resumable(), ctx);
         }
@@ -201,6 +210,7 @@ impl Socket {
     /// The operator sees these errors in the diagnostics of the node.
     fn record_peer_error(&self, ending: &CloseReason) {
         let why = match (self.listener.profile, ending) {
+            // This node has closed the stream as planned.
             _ if self.stream.has_sent_end() => return,
             (Profile::Client, _)
             | (_, CloseReason::Closed)
@@ -214,6 +224,8 @@ impl Socket {
             (_, CloseReason::Failed(error)) => error.to_string(),
         };
 
+        // For a server or a component, `account` is its domain. A peer that has not
+        // authenticated is not recorded.
         if let Some(domain) = self.stream.account() {
             self.context.diagnostics.peer_errors.record(
                 &self.context.options.load(),
@@ -245,6 +257,8 @@ impl Socket {
     ) {
         let jid = account.map(|account| self.context.redacted(account).to_string());
         let stream = self.stream.id();
+        // If a limit for failed logins has refused the lookup, the stream reports an unavailable
+        // store. The name of the limit then replaces that reason.
         let limit = self
             .take_limit()
             .filter(|_| refusal.failure == Failure::TemporaryAuthFailure);
@@ -270,6 +284,8 @@ impl Socket {
     /// Derives the keys of a password on another thread. A client that leaves the queue learns
     /// nothing, so its attempt does not count.
     fn derive(&mut self, derivation: Derivation, ctx: &mut Context<Self>) {
+        // From here on, the login attempt counts as a failure unless it is cancelled or succeeds.
+        // `cancel_attempt` below runs if the client leaves.
         self.note_password_test();
         self.with_turn(LoginTurn::begin_wait_for_hash);
 
@@ -295,6 +311,7 @@ impl Socket {
                 socket.with_turn(LoginTurn::end_wait);
                 match derived {
                     Ok((derived, work)) => {
+                        // `work` is the time that the derivation took.
                         socket.with_turn(|turn| turn.count_hash(work));
                         socket.feed(Input::Derived(derived), ctx);
                     }
@@ -306,6 +323,7 @@ impl Socket {
 
     /// Looks up the SCRAM keys of the account, and gives them to the stream.
     pub(super) fn fetch_keys(&mut self, account: BareJid, ctx: &mut Context<Self>) {
+        // While many logins wait for this server, the admission queue admits fewer connections.
         self.begin_wait_for_server();
         let providers = self.context.providers.clone();
         // The revision rises with each change of credentials. If it has risen when the client
@@ -355,6 +373,7 @@ impl Socket {
     /// names or invitations. Single sign-on and components share this counter. Logins with a
     /// password have their own.
     fn throttle_registration(&mut self, ctx: &mut Context<Self>) -> bool {
+        // `count_failed_attempt` counts the request, and returns `false` if a limit blocks it.
         let is_refused = self.listener.rate_limited && !self.count_failed_attempt(&Secret::Unnamed);
         if is_refused {
             let text = "Too many attempts. Please try again in a minute.";
@@ -374,6 +393,7 @@ impl Socket {
         }
 
         let context = self.context.clone();
+        // Without an address, the limits of registrations for each address do not apply.
         let from = self.listener.rate_limited.then(|| self.peer());
         let made = async move { context.register(registrant, from).await };
 

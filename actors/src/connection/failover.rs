@@ -6,6 +6,10 @@
 //!
 //! The registry counts the failovers of each slot, and each socket counts those that it has
 //! handled. While the two numbers differ, the socket holds its events back.
+//!
+//! An *event* is a stanza or a stream management element that the socket sends to its
+//! session. The socket keeps it until the session confirms it. A *slot* is a group of
+//! addresses that one node owns.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -28,6 +32,7 @@ pub struct Failover {
 
 impl Failover {
     /// The following failover.
+    /// `lost` has a flag for each slot, which is set if its owner has died.
     pub(super) fn next(&self, lost: Vec<bool>) -> Self {
         let count =
             |(slot, is_lost): (Slot, &bool)| self.count(slot).wrapping_add(u8::from(*is_lost));
@@ -102,6 +107,8 @@ impl Socket {
         if self.slot().is_some_and(|slot| failover.count(slot) == next) {
             reached!("socket-fails-over");
             self.failovers = next;
+            // This repeats the unconfirmed events, or the request for a session if that
+            // has no answer yet.
             self.owner_lost(ctx);
         }
     }

@@ -40,6 +40,7 @@ impl SocketRegistry {
     pub fn update_fence(&self, context: &NodeContext) {
         let mut since = self.fence.since.lock();
         // A node that is not a member yet has no clients.
+        // The epoch is zero until the node has got its first view of the cluster.
         if !context.is_fenced() || context.membership.epoch() == Epoch::ZERO {
             *since = None;
             if self.fence.closed.swap(false, Ordering::Relaxed) {
@@ -65,8 +66,9 @@ impl SocketRegistry {
             StreamCondition::SystemShutdown,
             "this node is cut off from others",
         );
-        // Later calls are for connections that were accepted meanwhile. They must not fill the
-        // mailboxes of a slow node.
+        // This ends all connections, also those of servers and components. Later calls are for
+        // connections that were accepted meanwhile. They must not fill the mailboxes of a slow
+        // node, so the limit 1 skips each socket that has a message waiting.
         self.close_all(&why, if is_first { usize::MAX } else { 1 });
     }
 }

@@ -8,6 +8,10 @@
 //! Each limit is a token bucket, and a failed attempt takes one token. An attempt that has released
 //! its reserved tokens is *suspended*. A *turn* is the connection's permission from the admission
 //! queue to run its login.
+//!
+//! An `Attempt` ends its reservation when it is dropped. It takes the tokens if `is_failure` is
+//! set, and otherwise releases them. The tokens of a bucket are unrelated to a login token
+//! (XEP-0484) or a bearer token.
 
 use actix::Context;
 use jid::BareJid;
@@ -30,6 +34,9 @@ pub(super) struct OpenAttempt {
 
 impl Socket {
     /// Looks up the keys of an account. For a password, the limits must allow an attempt first.
+    ///
+    /// The stream asks for this when its header names an account, and when a SASL exchange begins.
+    /// `fetch_keys` gives the result to the stream.
     pub(super) fn look_up(&mut self, account: BareJid, ctx: &mut Context<Self>) {
         // Forget which limit refused an earlier lookup, so that it is not logged for this one.
         self.take_limit();
@@ -60,7 +67,8 @@ impl Socket {
     }
 
     /// Whether the socket may read the next message of a SASL exchange. If that must wait for a
-    /// limit, the socket is woken later.
+    /// limit, the socket is woken later. Reading continues then even if the limit has refused,
+    /// because the stream has lost the keys and the login fails.
     pub(super) fn may_read_response(&mut self, ctx: &mut Context<Self>) -> bool {
         if !self.tests_password() || self.resume_attempt() {
             return true;
@@ -75,7 +83,8 @@ impl Socket {
         false
     }
 
-    /// Waits for the limits. If they refuse the attempt, the stream loses the keys.
+    /// Waits for the limits. If they refuse the attempt, the stream loses the keys. `then` learns
+    /// whether the attempt is allowed. It does not run if the connection has ended meanwhile.
     fn await_attempt(
         &self,
         account: BareJid,
@@ -110,6 +119,7 @@ impl Socket {
 
     /// Reserves the tokens of a suspended attempt, without waiting. Returns whether the stream may
     /// test a password with its keys.
+    /// Without a suspended attempt, that is always `true`.
     pub(super) fn resume_attempt(&mut self) -> bool {
         let source = self.login_source();
         let attempt = self.login.as_mut().and_then(|login| login.attempt.as_mut());
@@ -128,6 +138,7 @@ impl Socket {
     }
 
     /// Releases the tokens of the attempt, unless the server works on its password.
+    /// An attempt that already counts as a failure keeps its tokens too.
     pub(super) fn suspend_attempt(&mut self) {
         if self.tests_password() && self.stream.is_waiting_for_server() {
             return;
@@ -152,6 +163,7 @@ impl Socket {
     /// Ends the attempt of a client that has logged in to this account. A guest has proved nothing.
     pub(super) fn count_success(&mut self, account: &BareJid) {
         self.cancel_attempt();
+        // No lookup has found the account of a guest.
         if !self.has_found(account) {
             return;
         }
@@ -167,16 +179,18 @@ impl Socket {
         }
     }
 
-    /// Ends a failed attempt.
+    /// Ends a failed attempt. Only a guess, such as a wrong password, counts against the limits. A
+    /// failure of the server does not.
     pub(super) fn count_failure(
         &mut self,
         account: Option<&BareJid>,
         mechanism: &str,
         refusal: &Refusal,
     ) {
-        // A verifier is a check value that a session keeps, so that its client can resume
-        // while the account's directory is unavailable. A mismatch gives a temporary failure,
-        // but is still a guess.
+        // A verifier is a check value that a session keeps, so that its client can resume while
+        // the account's directory is unavailable. A mismatch gives a temporary failure, but is
+        // still a guess. `note_guess` returns whether this attempt was compared with a verifier,
+        // and clears that flag.
         let has_verifier = self.note_guess(false);
         let is_guess =
             refusal.is_guess || (has_verifier && refusal.failure == Failure::TemporaryAuthFailure);

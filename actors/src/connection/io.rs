@@ -237,6 +237,9 @@ impl Io {
 
     /// Makes the system reset the connection if it ends without [`Io::poll_shutdown`], as when this
     /// process is killed. Data that the client has not received yet is lost then.
+    ///
+    /// The socket calls this for a client with stream management, which gets that data
+    /// again when it resumes.
     pub fn reset_unless_shut_down(&mut self) {
         // The client's TCP connection ends at the other site, so that site must set the option.
         if let Self::Relay(link) = self {

@@ -10,6 +10,7 @@ use super::Socket;
 
 impl Socket {
     /// Adds keys to the credentials of the account that logs in.
+    /// The stream then learns whether they were added, or that the store has failed.
     pub(super) fn save_keys(&self, account: BareJid, keys: NewKeys, ctx: &mut Context<Self>) {
         let providers = self.context.providers.clone();
         let saved = async move {

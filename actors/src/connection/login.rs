@@ -7,6 +7,9 @@
 //! A *source* is an external system that manages users, such as an LDAP directory. Its user gets an
 //! account in the store at the first login. The *revision* is a counter that rises whenever any
 //! node changes any credentials. If it has not risen since the lookup, the second check is skipped.
+//!
+//! A *verifier* is a check value for a password, which a session keeps so that its client can
+//! resume while the source is unavailable. A *share* names the client's domain and network.
 
 use std::time::Duration;
 
@@ -75,6 +78,9 @@ impl Socket {
         };
         let logins = &self.context.overload.failed_logins;
 
+        // The attempt only probes the limits: it is dropped at once, and counts no failure.
+        // `note_login` makes later attempts from this address independent of the failures
+        // of other addresses.
         let is_admitted = logins
             .try_attempt(self.login_source(), &Secret::Password(domain.clone()))
             .is_ok();
@@ -131,9 +137,11 @@ impl Socket {
 
     /// Lets the provider of the account check a password.
     pub(super) fn verify_password(&mut self, check: PasswordCheck, ctx: &mut Context<Self>) {
+        // From here on, the attempt counts as a failure unless it is cancelled or succeeds.
         self.note_password_test();
         let host = self.context.accounts();
         let account = check.account.clone();
+        // An unknown account costs so many iterations of PBKDF2, so that timing does not reveal it.
         let iterations = self.context.options.load().sasl_iterations;
         let share = self.login_share();
 
@@ -145,6 +153,8 @@ impl Socket {
     }
 
     /// Creates the account of a new user whose SCRAM proof was correct.
+    /// `fetch_source_keys` has noted that user. The source is asked again, in case the
+    /// user or the password has changed since.
     pub(super) fn claim_account(&mut self, account: BareJid, ctx: &mut Context<Self>) {
         let host = self.context.accounts();
         let address = account.clone();
@@ -183,6 +193,9 @@ impl Socket {
     }
 
     /// Asks the source of the account for its SCRAM keys.
+    ///
+    /// The lookup gives credentials, and a user of the source if that user has no account yet. Such
+    /// a user is kept for `claim_account`, which runs after a correct proof.
     pub(super) fn fetch_source_keys(&self, account: BareJid, ctx: &mut Context<Self>) {
         let host = self.context.accounts();
         let revision = self.context.providers.cache.revision();
@@ -222,6 +235,7 @@ impl Socket {
             .stream
             .account()
             .map(|account| account.domain().as_str());
+        // The domain is suspended, or is being removed.
         if let Some(text) = domain.and_then(|domain| self.context.options.unavailability(domain)) {
             return self.end(
                 StreamError::with_text(StreamCondition::PolicyViolation, text),
@@ -234,6 +248,8 @@ impl Socket {
             .login
             .as_ref()
             .filter(|login| login.revision != Some(self.context.providers.cache.revision()));
+        // A login without a lookup, such as that of a guest or a server, has no
+        // keys to check again.
         let keys = outdated.and_then(|login| login.keys.clone());
         let (Some(keys), Some(account)) = (keys, self.stream.account()) else {
             return self.request_session(request);

@@ -11,6 +11,11 @@
 //! A *turn* is the permission from the admission queue to run a login. With several sites, a client
 //! can connect to another site than the *home* of its account. That *visited* site then *relays*
 //! the bytes to a socket at the home.
+//!
+//! The peer can also be another server or a component. Its session is then the entity of its
+//! domain, and `Stream::account` is that domain. An event is *safe*, and gets confirmed, when the
+//! death of a node cannot lose its effects. A *planned close* waits for the last acknowledgements
+//! before the stream ends.
 
 mod ack_coalescing;
 mod ack_requests;
@@ -166,6 +171,7 @@ impl Socket {
     /// The actor of a connection.
     pub fn new(context: Arc<NodeContext>, id: SocketId, connection: Connection) -> Self {
         let channel = match connection.listener.tls {
+            // `Clear` requires STARTTLS before a login, and `Plain` permits a login at once.
             ListenerTls::StartTls => Channel::Clear,
             // The stream is replaced after the TLS handshake.
             ListenerTls::Direct | ListenerTls::None | ListenerTls::WebSocket => Channel::Plain,
@@ -237,13 +243,15 @@ impl Socket {
             self.start_tls()?;
             self.state = State::Handshake;
         } else {
+            // A WebSocket can arrive with its TLS handshake done. Without TLS this does nothing.
             self.on_tls_established(ctx);
         }
 
         Ok(())
     }
 
-    /// Starts TLS.
+    /// Starts TLS: as the client if this node has dialled another server, and otherwise as the
+    /// server. The handshake follows in `continue_handshake`.
     fn start_tls(&mut self) -> std::io::Result<()> {
         let context = self
             .listener
@@ -280,6 +288,8 @@ impl Socket {
                 .push(jid::dns_name(attempt.outgoing.to.as_str()).into_owned());
         }
 
+        // After STARTTLS the stream restarts by itself. Otherwise it has read nothing yet, and a
+        // new stream that knows the TLS details replaces it.
         if self.listener.tls == ListenerTls::StartTls {
             self.feed(Input::Encrypted(facts), ctx);
         } else {
@@ -304,6 +314,7 @@ impl Socket {
         // The time that a login spends on this thread counts for its turn in the admission queue.
         let time_before = self.admission.login.is_some().then(clock::now);
         self.drive(cx, ctx);
+        // A planned close waits for acknowledgements, so it checks its progress after each poll.
         if self.is_close_planned && self.state == State::Open && self.stream.is_closing() {
             self.continue_close(ctx);
         }
@@ -341,8 +352,12 @@ impl Socket {
                 Poll::Ready(Ok(())) if self.backlog.is_some() && self.write_waiting(ctx) => {
                     continue;
                 }
+                // For a server or a component that confirms nothing, a flush counts as
+                // its acknowledgement. That does not hold once the peer has finished,
+                // because it may be gone.
                 Poll::Ready(Ok(())) if self.state != State::AwaitingSafe => self.on_flushed(),
                 Poll::Ready(Ok(())) | Poll::Pending => {}
+                // A peer that has left can have sent stanzas that are still unread.
                 Poll::Ready(Err(_)) if self.reads_after_write_error() => {}
                 Poll::Ready(Err(_)) => return self.on_io_error(ctx),
             }
@@ -382,6 +397,8 @@ impl Socket {
         if let Some(error) = error {
             crate::runtime::metrics::muster_tls_failures_total().increment(1);
             tracing::debug!(peer = %self.peer(), %error, "TLS handshake failed");
+            // Dropping the attempt dials the next target of the domain, or reports
+            // it as unreachable.
             if let Some(mut attempt) = self.attempt.take() {
                 attempt.failed(&format!("TLS failed: {error}"));
             }
@@ -434,8 +451,9 @@ impl Socket {
         ctx.stop();
     }
 
-    /// Writes the waiting stanzas, and then ends the stream with this error. The
-    /// session stays resumable.
+    /// Writes the waiting stanzas, and then ends the stream with this error. A client can resume
+    /// its session if the condition is temporary, such as `system-shutdown` or
+    /// `resource-constraint`: see `CloseReason::is_resumable`.
     fn end(&mut self, error: StreamError, ctx: &mut Context<Self>) {
         self.write_all_waiting(ctx);
         self.feed(Input::End(error), ctx);
@@ -459,8 +477,11 @@ impl Socket {
     }
 
     /// Tells the session that this connection is gone. Further calls send nothing.
+    /// `resumable` says whether a client's session may wait for a resumption.
     fn detach(&mut self, resumable: bool) {
         // The session must get the last events and acknowledgements before it learns of the end.
+        // The first call sends the events that a failover holds back, and the second one a
+        // delayed acknowledgement.
         self.release_events();
         self.hasten_acks();
 
@@ -543,6 +564,8 @@ impl Handler<Envelope<SocketCall>> for Socket {
         match envelope.body {
             SocketCall::Owner(message) => self.on_session_message(message, ctx),
             SocketCall::Failover(failover, _open) => self.handle_failover(&failover, ctx),
+            // The socket's input waits if it is paused, if it lacks credit of the pacer, or if the
+            // session has not confirmed an event. Other sockets ignore this call.
             SocketCall::EndIfWaiting(_)
                 if !self.gate.is_closed() && self.events_handled == self.events_sent => {}
             SocketCall::End(error) | SocketCall::EndIfWaiting(error) => {
@@ -550,11 +573,16 @@ impl Handler<Envelope<SocketCall>> for Socket {
                 self.end(error, ctx);
             }
             SocketCall::Close(why) => self.close(why, ctx),
+            // `is_silent` asks whether nothing has arrived since the last check. The stream then
+            // pings a client, and ends after a second silent period. It can also begin a planned
+            // close of a server's stream, whose timers `watch_close` starts.
             SocketCall::CheckIdle if !self.is_close_planned && self.is_silent() => {
                 self.feed(Input::Timeout(Timeout::Idle), ctx);
                 self.watch_close(ctx);
                 self.wake();
             }
+            // This frees the keys by which the socket recognises repeated stanzas, once
+            // they have expired.
             SocketCall::CheckIdle => self.expire_written(),
         }
     }

@@ -57,6 +57,8 @@ impl Socket {
             return;
         }
 
+        // For a client, the stanzas that were already read go to its session, and its waiting
+        // output is written. The socket reads nothing more from a client once the close has begun.
         if self.stream.is_client() {
             self.parse_last_messages(ctx);
             self.write_all_waiting(ctx);
@@ -67,6 +69,7 @@ impl Socket {
     }
 
     /// Starts the timers of a stream that has just begun to close.
+    /// It does nothing unless a planned close is in progress.
     pub(super) fn watch_close(&mut self, ctx: &mut Context<Self>) {
         if self.stream.is_closing() {
             self.is_close_planned = true;
@@ -91,6 +94,7 @@ impl Socket {
         let unsent = self.unsent.len();
         let is_peer_silent = self.is_silent();
         self.feed(Input::ContinueClose { is_peer_silent }, ctx);
+        // The stream has written something or has ended, so the I/O loop must run again.
         if self.unsent.len() > unsent || self.state != State::Open {
             self.wake();
         }

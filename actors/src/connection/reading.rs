@@ -8,6 +8,11 @@
 //! The *window* limits the stanzas that the session has not handled yet. A client is *managed* if
 //! it uses stream management (XEP-0198). A stream is *relayed* if this site only passes its bytes
 //! to the *home* site of the account.
+//!
+//! The *read gate* holds the reasons for which a socket may not read. On an overloaded thread,
+//! it lets sockets read in *turns* of a few stanzas. These are unrelated to the turns of
+//! logins in the admission queue. A *planned close* waits for the last acknowledgements
+//! before the stream ends.
 
 use std::task::Poll;
 use std::time::Duration;
@@ -30,7 +35,8 @@ const ACKS_BYTES_MAX: u64 = 200;
 /// time. A wait that has begun before the end of the handover may take twice as long.
 const SLOW_NODE_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Whether this node has withdrawn for slowness, and has handed its slots over.
+/// Whether this node has withdrawn for slowness, and has handed its slots over. A node withdraws
+/// by giving its accounts and rooms to the other nodes.
 fn is_slow_without_slots(context: &NodeContext) -> bool {
     let cause = context
         .cluster()
@@ -61,6 +67,7 @@ impl Socket {
         while self.stream.has_unparsed() && self.may_take_input(cx, ctx) {
             self.has_received = true;
             has_parsed = true;
+            // Without new bytes, the stream parses the next batch of its unparsed input.
             self.parse(&[], ctx);
             self.gate.note_burst();
         }
@@ -101,6 +108,8 @@ impl Socket {
         let status = SocketStatus {
             has_unparsed,
             awaits_login: !self.stream.wants_bytes(),
+            // At a visited site, a link to the home that has not taken the last bytes
+            // acts as a full window.
             is_window_full: self.is_window_full() || self.is_home_busy(),
             // A managed client acknowledges what it has read, and unacknowledged stanzas have a
             // limit of their own.
@@ -109,6 +118,7 @@ impl Socket {
         };
 
         // The client owes an acknowledgement. Input that is so small is probably only that.
+        // Such input is read without credit, because it frees memory at the session.
         if status.needs_read_credit && self.stream.last_acked() != self.stream.last_written() {
             self.gate.admit_acks(|| {
                 self.io
@@ -117,6 +127,8 @@ impl Socket {
             });
         }
 
+        // The gate calls the closure only when a wait for the pacer begins. `admitted` completes
+        // when the pacer gives the credit.
         let wait = self
             .gate
             .check(status, &self.context.overload.pacer, |admitted| {
@@ -232,6 +244,8 @@ impl Socket {
         ack_coalescing::note_read();
         self.with_turn(|turn| turn.count_input(bytes.len()));
 
+        // Each client has a limit on its bytes for each second. The bytes of a complete stanza are
+        // refunded later, because the limits of the account apply to them.
         let wait = if self.listener.profile == Profile::Client && !self.stream.is_relayed() {
             self.read_rate
                 .read(bytes.len(), self.sid.is_some(), clock::now())
@@ -261,6 +275,7 @@ impl Socket {
     /// domain lacks the memory. Bytes before a login do not count, because a stranger must
     /// not use up the quota.
     fn count_unfinished(&mut self, ctx: &mut Context<Self>) {
+        // Each early return drops the share, which frees its part of the quota.
         let share = self.memory.take();
         let bytes = self.stream.unfinished_bytes();
         if bytes <= CLIENT_BYTES || !self.stream.is_client() || self.stream.is_closed() {
@@ -270,6 +285,7 @@ impl Socket {
         let Some(account) = self.stream.account() else {
             return;
         };
+        // `MemoryShare::new` gives `None` if the domain has no quota of memory.
         let Some(mut share) = share.or_else(|| MemoryShare::new(&self.context, account)) else {
             return;
         };
@@ -300,6 +316,8 @@ impl Socket {
     /// connection. A client that has left can replace its session at any moment. Returns whether
     /// anything was parsed.
     pub(super) fn parse_last_messages(&mut self, ctx: &mut Context<Self>) -> bool {
+        // After this call, messages no longer count for the size of a batch. It returns `false` if
+        // that was so already.
         let parses = self.stream.has_unparsed() && self.stream.stop_batching_messages();
         if parses {
             self.feed(Input::Bytes(&[]), ctx);

@@ -23,6 +23,7 @@ impl Socket {
     /// expansion. An oversized stanza always gets a line at info level.
     pub(super) fn report_over_limit(&self, stanza: &Stanza, bytes: usize, reason: &str) {
         crate::runtime::metrics::muster_stanzas_over_limit_total("in").increment(1);
+        // The stanza is within the size limit, so its depth or expansion was the reason.
         if bytes <= self.context.options.load().limits.stanza_bytes_max {
             return self.log_refusal(stanza, None, reason);
         }

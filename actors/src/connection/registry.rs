@@ -4,6 +4,9 @@
 //! steps, such as presence, to its backup node. The node of the client's socket keeps their
 //! output instead. After a failover, the new owner reads the copy and *seals* it against late
 //! output of the dead owner.
+//!
+//! A change is *safe* when the death of a node cannot lose it. An *event* is a stanza or a stream
+//! management element that a socket sends to its session, and repeats after a failover.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -44,7 +47,8 @@ pub enum SocketCall {
     Failover(Arc<Failover>, watch::Receiver<()>),
     /// The node ends the connection at once.
     End(StreamError),
-    /// The same, but only if input of the peer waits for this node.
+    /// The same, but only if input of the peer waits for this node. A slow node that was removed
+    /// from the cluster sends this first, so that active clients reconnect before idle ones.
     EndIfWaiting(StreamError),
     /// The node closes the connection as planned: after its login, and after the
     /// last acknowledgements.
@@ -271,8 +275,9 @@ impl SocketRegistry {
             .and_modify(|socket| socket.slot = Some(slot));
     }
 
-    /// Sends a message to the connections for whose slot the function returns one, unless
-    /// `waiting_max` messages wait.
+    /// Sends a message to the connections for whose slot the function returns one. A connection
+    /// that has not asked for a session has no slot. A connection whose mailbox has `waiting_max`
+    /// messages is skipped.
     pub(super) fn broadcast(
         &self,
         waiting_max: usize,
@@ -362,6 +367,8 @@ impl Sockets for SocketRegistry {
     ) {
         let now = context.now();
         // The copy refuses the output if its owner has died and the successor has read the copy.
+        // `None` means that the connection has ended. Its stanzas are then dropped below, and the
+        // delivery is still confirmed.
         if self.with_copy(socket.number, |kept| kept.add(owner, &output, now)) == Some(false) {
             return;
         }
@@ -391,6 +398,7 @@ impl Sockets for SocketRegistry {
     }
 
     fn retain_copy(&self, context: &Arc<NodeContext>, socket: SocketId) -> Completion {
+        // A single node has no failover, and the copy of another node's socket is not here.
         if context.membership.is_alone() || socket.node != context.membership.me() {
             return Completion::default();
         }
@@ -402,6 +410,8 @@ impl Sockets for SocketRegistry {
             .or_default()
             .open_reports += 1;
 
+        // The caller attaches this completion to its report that the connection has ended. The
+        // guard drops when that report is safe, or when the completion is abandoned.
         let guard = CopyGuard {
             context: Arc::downgrade(context),
             number: socket.number,
@@ -412,6 +422,7 @@ impl Sockets for SocketRegistry {
     fn begin_failover(&self, lost: Vec<bool>) {
         // The node calls this before it changes the routing table. Sockets of the lost slots hold
         // back new events from now on, so that those cannot overtake unconfirmed ones.
+        // All shards have the same last failover, so the number 0 selects any.
         let failover = Arc::new(self.last_failover(0).next(lost));
         for shard in &self.shards {
             *shard.last_failover.lock() = failover.clone();

@@ -3,6 +3,10 @@
 //! The session runs on the node that owns the account, and sends `ToSocket` messages. In the other
 //! direction, the socket sends numbered *events*, and keeps them until the session confirms them. A
 //! client is *managed* if it uses stream management (XEP-0198).
+//!
+//! For another server or a component, the session is the entity of its domain. Such a peer always
+//! gets its session by `Resumed`, and its stanzas always have numbers. An event is *safe* when the
+//! death of a node cannot lose its effects.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -76,6 +80,8 @@ impl Socket {
                     measured.sent();
                 }
             }
+            // The stanza exceeds a limit of the other server or the component, and counts as
+            // written. The error goes to the session as if the peer had sent it.
             WriteOutcome::Refused(error) => {
                 self.is_resend_requested = false;
                 crate::runtime::metrics::muster_stanzas_over_limit_total("out").increment(1);
@@ -100,6 +106,8 @@ impl Socket {
     /// message for later if the client reads slowly.
     pub(super) fn on_session_message(&mut self, message: ToSocket, ctx: &mut Context<Self>) {
         let message = match message {
+            // A stanza for a client without stream management can have a key. `record_written`
+            // returns `true` if a former owner has sent the same stanza.
             ToSocket::KeyedStanza(key, _) if self.record_written(key) => {
                 return crate::runtime::metrics::muster_deliveries_duplicate_total().increment(1);
             }
@@ -127,7 +135,8 @@ impl Socket {
             // RFC 6120 §4.4: nothing follows the end of a stream.
             ToSocket::Stanza(_) | ToSocket::SmStanza(..) | ToSocket::Ack(_)
                 if self.stream.is_closed() || self.stream.has_sent_end() => {}
-            // The session keeps the stanza for the next connection.
+            // A planned close has begun, or a server or a component has closed its stream. The
+            // session keeps the stanza for the next connection.
             ToSocket::SmStanza(..) if self.stream.is_closing() || self.is_external_done() => {}
             ToSocket::Stanza(stanza) | ToSocket::KeyedStanza(_, stanza) => {
                 tracing::trace!(
@@ -140,10 +149,14 @@ impl Socket {
                 self.stream.write(&stanza, self.unsent.buffer());
             }
             ToSocket::Handled(handled) => self.on_handled(handled, ctx),
+            // The store is unavailable. These events stay unconfirmed, but no
+            // longer stop the reads.
             ToSocket::Received(number) => self.unacked.received = self.unacked.received.max(number),
             // `SocketRegistry::receive_output` handles these, so they do not reach the socket.
             ToSocket::Unreplicated(_) => {}
+            // The session lacks a stanza of the client, from this number on.
             ToSocket::Repeat(next) => self.repeat(next, ctx),
+            // Another connection has the requested session.
             ToSocket::HeldBy(holder) => self.repeat_session_request(holder, ctx),
             ToSocket::ReportWritten(id) => self.report_written(id, ctx),
             ToSocket::SlowDown(millis) => self.slow_down(millis, ctx),
@@ -152,6 +165,8 @@ impl Socket {
             // The next owner has repeated the answer.
             ToSocket::Bound { .. } | ToSocket::Resumed(_) if self.sid.is_some() => {}
             ToSocket::Bound { sid, jid, inline } => {
+                // The admission queue has paced this login, so the first requests of the session
+                // are not paced again.
                 if self.admission.login.is_some() {
                     self.gate.begin_session();
                 }
@@ -165,6 +180,7 @@ impl Socket {
                 self.end(StreamError::session_ended(), ctx);
             }
             ToSocket::Refused(error) => self.refused(error, ctx),
+            // The session has ended. After `Interrupt` below, it continues without this connection.
             ToSocket::End(error) => {
                 self.clear_session();
                 self.end(error, ctx);
@@ -233,6 +249,7 @@ impl Socket {
     }
 
     /// The entity has refused the connection.
+    /// `dismiss` keeps an outgoing attempt from reporting its domain as unreachable.
     fn refused(&mut self, error: StanzaError, ctx: &mut Context<Self>) {
         // The remote domain has another connection, for example one that its former owner has made.
         if error.condition == Condition::Conflict
@@ -246,7 +263,9 @@ impl Socket {
         self.feed(Input::Refused(error), ctx);
     }
 
-    /// The session cannot continue. The client may bind a new resource.
+    /// The session cannot continue. The client may bind a new resource. `h` is the number of the
+    /// client's stanzas that the session had handled, if the entity still knows it. The login
+    /// history then says that the session has expired.
     fn not_resumed(&mut self, h: Option<u32>, ctx: &mut Context<Self>) {
         crate::runtime::metrics::muster_resumption_failures_total().increment(1);
         self.record_no_resumption(h.is_some());

@@ -4,6 +4,9 @@
 //! This file also has the time limits for outgoing connections to other servers. A *target* is a
 //! host and port of the remote domain, usually from an SRV record. `Socket::attempt` is set only
 //! for such connections.
+//!
+//! An *event* is a stanza or a stream management element that the socket sends to its session.
+//! The *window* limits the events that the session has not confirmed.
 
 use std::time::Duration;
 
@@ -34,6 +37,7 @@ impl Socket {
     pub(super) fn start_login_timeout(&mut self, ctx: &mut Context<Self>) {
         let limit = self.context.options.load().limits.login_time();
         self.login.get_or_insert_default().timer = ctx.run_later(limit, move |socket, ctx| {
+            // `account` is set once the peer has authenticated.
             if socket.stream.account().is_some()
                 || socket.stream.is_waiting_for_server()
                 || socket.has_unread()
@@ -48,7 +52,8 @@ impl Socket {
     }
 
     /// Closes the connection to a silent server early enough to try the next target of its domain
-    /// (RFC 6120 §3.2.1).
+    /// (RFC 6120 §3.2.1). Both timers do nothing once the connection has its session, or if the
+    /// domain has no further target.
     pub(super) fn start_target_timeouts(&mut self, ctx: &mut Context<Self>) {
         if self.attempt.is_some() {
             ctx.run_later(TARGET_TLS_TIME_MAX, |socket, ctx| {
@@ -76,6 +81,7 @@ impl Socket {
     /// Whether nothing has arrived since the last call. Data that waits to be read is not silence,
     /// nor is data that OpenSSL may hold while the session is behind.
     pub(super) fn is_silent(&mut self) -> bool {
+        // A closed gate means that this server has paused the reads, or delays them under overload.
         let is_read = !self.is_window_full() && !self.gate.is_closed();
         let has_received = std::mem::take(&mut self.has_received);
         !has_received && !self.has_unread() && is_read
@@ -91,6 +97,8 @@ impl Socket {
 
     /// Whether the window of unhandled events is full. Then the socket stops reading.
     pub(super) fn is_window_full(&self) -> bool {
+        // During an outage of the store, the session reports events as `received` before it
+        // confirms them. Those do not count.
         self.events_sent - self.events_handled.max(self.unacked.received) >= WINDOW
             || self.unacked.bytes() >= WINDOW_BYTES
     }

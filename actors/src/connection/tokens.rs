@@ -23,6 +23,7 @@ impl Socket {
         client: String,
         ctx: &mut Context<Self>,
     ) {
+        // Before the login gets a session, it checks that the tokens of this name still exist.
         self.note_token(Some(client.clone()));
         let Select { query, decode } = TOKENS.get(account, &client);
         let found = self.context.storage.query(query);
@@ -34,6 +35,7 @@ impl Socket {
     }
 
     /// Stores the tokens of a client that has logged in.
+    /// `None` removes them. The stream gets the outcome.
     pub(super) fn save_tokens(
         &mut self,
         account: BareJid,
@@ -93,6 +95,8 @@ async fn save(
         return Ok(());
     }
 
+    // The writes also remove outdated tokens of other clients. There are none if the client has
+    // ended its token at another node meanwhile.
     match tokens::writes(account.as_str(), client, tokens, &stored, now) {
         writes if writes.is_empty() => Ok(()),
         writes => providers.write(writes).await,

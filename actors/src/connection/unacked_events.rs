@@ -7,6 +7,9 @@
 //! An *event* is a stanza of the peer or a stream management element. The socket numbers its
 //! events, and stops reading when too many are unhandled. That limit is the *window*. A client
 //! is *managed* if it uses stream management (XEP-0198).
+//!
+//! The session *confirms* an event when it is *safe*: the death of a node can no longer lose its
+//! effects. The session of another server or a component is the entity of its domain.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -116,6 +119,7 @@ impl UnackedEvents {
 
     /// Replaces the request that this response completes by an event without content, so that no
     /// owner answers it again.
+    /// The event keeps its place, because the session still counts and confirms it.
     pub(super) fn answered(&mut self, account: &BareJid, response: &Stanza) {
         let mut events = self.events.iter_mut().map(|unacked| &mut unacked.event);
         if let Some(event) = events.find(|event| {
@@ -135,7 +139,8 @@ impl UnackedEvents {
 /// Whether a request of the account's client needs no repetition after this response.
 ///
 /// Another entity may still need the repetition of a `set` for its other effects. Its second
-/// response has the same idempotency key.
+/// response has the same idempotency key. So only a `get`, or a request to the own account or
+/// domain, is complete. A missing address stands for the account.
 fn completes(response: &Stanza, request: &Stanza, account: &BareJid) -> bool {
     let [to, from] = [&request.to, &response.from]
         .map(|jid| jid.as_ref().map_or(account.as_str(), |jid| jid.as_str()));
@@ -196,6 +201,7 @@ impl Socket {
     /// because the client may have reconnected through another node. If this connection still
     /// exists, it asks again and replaces the other one. The owner names the same connection again
     /// while that one may repeat its events.
+    /// Such a repeated request waits for `HOLDER_PAUSE` first.
     pub(super) fn repeat_session_request(&mut self, holder: SocketId, ctx: &mut Context<Self>) {
         let ask = move |socket: &mut Self, ctx: &mut Context<Self>| {
             if socket.attached && socket.sid.is_none() && socket.check_connected(ctx) {
@@ -229,6 +235,7 @@ impl Socket {
                 instead_of,
             };
 
+            // During a failover nothing is sent, because `owner_lost` sends the request afterwards.
             self.unless_failing_over(|| {
                 self.call_entity(account, input, DeliveryContext::default())
             });
@@ -268,6 +275,7 @@ impl Socket {
     }
 
     /// Sends an event to the session, and keeps it for the next owner.
+    /// Without a session, the event is dropped.
     pub(super) fn send_event(&mut self, event: SessionEvent) {
         if self.is_complete_ack(&event) && !self.context.membership.is_alone() {
             // An acknowledgement costs no account anything, so it counts for the connection's
@@ -396,12 +404,14 @@ impl Socket {
         if self.sid.is_some() {
             self.reattach();
             self.resend(ctx);
+            // `false`: this acknowledgement must not wait for other traffic on the link.
             return self.send_ack(
                 self.stream.last_acked().filter(|_| self.stream.is_client()),
                 false,
             );
         }
 
+        // The connection has requested a session, and has no answer yet.
         if self.attached {
             self.send_session_request(None);
         }

@@ -37,8 +37,9 @@ impl Socket {
         }
     }
 
-    /// Asks the sessions of the account for a verifier. This wait does not count for the
-    /// backlog of logins.
+    /// Asks the sessions of the account for a verifier. This wait does not count for the backlog of
+    /// logins. The admission queue would otherwise admit fewer connections meanwhile. The stream
+    /// gets the verifier, or `None` for any other answer.
     pub(super) fn find_verifier(
         &self,
         account: BareJid,

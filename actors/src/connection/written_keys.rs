@@ -30,6 +30,10 @@ pub(super) struct WrittenKeys {
 impl WrittenKeys {
     /// Records a key. Returns whether another owner, or an earlier run of a request,
     /// has sent its stanza.
+    ///
+    /// `key.failovers` tells the owners apart: each failover raises it. Its special value
+    /// `REPEATED` marks the stanza of a request that runs again, whose first copy can
+    /// come from any owner.
     fn record(&mut self, key: StanzaKey, time: TrackerTime) -> bool {
         let failovers = key.failovers;
         let key = IdempotencyKey::from_parts(key.source, key.number).with_watermark(key.watermark);

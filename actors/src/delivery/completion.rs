@@ -13,6 +13,11 @@
 //!    [keeps the key of the input](super::exactly_once::inherited_key) in both cases.
 //! 2. A step that refuses a message or a change is
 //!    [always replicated](super::exactly_once::must_replicate). So no repetition runs.
+//!
+//! Work is *safe* when the death of a node cannot lose it: it is replicated, stored or answered.
+//! To *settle* a completion is to declare its part of the work safe. The *tracker* of an entity
+//! records the keys of its handled inputs. A *continuation* is a later step of the same input, for
+//! example after an answer of the store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -132,6 +137,7 @@ impl IdempotencyKey {
     ///
     /// Adjacent names give adjacent sources. The stanzas of one step for one
     /// receiver have such names.
+    /// The number and the watermark stay, and only the source changes.
     pub fn derive(self, source: KeySource) -> Self {
         let (actor, name) = source.numbers();
         // Actors can differ only in their lowest bits too. The rotation keeps both
@@ -253,8 +259,9 @@ impl DeliveryContext {
 
     /// The context of the only or last effect. It takes over the completion.
     ///
-    /// The key of the effect derives from the key of the input, so a repeated input
-    /// gives the same key.
+    /// The key of the effect derives from the key of the input, so a repeated input gives the same
+    /// key. `source` names the entity and the receiver of the effect. The new context keeps no
+    /// other field of the input.
     pub fn into_effect(self, source: KeySource) -> Self {
         let (actor, name) = source.numbers();
         // Each continuation of the input, and each further use of a name, must

@@ -3,6 +3,9 @@
 //! Sockets and nodes repeat unconfirmed inputs after a failover. A *managed stream* uses stream
 //! management (XEP-0198), which numbers its stanzas. A *bundle* is several stanzas for one
 //! entity in one input.
+//!
+//! An effect is *safe* when the death of a node cannot lose it. `Facts::RESULT` marks a result of
+//! an archive query (XEP-0313).
 
 use jid::BareJid;
 use muster_proto::classify::{Content, classify};
@@ -17,7 +20,7 @@ use crate::runtime::sabotage;
 /// How an input relates to the other inputs of its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientInput {
-    /// The input has no number.
+    /// The input is neither an event of a session's socket nor a resumption.
     Other,
     /// The client is informed when all effects of the input are safe.
     Event {
@@ -134,7 +137,8 @@ pub(crate) fn is_closing(input: &Input) -> bool {
     )
 }
 
-/// Whether the input reports a loss. No sender repeats such an input after a refusal.
+/// Whether the input reports a loss: of a connection, a node or addresses, or of rooms and accounts
+/// at another site. No sender repeats such an input, so an overloaded entity must not refuse it.
 pub(crate) fn is_loss(input: &Input) -> bool {
     match input {
         Input::Repair(repair) => {
@@ -167,9 +171,11 @@ pub fn outlasts_sessions(input: &Input) -> bool {
 fn has_lasting_effect(stanza: &Stanza) -> bool {
     match stanza.kind {
         Kind::Presence(PresenceType::Available | PresenceType::Probe) => false,
+        // A room tells a client that it has left (XEP-0045, status 110).
         Kind::Presence(PresenceType::Unavailable) => classify(stanza).is_self_presence(),
         Kind::Iq(IqType::Get | IqType::Result) | Kind::Message(MessageType::Headline) => false,
         Kind::Message(_) => {
+            // `Subject` is the subject of a room, and `Typing` a message with only a chat state.
             !stanza.facts.contains(Facts::RESULT)
                 && !matches!(classify(stanza).content, Content::Subject | Content::Typing)
         }
@@ -227,6 +233,7 @@ pub fn fingerprint(address: &BareJid, input: &Input) -> Option<Fingerprint> {
 }
 
 /// Replaces an input that a previous owner has handled already. None: nothing is left to do.
+/// Only a numbered stanza of a managed stream leaves something to do.
 pub fn without_stanza(input: Input) -> Option<Input> {
     match input {
         // The stanza was handled, but its number must still be counted.

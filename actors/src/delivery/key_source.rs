@@ -52,6 +52,7 @@ impl KeySource {
     }
 
     /// The two numbers from which a key is hashed.
+    /// Their values have no meaning beyond telling the sources apart.
     pub(super) fn numbers(self) -> (u64, u64) {
         match self {
             Self::ManagedStream { entity, sid } => (entity, sid.0 << 1 | 1),

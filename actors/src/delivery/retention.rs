@@ -30,12 +30,15 @@ pub fn key_retention_seconds(resume_seconds_max: u64) -> u32 {
 /// That holds while it is silent, lacks a link, or waits for slots. A silent member stays in the
 /// view for as long as the store fails.
 pub fn delays_repetitions(status: &MemberStatus) -> bool {
+    // `missing` counts the links to other members that the member lacks, and `arriving` the slots
+    // that are moving to it. A report of another incarnation is from another run of that node.
     let has_fault = |report: &GossipReport| {
         report.alive
             && report.incarnation == status.member.incarnation
             && (report.missing > 0 || report.load.arriving > 0)
     };
 
+    // An active member is up or draining.
     status.member.is_active()
         && (status.link == LinkStatus::Lost || status.gossip.as_ref().is_some_and(has_fault))
 }
@@ -67,6 +70,10 @@ impl KeyRetention {
 
     /// Called at least once a second. `has_fault`: messages can be waiting for the store, a lease,
     /// a handover or a member.
+    ///
+    /// It sets the retention to its base value plus the duration of each fault that has
+    /// ended within the retention. A pause of this process counts as a fault. `now` is the
+    /// cluster time in seconds.
     pub fn update(&self, now: u32, resume_seconds_max: u64, has_fault: bool) {
         let mut history = self.history.lock();
         history.resume_seconds_max = history.resume_seconds_max.max(resume_seconds_max);

@@ -47,6 +47,9 @@ impl StoreOutage {
     }
 
     /// Records the state of a node's queue. Returns whether the queue was not normal before.
+    ///
+    /// It also drops the expired reports of all nodes. This node reports its own state twice a
+    /// second, so an outage ends even if the node that reported it has died.
     pub fn report(&self, node: Incarnation, state: QueueState) -> bool {
         let mut reports = self.reports();
         let before = reports.insert(node, (state, Instant::now()));
@@ -71,6 +74,7 @@ impl StoreOutage {
 
     /// Reserves memory for inputs beyond the window of a socket. The account holds `account_bytes`
     /// in all. Returns `false` at a limit.
+    /// The bytes are not given back one by one: `tick` resets their total after the outage.
     pub fn read_ahead(&self, account_bytes: usize, bytes: usize) -> bool {
         account_bytes < ACCOUNT_BYTES_MAX
             && self.read_ahead_bytes.fetch_add(bytes, Ordering::Relaxed) < READ_AHEAD_BYTES_MAX

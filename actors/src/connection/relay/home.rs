@@ -68,6 +68,8 @@ pub fn accept_relay(context: &Arc<NodeContext>, connection: SiteConnection) {
             return;
         };
 
+        // The visited site has applied the limits of the client's address. Here only the number of
+        // that site's logins in progress is limited.
         let Some(admission) = context
             .overload
             .rate_limits
@@ -81,6 +83,8 @@ pub fn accept_relay(context: &Arc<NodeContext>, connection: SiteConnection) {
         } else {
             ListenerTls::StartTls
         };
+        // The visited site can turn the limits for failed logins on, but not off if this site
+        // requires them. The listener needs no certificate, because TLS ends at the visited site.
         let is_limited = client.is_rate_limited_at_home(&context.options.load());
         let listener = Arc::new(ClientListener::new(tls, is_limited, None));
 
@@ -122,6 +126,7 @@ impl Socket {
     pub(in crate::connection) fn watch_visited_site(ctx: &mut Context<Self>) {
         ctx.run_interval(HEARTBEAT_TIME, |socket, ctx| {
             if let Io::Relay(link) = &mut socket.io
+                // `beat` sends a heartbeat, and returns whether the other side is alive.
                 && !link.beat(&socket.context.options.sites)
             {
                 socket.on_io_error(ctx);
@@ -152,6 +157,7 @@ impl Socket {
             Poll::Ready(Some(RelayFrame::End(error))) => self.end(error, ctx),
             Poll::Ready(Some(RelayFrame::Disconnected) | None) => self.feed(Input::PeerClosed, ctx),
             Poll::Ready(Some(frame @ RelayFrame::Login(_))) => self.feed(Input::Relay(frame), ctx),
+            // The remaining frames, such as heartbeats, need no action here.
             Poll::Ready(Some(_)) => {}
         }
         self.state != State::Closed

@@ -99,6 +99,7 @@ impl Socket {
 
         let context = self.context.clone();
         let dialled = async move { context.sites.required()?.open_relay(home).await };
+        // The empty closure is the action for a client that leaves during the wait.
         self.await_for_client(
             dialled,
             |_| (),
@@ -149,6 +150,8 @@ impl Socket {
         };
         link.send(frame);
 
+        // `End` asks the home to end the stream with an error. `Disconnected` reports that the
+        // client's connection is gone.
         let time_max = match frame {
             RelayFrame::End(_) => END_TIME_MAX,
             RelayFrame::Disconnected => CLOSE_TIME_MAX,

@@ -14,6 +14,16 @@
 //!
 //! A *deferred* step has its second copy on the nodes of its sockets. A *derived* key marks an
 //! effect of an input or a fact about it: see `KeySource`.
+//!
+//! Work is *safe* when the death of a node cannot lose it: it is replicated, stored or answered.
+//! The *watermark* of a key is the number below which all inputs of its source are safe.
+//! A *managed* stream uses stream management (XEP-0198), and its stanzas are `SmStanza`. A *direct*
+//! stanza is a chat message, a normal message or an IQ request from a full JID.
+//!
+//! `delivery.is_request` marks an IQ request from one of the entity's own connections, and
+//! `delivery.is_query` such a request of type `get`. `delivery.routed` is the result of
+//! `routed_input` for a stanza that the step may pass on or answer without a change, and
+//! otherwise `Other`.
 
 use std::collections::BTreeMap;
 
@@ -66,6 +76,10 @@ pub enum Turn {
 
 /// Decides when an input is handled. `is_clear` tells whether all earlier inputs
 /// of clients are safe.
+///
+/// `is_relocating`: an order waits that ends the streams of the account, for example for a move
+/// to another site. `ClientInput::Other` is any input that is neither an event of a session's
+/// socket nor a resumption.
 pub fn turn(
     input: ClientInput,
     connection: Connection,
@@ -98,6 +112,9 @@ pub enum Treatment {
 /// The key of an event of a session's socket. `event` is its number at that socket. `None`: a
 /// repetition has no second effect. `oldest` is the number of the session's oldest unsafe input, in
 /// the numbering that the key uses.
+///
+/// A stanza of a managed stream uses its number in that stream, which survives a resumption. Other
+/// stanzas use `event`. An event without a stanza, such as an acknowledgement, gets no key.
 pub fn event_key(
     entity: u64,
     input: ClientInput,
@@ -135,6 +152,8 @@ pub fn treat_event(
         return (Treatment::Skip, None);
     }
 
+    // A known request that is not settled runs again, because its continuation may be lost.
+    // `is_confirmed` excludes one that lies below the watermark, and so is safe already.
     let runs_again = || is_request == Some(true) && !tracker.is_confirmed(key);
     // The machine knows the stanzas that it has counted. For those, the tracker has only
     // the replicated steps.
@@ -148,6 +167,11 @@ pub fn treat_event(
 ///
 /// `owner` is this node, if the step can have effects without a change. A snapshot can bring the
 /// record to a successor while they are only here.
+///
+/// Such a step is therefore recorded under a key that names the owner, so that a successor runs
+/// it again. A record of the plain key still means that the input is handled. `is_new_attempt`
+/// asks the machine whether a known input must run anyway, as a refused message of the API does
+/// when it is sent again.
 pub fn treat_routed(
     key: IdempotencyKey,
     owner: Option<Incarnation>,
@@ -166,6 +190,7 @@ pub fn treat_routed(
 }
 
 /// Classifies a routed stanza whose step can have effects without a change.
+/// `is_account`: the receiving entity is an account.
 pub fn routed_input(stanza: &Stanza, is_account: bool) -> RoutedInput {
     let is_for_resource = stanza.to.as_ref().is_some_and(|to| to.is_full());
     match stanza.kind {
@@ -186,6 +211,8 @@ fn treatment(is_known: bool, runs_again: impl FnOnce() -> bool) -> Treatment {
 }
 
 /// The sessions that have got the input with this key from a dead owner: see [`copy_key`].
+/// A dead owner's deferred step can have reached only some sockets. The repeated step
+/// skips these sessions.
 pub fn delivered_before(
     key: Option<IdempotencyKey>,
     tracker: &DeliveryTracker,
@@ -212,6 +239,7 @@ pub fn retry_key(delivery: &DeliveryContext) -> Option<IdempotencyKey> {
 }
 
 /// A number that is equal for all repetitions of an input. `None`: nobody repeats the input.
+/// A filter gets this number with each question about the input.
 pub fn identity(input: &Input, delivery: &DeliveryContext) -> Option<u64> {
     let parts = match (input, delivery.origin) {
         (
@@ -232,6 +260,7 @@ pub fn identity(input: &Input, delivery: &DeliveryContext) -> Option<u64> {
 
 /// Whether a step with these effects answers a connection. If so, whether that response
 /// has a second copy.
+/// A numbered or keyed stanza has one, and a plain `ToSocket::Stanza` has none.
 fn response_is_kept<M: Machine>(effects: &[Effect<M>]) -> Option<bool> {
     effects.iter().find_map(|effect| match effect {
         Effect::Socket(_, ToSocket::SmStanza(_, it) | ToSocket::KeyedStanza(_, it))
@@ -269,6 +298,8 @@ pub fn keyed_responses<M: Machine>(
     let mut names = EffectNumbering::default();
     let keyed = |(index, effect): (usize, &Effect<M>)| match effect {
         Effect::Socket(socket, ToSocket::Stanza(stanza)) if is_response(stanza) => {
+            // `StanzaKey::REPEATED` makes the socket drop the stanza if any owner has sent that key
+            // before. Without a key of the input, the response gets a random one.
             let key = names.stanza_key(entity, delivery, *socket, stanza, StanzaKey::REPEATED);
             let key = key.filter(|_| has_key_of_input).unwrap_or_else(|| {
                 IdempotencyKey::single(random ^ index as u64).for_socket(StanzaKey::REPEATED)
@@ -304,6 +335,8 @@ pub fn step_key<M: Machine>(
 ) -> Option<IdempotencyKey> {
     let key = delivery.key?;
     let is_only_step = || delivery.replies == 0 && !effects.iter().any(has_continuation);
+    // A request is settled if it stays open in the replica, or if its response has a second copy.
+    // Without a response to a connection, it is settled if this is its only step.
     let is_settled =
         delivery.is_request && (is_open || response_is_kept(effects).unwrap_or_else(is_only_step));
 
@@ -320,6 +353,9 @@ pub fn step_key<M: Machine>(
 /// The first attempt may have changed nothing, for example before another device enabled carbons,
 /// or before a rule removed an occupant. Its effects had this key. The input must stay unsafe until
 /// the effects are safe, so that its watermark does not pass them.
+///
+/// The key is inherited in two cases. The first step of a `Passing` stanza sends a direct stanza or
+/// a response. Or a socket's input other than a request routes a message of that client.
 pub fn inherited_key<M: Machine>(
     delivery: &DeliveryContext,
     effects: &[Effect<M>],
@@ -351,7 +387,8 @@ pub fn inherited_key<M: Machine>(
 }
 
 /// The key of the input, if a step without changes passes on the stanza of a client or an occupant.
-/// The later stanzas of that sender must not overtake it (RFC 6120 §10.1).
+/// The later stanzas of that sender must not overtake it (RFC 6120 §10.1). The entity remembers
+/// such a step until it is safe, and makes it pending before a replicated step that sends a stanza.
 pub fn ordered_key<M: Machine>(
     delivery: &DeliveryContext,
     effects: &[Effect<M>],
@@ -399,6 +436,7 @@ pub fn awaits_effects<M: Machine>(
             return false;
         };
         match stanza.kind {
+            // An error message is awaited only if its receiver is on this server.
             Kind::Message(MessageType::Error) => {
                 stanza.to.as_ref().is_some_and(|to| is_local(&to.to_bare()))
             }
@@ -435,6 +473,7 @@ pub fn must_replicate<M: Machine>(
     effects: &[Effect<M>],
     exists: impl FnOnce() -> bool,
 ) -> bool {
+    // These effects are routed stanzas, fan-outs, orders and writes.
     let must_survive = |effect: &Effect<M>| {
         Item::receiver_of(effect).is_some()
             || matches!(effect, Effect::Store(..) | Effect::Persist(..))
@@ -466,6 +505,10 @@ pub fn must_replicate<M: Machine>(
 ///
 /// That site repeats all entries after the stored cursor. The next owner would drop the later ones,
 /// and could accept this one in their state.
+///
+/// An *entry* is an item of the log in which another site sends its stanzas, and `delivery.arrival`
+/// names it. The *cursor* is the position up to which this site has confirmed that log. A step
+/// ignores the entry if it is its first step and has no effects.
 pub fn ignores_site_entry<M: Machine>(delivery: &DeliveryContext, effects: &[Effect<M>]) -> bool {
     delivery.arrival.is_some()
         && delivery.key.is_some()
@@ -473,8 +516,9 @@ pub fn ignores_site_entry<M: Machine>(delivery: &DeliveryContext, effects: &[Eff
         && effects.is_empty()
 }
 
-/// Whether the nodes of sockets may hold the only second copy of a step. Pending effects
-/// need the backup node.
+/// Whether the nodes of sockets may hold the only second copy of a step. Pending effects need the
+/// backup node. So a step with changes may be deferred only if all its effects go to sockets, and
+/// none is a keyed response.
 pub fn may_defer<M: Machine>(is_changed: bool, effects: &[Effect<M>]) -> bool {
     let is_for_socket = |it: &Effect<M>| matches!(it, Effect::Socket(_, it) if !matches!(it, ToSocket::KeyedStanza(..)));
     !is_changed || effects.iter().all(is_for_socket)
@@ -493,6 +537,7 @@ pub fn copy_key(
 ) -> Option<IdempotencyKey> {
     match delivery.is_request {
         true => seen.filter(|_| is_whole_response()),
+        // Any other input of a socket, and any continuation, is replicated.
         false if delivery.origin.is_some() || delivery.replies > 0 => None,
         false => Some(seen?.derive(KeySource::Delivered { sid })),
     }
@@ -511,6 +556,9 @@ pub struct EffectNumbering {
 
 impl EffectNumbering {
     /// The source of the next effect of an entity for this receiver.
+    ///
+    /// An effect without a receiver, or of an input without a key, needs no number
+    /// and gets the name 0.
     pub fn next(
         &mut self,
         entity: u64,
@@ -527,6 +575,10 @@ impl EffectNumbering {
 
     /// The key of the next stanza without a number for a socket. It is the same if another owner
     /// repeats the step. `failovers` is the number of owners that have died with the entity.
+    ///
+    /// The socket drops a stanza whose key it has got from an earlier owner. With
+    /// `StanzaKey::REPEATED` in place of `failovers`, it also drops one whose key it has got from
+    /// this owner. `Facts::RESULT` marks a result of an archive query.
     pub fn stanza_key(
         &mut self,
         entity: u64,

@@ -10,6 +10,11 @@
 //! new owner repeats them. The entity's actor changes the tracker at each step, and sends
 //! a `TrackerDelta` to the backup node. A *long fan-out* is a stanza of a room for
 //! hundreds of receivers.
+//!
+//! An effect is *safe* when the death of a node cannot lose it. A *direct* stanza is a chat
+//! message, a normal message or an IQ request from a full JID. An *open request* is an IQ request
+//! that has no response yet, and that a new owner runs again. An entity *fans out* if it sends
+//! stanzas to many receivers, as a room does.
 
 mod receivers;
 mod stored;
@@ -381,6 +386,7 @@ impl DeliveryTracker {
     }
 
     /// The key of the pending effects of that number. `entity` is the hash of the entity's name.
+    /// Its watermark is the number of the oldest step whose effects are still pending.
     pub fn key_of(&self, entity: u64, number: u32) -> IdempotencyKey {
         // An open request sends nothing under its own number.
         let oldest = self
@@ -400,6 +406,7 @@ impl DeliveryTracker {
     ///
     /// These effects come from a former owner, and have the key of their input. A higher watermark
     /// would make their receivers drop them as already handled.
+    /// `last_inherited` is the number of the last pending step that this owner has taken over.
     pub fn limit_watermark(&self, key: IdempotencyKey, last_inherited: u32) -> IdempotencyKey {
         let inherited = self
             .all_pending
@@ -492,6 +499,9 @@ impl DeliveryTracker {
     }
 
     /// Records one step. `lists` has the receivers of each [`Item::LongFanout`].
+    ///
+    /// The tracker keeps each list in a log, as its difference from the previous list. Only the
+    /// returned copy, which goes to the backup node, has those differences in its items.
     fn push_with_lists<'a>(
         &mut self,
         items: Vec<Item>,
@@ -517,6 +527,7 @@ impl DeliveryTracker {
         key: Option<IdempotencyKey>,
         now: ClusterTime,
     ) -> PendingEffects {
+        // `sequence_step` is 1, except in a simulation.
         self.last = self.last.wrapping_add(simulation::sequence_step());
         let pending = PendingEffects {
             number: self.last,
@@ -685,7 +696,9 @@ impl DeliveryTracker {
         known && !sabotage::is_on(sabotage::DEDUP_OFF)
     }
 
-    /// As [`Self::contains`], for a source that also uses its numbers for other receivers.
+    /// As [`Self::contains`], for a source that also uses its numbers for other receivers. Such
+    /// numbers can wrap around while this entity hears nothing, so an entry that is older than
+    /// `VALID_SECONDS` beyond the retention is ignored.
     pub fn contains_at(&self, key: IdempotencyKey, time: impl Into<TrackerTime>) -> bool {
         let source = self
             .source(key.source)
@@ -701,7 +714,8 @@ impl DeliveryTracker {
     }
 
     /// Whether the input is older than the records of the tracker, and these have nothing of its
-    /// source or only later inputs.
+    /// source or only later inputs. The tracker then cannot tell whether the input was handled, so
+    /// an account searches its archive for the message.
     pub fn may_have_missed(&self, key: IdempotencyKey) -> bool {
         self.is_before_records(key)
             && self
@@ -753,7 +767,9 @@ impl DeliveryTracker {
         !is_new && !sabotage::is_on(sabotage::DEDUP_OFF)
     }
 
-    /// Adds one source that no entry has.
+    /// Adds one source that no entry has. It joins an adjacent entry that has the same numbers, if
+    /// there is one. An entity that fans out keeps the sources beyond `SOURCES_MAX` apart, and any
+    /// other entity removes its oldest.
     fn add_source(&mut self, new: Source, time: TrackerTime) {
         let equal = self.find_adjacent(new.name, |it| it.numbers == new.numbers);
         if let Some(entry) = equal.and_then(|place| self.sources.get_mut(place)) {
@@ -776,6 +792,7 @@ impl DeliveryTracker {
     /// with the same key.
     pub fn forget(&mut self, key: IdempotencyKey) {
         let stays = |it: &mut Source| {
+            // An entry that has further numbers stays as it is.
             if range_of(it.name) == range_of(key.source) && it.numbers.has_only(key.number) {
                 it.members &= !bit_of(key.source);
             }
@@ -837,6 +854,9 @@ impl DeliveryTracker {
     }
 
     /// Applies a change on the backup.
+    ///
+    /// The backup node must apply the deltas in the owner's order, because each list of receivers
+    /// is a difference from the previous one.
     pub fn apply(&mut self, delta: TrackerDelta, time: impl Into<TrackerTime>) {
         let time: TrackerTime = time.into();
         for key in delta.seen_earlier.into_iter().chain(delta.seen) {
