@@ -50,7 +50,7 @@ const SOCKET: SocketId = SocketId {
     node: Incarnation(1_700_000_000_000_001),
     number: 300,
 };
-const ORIGIN: InputOrigin = InputOrigin {
+const INPUT_ORIGIN: InputOrigin = InputOrigin {
     socket: SOCKET,
     number: 2,
 };
@@ -720,7 +720,7 @@ fn without_body() -> Vec<NodeMessage> {
         first_epoch: Some(Epoch(2)),
         epoch,
         kind: Session::ID,
-        origin: Some(ORIGIN),
+        origin: Some(INPUT_ORIGIN),
         address: address(),
         input,
     }));
