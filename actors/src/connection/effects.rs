@@ -377,6 +377,8 @@ impl Socket {
         let is_refused = self.listener.rate_limited && !self.count_failed_attempt(&Secret::Unnamed);
         if is_refused {
             let text = "Too many attempts. Please try again in a minute.";
+            // The stream waits in the same state for a registration and for the check of an
+            // invitation. So `Registered` with an error answers either request.
             self.feed(
                 Input::Registered(Err(Condition::ResourceConstraint.text(text))),
                 ctx,

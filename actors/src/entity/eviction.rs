@@ -71,6 +71,8 @@ impl<M: EntityKind> EntityActor<M> {
         if keys.is_empty() {
             self.revoke_for_eviction(ctx);
         } else {
+            // `store_keys` repeats the write until the store accepts it, and only then revokes the
+            // replicas. The `0` is the number of failed attempts so far.
             self.store_keys(self.keys_write(&keys), 0, ctx);
         }
     }

@@ -162,8 +162,12 @@ impl<M: EntityKind> EntityActor<M> {
         share.update(bytes, &self.context, &self.address);
     }
 
-    /// Whether the domain has no memory left for this input.
-    /// A login is refused above the quota, and a stanza only above `STANZA_FACTOR` times the quota.
+    /// Whether the domain has no memory left for this input. The limit is the quota for a login
+    /// that binds a new session, and `STANZA_FACTOR` times the quota for a stanza.
+    ///
+    /// `true` does not itself refuse the input. The step then gets `QueueState::Overfull`, and the
+    /// machine decides. It refuses new sessions and most stanzas that can cause a write. Other
+    /// stanzas still pass, such as errors, IQs of type `get` and unavailable presence.
     pub(super) fn lacks_memory_for(&self, input: &Input) -> bool {
         let Some(share) = &self.memory else {
             return false;

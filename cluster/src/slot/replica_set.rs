@@ -201,7 +201,11 @@ impl ReplicaSet {
         self.revoke()
     }
 
-    /// That node has answered one revocation, or a view has removed the node.
+    /// Ends one revocation: that node has answered it, or a view has removed the node.
+    ///
+    /// The owner calls this once for each revocation, also if the node is removed while several are
+    /// open. A removed node that was not asked yet stays listed until `confirm` or `commit_alone`
+    /// returns it. The owner then sends no request, and calls this at once.
     pub fn revoked(&mut self, node: Incarnation) {
         if let Some(index) = self
             .former

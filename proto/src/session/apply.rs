@@ -188,6 +188,9 @@ impl Session {
 
     /// Resets the account but keeps the last session number, so that a late input for an old
     /// session matches no new one.
+    ///
+    /// The ids of offline and archived messages, and `last_shared_number`, stay too. They continue
+    /// to rise if the account is created again while this state is in memory.
     fn reset(&mut self) {
         self.exists = false;
         self.anonymous = false;
@@ -195,7 +198,8 @@ impl Session {
         self.expired.clear();
         self.roster = Roster::default();
         self.requests.clear();
-        // `surviving` selects the few feature states that outlast the removal of an account.
+        // `surviving` keeps only the position of the last event for external programs, and the last
+        // record of each journal. The journals outlast the account, and later events continue them.
         self.features = crate::events::surviving(&self.features);
         self.offline = Offline {
             count: 0,

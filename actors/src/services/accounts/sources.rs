@@ -149,6 +149,9 @@ impl AccountService {
 
     /// Makes the account agree with the user who has its name in a source now. An outage of that
     /// source leaves a mirror as it is.
+    ///
+    /// `admit` in `bearer.rs` calls this for a valid token of single sign-on that names a user of a
+    /// directory. The token has proved who the user is, so no password is checked.
     pub(crate) async fn confirm(
         &self,
         address: &BareJid,
