@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: 0f88a59b589bb4ede6f2fdf576e6ba4b
+# k8s/generate has written this file and muster.toml. Checksum: 070bc8bd77272527ebfc0ba33552cbce
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
