@@ -18,8 +18,8 @@ use crate::delivery::tracker::{DeliveryTracker, TrackerTime, seconds};
 #[derive(Default)]
 pub(super) struct WrittenKeys {
     all: DeliveryTracker,
-    /// The keys from dead owners. Only these count, because two continuations of one input
-    /// can use the same key.
+    /// The keys from dead owners and from repeated requests. Only these count for stanzas of the
+    /// current owner, because two continuations of one input can use the same key.
     before_failover: DeliveryTracker,
     /// The highest [`StanzaKey::failovers`] so far.
     failovers: u32,

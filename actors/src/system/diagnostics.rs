@@ -62,8 +62,8 @@ impl System {
         self.context.diagnostics.tracer.all()
     }
 
-    /// Starts a trace, and waits until the other nodes have it. `who` and `tenant` become
-    /// [`Trace::who`] and [`Trace::tenant`].
+    /// Starts a trace, and waits a limited time for the other nodes to take it. `who` and `tenant`
+    /// become [`Trace::who`] and [`Trace::tenant`]. `tenant` chooses whose quota the trace uses.
     ///
     /// # Errors
     /// Too many traces run.

@@ -260,8 +260,8 @@ impl Room {
             .map(|item| self.read_item(item))
             .collect::<Result<Vec<_>, _>>()?;
 
-        // All occupants are told of each change, so a request can change each person once.
-        // The last item counts.
+        // All occupants are told of each change, so a request can change each role and each
+        // affiliation once. The last item counts.
         let mut seen = BTreeSet::new();
         let mut is_last: Vec<_> = items
             .iter()
