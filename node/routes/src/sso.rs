@@ -15,8 +15,8 @@ use muster_actors::diagnostics::{LoginAttempt, LoginResult};
 use muster_actors::{CodeFlow, ShareKey, System, now};
 use muster_proto::accounts::single_sign_on::Identity;
 use muster_proto::audit;
-use muster_proto::sasl::Hash;
 use muster_proto::sasl::bearer::BearerError;
+use muster_proto::sasl::{Hash, Source};
 use muster_proto::uri;
 use serde::{Deserialize, Serialize};
 
@@ -417,6 +417,18 @@ pub(super) async fn begin_session(
     user: &Identity,
     page: Page,
 ) -> Result<String, ApiError> {
+    // Another site can name any user and any source here. This site must not let it speak for
+    // users who never log in through an OpenID provider.
+    let sources = system.providers().sources(user.account.domain().as_str());
+    let has_provider = sources
+        .iter()
+        .filter_map(|source| source.token_verifier())
+        .any(|verifier| verifier.discovery_url().is_some());
+    if !has_provider || user.source == Source::Jwt {
+        let text = "This domain or this address has no single sign-on.";
+        return Err(ApiError::new(StatusCode::FORBIDDEN, text));
+    }
+
     let peer = origin
         .address
         .ok_or_else(|| ApiError::new(StatusCode::FORBIDDEN, "the client has no address"))?;
