@@ -56,7 +56,10 @@ fn a_bad_row_protects_its_user_or_everybody() {
     for (row, expected) in [
         ("last (username) VALUES ('ada')", Damage::of("ada")),
         ("last (username) VALUES ('ada', 1)", Damage::Unknown),
-        ("pubsub_node_option (name) VALUES ('x')", Damage::Unknown),
+        (
+            "pubsub_node_option (name) VALUES ('x')",
+            Damage::UnknownOwner,
+        ),
         ("archive (username) VALUES ('ada')", Damage::None),
         ("archive (username) VALUES ('ada', 1)", Damage::None),
     ] {
