@@ -627,7 +627,7 @@ fn a_damaged_file_changes_nothing() {
 fn a_later_run_removes_a_missing_group_but_not_an_unreadable_one() {
     let server = Server::new(Scene::new(""));
     let _node = server.start_with_users();
-    let groups_after_import = |groups: &[(&str, &str)]| {
+    let import = |groups: &[(&str, &str)]| {
         let mut dump = format!(
             "INSERT INTO users (username, server_host, password) VALUES ('bo', '{DOMAIN}', '{PASSWORD}');\n"
         );
@@ -641,18 +641,24 @@ fn a_later_run_removes_a_missing_group_but_not_an_unreadable_one() {
         }
         let file = server.scene.file("old.sql", &dump);
         server.scene.says(&["import", text(&file)], "");
-
-        let list = server
-            .scene
-            .says(&["group", "list", "--domain", DOMAIN], "");
-        ["cooks", "guards"].map(|group| list.contains(group))
+    };
+    // The node reads the imported groups at its next comparison with the store.
+    let wait_for_groups = |expected: [bool; 2]| {
+        let list = || {
+            server
+                .scene
+                .says(&["group", "list", "--domain", DOMAIN], "")
+        };
+        muster_kit::poll_until("the list of groups", list, |list| {
+            ["cooks", "guards"].map(|group| list.contains(group)) == expected
+        });
     };
 
-    assert_eq!(
-        groups_after_import(&[("cooks", "[]"), ("guards", "[]")]),
-        [true, true]
-    );
-    assert_eq!(groups_after_import(&[("cooks", "[{")]), [true, false]);
+    import(&[("cooks", "[]"), ("guards", "[]")]);
+    wait_for_groups([true, true]);
+
+    import(&[("cooks", "[{")]);
+    wait_for_groups([true, false]);
 }
 
 #[test]
