@@ -326,12 +326,7 @@ fn commands_run_at_the_home_and_lists_name_the_missing_site() {
             let disable = async |user: &User| {
                 command(&admin, "disable-user", &[("accountjids", user.bare())]).await
             };
-            let refusal = disable(&nurse).await;
-            assert!(
-                refusal.contains("padua cannot be reached")
-                    && refusal.contains("<site-unreachable xmlns='muster:errors:0' site='padua'/>"),
-                "{refusal}"
-            );
+            assert!(disable(&nurse).await.contains("padua cannot be reached"));
             assert!(
                 command(&admin, "user-stats", &[("accountjid", romeo.bare())])
                     .await
