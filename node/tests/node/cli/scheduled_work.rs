@@ -15,7 +15,8 @@ use super::*;
 use crate::make_private;
 
 const DAY_MILLIS: u64 = 86_400_000;
-const HEALTHY: &str = "All nodes are ready and report no problem.";
+const HEALTHY: &str = "All nodes are ready and report no problem. \
+    `muster doctor` also checks DNS, the ports and the links to other sites.\n";
 
 impl Scene {
     /// Starts the node as a process, because the nodes inside a test share their metrics.
@@ -109,7 +110,7 @@ fn each_node_reports_a_failed_backup_also_after_the_death_of_the_node_that_ran_i
     poll_until(
         "the cluster is healthy",
         || a.health_report(),
-        |report| report.starts_with(HEALTHY),
+        |report| report == HEALTHY,
     );
     a.wait_for_metric("muster_backup_failed 0");
 
