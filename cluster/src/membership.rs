@@ -423,8 +423,8 @@ impl Membership {
         out: &mut Vec<Effect>,
     ) {
         // A peer that asks about this node has not heard yet that it is back. `agrees` is true if
-        // the suspect's process is dead, if it has been silent for longer than a promise lasts, or
-        // if it is down or absent in this node's view.
+        // the suspect's process is dead, or has been silent for longer than a promise lasts. It is
+        // also true if the suspect is down or absent in this node's view.
         let agree = suspect != self.me.incarnation && self.suspicion.agrees(suspect, now);
         if agree {
             self.voted_against.insert(suspect);

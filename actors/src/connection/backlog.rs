@@ -135,8 +135,8 @@ impl Socket {
         had_backlog
     }
 
-    /// Writes waiting data before the stream ends, up to the limit for the client. What exceeds
-    /// that limit is dropped here. The session of a managed client still has those stanzas.
+    /// Writes waiting data before the stream ends, up to the limit for the client. This function
+    /// drops the rest. The session of a managed client still has those stanzas.
     pub(super) fn write_all_waiting(&mut self, ctx: &mut Context<Self>) {
         while self.unsent.len() < self.context.options.load().limits.unsent_bytes_max
             && let Some(message) = self.backlog.as_mut().and_then(|backlog| backlog.pop())

@@ -122,8 +122,8 @@ impl KeptCopy {
     /// Records an acknowledgement of the client. Returns whether the session may get it later.
     ///
     /// The acknowledged stanzas leave the copy. The session gets the acknowledgement at once
-    /// if it has asked for it, if too much is delayed already, or if it covers a stanza that
-    /// was not in the copy.
+    /// if it has asked for it, or if too much is delayed already. The same holds if the
+    /// acknowledgement covers a stanza that was not in the copy.
     fn acknowledge(&mut self, h: u32, limits: &Limits) -> bool {
         if !is_newer(h, self.copy.acked) {
             return false;

@@ -39,7 +39,7 @@ struct Chain {
     heads: Vec<Head>,
 }
 
-/// What a verifier keeps of one record.
+/// The fields of one record that the verifier keeps.
 #[derive(Clone, PartialEq, Eq)]
 struct RecordSummary {
     /// The hash of the previous record.
