@@ -19,7 +19,7 @@ use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_proto::accounts::{AccountEnvironment, AccountError, Message};
 use muster_proto::imported::Imported;
-use muster_proto::machine::Order;
+use muster_proto::machine::{Order, millis};
 use muster_proto::maintenance::Mark;
 use muster_proto::options::HostKind;
 use muster_proto::site::Location;
@@ -109,7 +109,7 @@ impl System {
 /// Tells the command how long users wait. The delay of a node includes that of its busier peers.
 async fn report_delay(context: &NodeContext) -> Result<(), StoreError> {
     let delay = context.overload.users_delay(&*context.storage);
-    let answer = RequestState::DelayMillis(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
+    let answer = RequestState::DelayMillis(millis(delay));
 
     Store::write(
         &*context.storage,

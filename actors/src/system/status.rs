@@ -2,6 +2,7 @@
 
 use jid::Jid;
 use muster_cluster::MemberStatus;
+use muster_proto::machine::millis;
 
 use super::System;
 use crate::diagnostics::status::{NodeStatus, RingSample, RingStatus, Status};
@@ -32,7 +33,7 @@ impl System {
             slots_arriving: self.context.handovers.arriving_count(),
             slots_leaving: self.context.handovers.leaving_count(),
             deliveries_unconfirmed: self.context.deliveries.count(),
-            users_delay_millis: u64::try_from(users_delay.as_millis()).unwrap_or(u64::MAX),
+            users_delay_millis: millis(users_delay),
             load: self.load(),
             nodes,
         }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use muster_actors::System;
 use muster_actors::tasks::Next;
 use muster_cluster::{Incarnation, LinkStatus, MemberStatus, State};
+use muster_proto::machine::millis;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -67,8 +68,7 @@ struct MemberWatcher {
 
 /// The nodes that have failed or left within this period, each once. They may be running again.
 pub fn ended_nodes(state: &AdminState, period: Duration) -> BTreeSet<String> {
-    let period_millis = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
-    let since = muster_actors::now().0.saturating_sub(period_millis);
+    let since = muster_actors::now().0.saturating_sub(millis(period));
 
     let events = state.events.all().into_iter();
     events
@@ -153,10 +153,6 @@ impl MemberWatcher {
             took_ms: took.map(millis),
         })
     }
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl Events {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use muster_actors::tasks::Tasks;
 use muster_actors::{FairSemaphore, NodeHasToken, System, TokenLookup};
+use muster_proto::machine::millis;
 use muster_proto::options::Options;
 
 use super::api::Access;
@@ -122,7 +123,7 @@ impl Shared {
 
     /// Records a heartbeat of the event loop.
     pub fn record_heartbeat(&self) {
-        let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let now = millis(self.started.elapsed());
         self.heartbeat_ms.store(now, Ordering::Relaxed);
     }
 

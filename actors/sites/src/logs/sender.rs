@@ -13,6 +13,7 @@ use jid::BareJid;
 use muster_actors::extension::DeliveryContext;
 use muster_actors::{EntityKind, now, sabotage};
 use muster_cluster::simulation;
+use muster_proto::machine::millis;
 use muster_proto::site::entry::{CONTENT_BYTES_MAX, Content, Header, Refusal};
 use muster_proto::site::link::{BATCH_BYTES, Batch, Confirmation, WINDOW_BYTES};
 use muster_proto::site::outbox::{self, Event, Input, Outbox, SITE_LOG, Status};
@@ -377,7 +378,7 @@ impl OutboxTask {
         let began = Instant::now();
         let mut page_entries = FIRST_PAGE_ENTRIES;
         let header = |producer| {
-            let elapsed = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+            let elapsed = millis(began.elapsed());
             let repeated_until = at_start.last;
             let delivered_until = at_start.delivered;
             Batch {
