@@ -16,11 +16,21 @@ use muster_runtime::escape;
 
 /// The timeout of a request to the node. The node can have to finish another run first.
 const RESPONSE_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(30);
+
+/// The text of [`HEALTHY`] as a literal, which `concat!` needs.
+macro_rules! healthy {
+    () => {
+        "All nodes are ready and report no problem."
+    };
+}
+
 /// The report of a health page without warnings.
-pub(super) const HEALTHY: &str = "All nodes are ready and report no problem.";
+const HEALTHY: &str = healthy!();
 /// The same for `muster cluster health`, which says what it has not checked.
-pub(super) const NO_WARNINGS: &str = "All nodes are ready and report no problem. \
-    `muster doctor` also checks DNS, the ports and the links to other sites.";
+pub(super) const NO_WARNINGS: &str = concat!(
+    healthy!(),
+    " `muster doctor` also checks DNS, the ports and the links to other sites."
+);
 
 #[derive(Args)]
 pub(super) struct Doctor {
