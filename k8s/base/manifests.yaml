@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: 070bc8bd77272527ebfc0ba33552cbce
+# k8s/generate has written this file and muster.toml. Checksum: 9653c0dee54e5c14f348636c69a7d98c
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

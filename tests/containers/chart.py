@@ -74,6 +74,9 @@ def check_settings(objects, root):
     file.write_text(re.sub(r'\[storage]\n(.+\n)+', '[storage]\npath = "muster.db"\n', file.read_text()))
     run(MUSTER, 'config', 'apply', file.with_name('chart.toml'), env=environment)
     owners = yaml.safe_load(re.search(r'"muster.owners" -}}([^{]*)', (SOURCES / 'k8s/chart/templates/_config.tpl').read_text())[1])
+    # `config show` omits a list without entries, so the names of the lists come from the source.
+    lists = re.search(r'const LISTS.* = (\[[^]]*])', (SOURCES / 'node/config/src/cluster_keys.rs').read_text())[1]
+    expect('lists that muster.owners lacks', set(yaml.safe_load(lists)) - set(owners), set())
     for setting in json.loads(run(MUSTER, 'config', 'show', '--all', '--json', env=environment))['settings']:
         section, key = re.match(r'(\w+)\W(?:.*?example\.\w+\.|\d+]?\.)?(\w*)', setting['key']).groups()
         owner, *exceptions = owners.get(section, ['node'])

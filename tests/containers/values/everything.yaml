@@ -29,10 +29,12 @@ monitoring:
   serviceMonitor: {enabled: true, labels: {release: prometheus}}
   prometheusRule: {enabled: true}
   grafanaDashboard: {enabled: true}
-extraSecrets: [analytics, ldap]
+extraSecrets: [analytics, ldap, moderation]
 settings:
   upload: {account_bytes_max: 20000000000}
   federation: {dns: false}
   peer: [{name: other.example, address: "192.0.2.7:5269"}]
+  filter: [{name: moderation, url: "https://shop.example.org/filter", secret_file: /etc/muster/extra/moderation/password}]
+  block_list: [{name: xmppbl, service: xmppbl.org, node: muc_bans_sha256}]
   redis_stream:
     - {name: analytics, url: "rediss://redis.example.org:6379", password_file: /etc/muster/extra/analytics/password, events: [message], addresses: ["*"]}
