@@ -17,6 +17,8 @@ COPY --from=root --chown=10001:10001 /var/empty /var/lib/muster
 LABEL org.opencontainers.image.title="Muster" \
   org.opencontainers.image.description="An XMPP server in which many nodes act as one domain"
 ENV PATH=/usr/local/bin
+# An import needs temporary files, and the image has no /var/tmp.
+ENV TMPDIR=/var/lib/muster
 USER 10001:10001
 EXPOSE 5222 5223 5269 5443 8443
 ENTRYPOINT ["/usr/local/bin/muster"]

@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: 9653c0dee54e5c14f348636c69a7d98c
+# k8s/generate has written this file and muster.toml. Checksum: 2a82202211f13ff6f8e8af1574015cc9
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -277,9 +277,7 @@ spec:
             - {name: tls, mountPath: /etc/muster/tls, readOnly: true}
       volumes:
         - name: data
-          emptyDir:
-            medium: Memory
-            sizeLimit: 8Mi
+          emptyDir: {}
         - name: config
           configMap:
             name: muster

@@ -90,6 +90,7 @@ def check_pod(pod, objects, root):
     addresses = [it['address'] for it in config['listener']] + [config.get('sites', {}).get('listen', '')]
     bound = {int(address.rpartition(':')[2]) for address in addresses if address.startswith('[::]')}
     expect('the ports of the container', {port['containerPort'] for port in container['ports']}, bound)
+    expect('the volume for temporary files is on disk, without a limit', [it['emptyDir'] for it in pod['volumes'] if it['name'] == 'data'], [{}])
     return config
 
 

@@ -38,9 +38,9 @@ The pod gets only the secrets whose paths are in the text. So a new secret of th
 {{- define "muster.volumes" -}}
 {{- $root := first . }}{{ $text := index . 1 }}{{ $values := $root.Values }}{{ $name := include "muster.name" $root -}}
 {{- /* Each entry has a name, a path and a source. The data directory has nothing that must outlive the pod. */ -}}
-{{- /* A backup or a restore writes temporary files of any size there, so its directory is on disk. */ -}}
+{{- /* A backup, a restore or an import writes temporary files of any size there, so it is on disk. */ -}}
 {{- $all := list
-  (list "data" "/var/lib/muster" (dict "emptyDir" (last . | ternary dict (dict "medium" "Memory" "sizeLimit" "8Mi"))))
+  (list "data" "/var/lib/muster" (dict "emptyDir" dict))
   (list "config" "/etc/muster/config" (dict "configMap" (dict "name" (print $name (index . 2)))))
   (list "members" "/etc/muster/members" (dict "configMap" (dict "name" (print $name "-members")))) -}}
 {{- $secrets := dict "link" (dict "secretName" (include "muster.linkSecret" $root)) "tls" (dict "secretName" (include "muster.tlsSecret" $root)) -}}
