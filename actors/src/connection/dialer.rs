@@ -58,6 +58,8 @@ const ATTEMPTS_PER_PARENT_MAX: usize = 32;
 const WAITING_MAX: usize = 4_096;
 /// The time limit of that wait. Stanzas must still wait when the attempt begins.
 const WAIT_TIME_MAX: Duration = Duration::from_secs(10);
+/// The time for which an authenticated incoming connection waits for the TLSA records of its domain.
+const PIN_CHECK_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The permits that an attempt holds until it ends.
 struct Permits {
@@ -198,15 +200,17 @@ pub(super) fn verify(
     let context = context.clone();
     async move {
         let is_pinned = match certificates {
-            Some(certificates) => is_pinned(&context, claim.from.as_str(), &certificates).await,
-            None => Ok(false),
+            Some(certificates) => {
+                is_pinned(&context, claim.from.as_str(), Some(&certificates)).await
+            }
+            None => Ok(None),
         };
         match is_pinned {
-            Ok(true) => return Ok(true),
+            Ok(Some(true)) => return Ok(true),
             // The rules accept a valid dialback key without a certificate. The connection for
             // dialback does its own lookups, with DANE.
             _ if claim.key_suffices => {}
-            Ok(false) => return Err(Condition::PolicyViolation),
+            Ok(_) => return Err(Condition::PolicyViolation),
             Err(LookupFailed) => return Err(Condition::RemoteServerTimeout),
         }
 
@@ -222,12 +226,25 @@ pub(super) fn verify(
     }
 }
 
-/// Whether a TLSA record matches the certificate of a server that claims this domain.
+/// Whether DANE permits stanzas for a domain on a connection that the other server has opened.
+/// A failed lookup forbids them, because an attacker may hide the records.
+pub(super) async fn may_send(
+    context: Arc<NodeContext>,
+    domain: String,
+    certificates: Option<PeerCertificates>,
+) -> bool {
+    let lookup = is_pinned(&context, &domain, certificates.as_ref());
+    let found = tokio::time::timeout(PIN_CHECK_TIME_MAX, lookup).await;
+    matches!(found, Ok(Ok(None | Some(true))))
+}
+
+/// Whether a TLSA record matches the certificate of a server that claims this domain. `None`:
+/// there are no records.
 async fn is_pinned(
     context: &NodeContext,
     domain: &str,
-    certificates: &PeerCertificates,
-) -> Result<bool, LookupFailed> {
+    certificates: Option<&PeerCertificates>,
+) -> Result<Option<bool>, LookupFailed> {
     let rules = context.options.load().federation.rules();
     // A domain with a configured route is not looked up in DNS, so it has no TLSA records.
     let has_route = rules.peer(domain).is_some_and(|peer| peer.route.is_some());
@@ -235,14 +252,18 @@ async fn is_pinned(
     let Some(dialer) = SocketRegistry::of(context)
         .dialer
         .get()
-        .filter(|_| !has_route)
+        .filter(|dialer| !has_route && dialer.simulated.is_none())
     else {
-        return Ok(false);
+        return Ok(None);
     };
+
+    let resolver = Resolver::new(&rules, dialer.dns_cache.clone());
+    if !resolver.has_trusted_server() {
+        return Ok(None);
+    }
 
     // `true` selects the permits for claims. If none is free, the lookup counts as failed.
     let _permit = dialer.permit(domain, true).ok_or(LookupFailed)?;
-    let resolver = Resolver::new(&rules, dialer.dns_cache.clone());
     let name = jid::dns_name(domain);
     let found = tokio::time::timeout(
         dial::TIME_MAX,

@@ -20,6 +20,7 @@ use muster_cluster::Slot;
 use muster_proto::accounts::registration::no_invitation;
 use muster_proto::invitations::Token;
 use muster_proto::machine::SessionRequest;
+use muster_proto::remote_domain::Direction;
 use muster_proto::sasl::{Derivation, Failure, Refusal};
 use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Condition, Stanza, Trace};
@@ -363,7 +364,45 @@ impl Socket {
             return self.end(StreamCondition::NotAuthorized.into(), ctx);
         }
 
+        // The certificate of an outgoing connection was checked after its TLS handshake.
+        let is_bidirectional =
+            matches!(request, SessionRequest::Server(Direction::Bidirectional(_)));
+        if is_bidirectional && self.attempt.is_none() {
+            return self.attach_bidirectional(request, ctx);
+        }
+
         self.request_session_in_turn(request, ctx);
+    }
+
+    /// Requests a session for a bidirectional connection that another server has opened. If DANE
+    /// forbids sending on it, the connection only receives.
+    fn attach_bidirectional(&mut self, request: SessionRequest, ctx: &mut Context<Self>) {
+        let Some(domain) = self
+            .stream
+            .account()
+            .map(|domain| domain.as_str().to_owned())
+        else {
+            return self.end(StreamCondition::NotAuthorized.into(), ctx);
+        };
+
+        // The current read has borrowed `io`, so the peer's certificates are
+        // available only afterwards.
+        let check = fut::ready(()).then(|(), socket: &mut Self, _| {
+            let certificates = socket.io.ssl().and_then(PeerCertificates::of);
+            super::dialer::may_send(socket.context.clone(), domain, certificates).into_actor(socket)
+        });
+
+        ctx.spawn(check.map(|may_send, socket, ctx| {
+            let request = if may_send {
+                request
+            } else {
+                SessionRequest::Server(Direction::Inbound)
+            };
+            if socket.state == State::Open && socket.check_connected(ctx) {
+                socket.request_session_in_turn(request, ctx);
+            }
+            socket.wake();
+        }));
     }
 
     /// Refuses a registration or an invitation if the address has reached its limit, and

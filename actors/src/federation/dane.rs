@@ -52,26 +52,29 @@ impl Pins {
 
     /// Whether DNS names this certificate for any server of a domain. This authenticates an
     /// incoming connection, for which this node does not know which of those servers has connected.
+    /// `None`: no server of the domain has records.
     ///
     /// # Errors
     /// No record that was found names the certificate, and a lookup has failed.
     pub(crate) async fn match_domain(
         resolver: &Resolver,
-        certificates: &PeerCertificates,
+        certificates: Option<&PeerCertificates>,
         domain: &str,
-    ) -> Result<bool, LookupFailed> {
+    ) -> Result<Option<bool>, LookupFailed> {
         let targets = srv::find(resolver, domain).await?;
         // DANE applies only to the targets whose SRV answer DNSSEC protects (RFC 7673 §3.1).
         let validated = targets.iter().filter(|target| target.is_validated);
         let pins = validated.map(|target| Self::look_up(resolver, &target.host, target.port));
         let pins = futures_util::future::join_all(pins).await;
 
-        let is_covered = pins
-            .iter()
-            .flatten()
-            .any(|pins| pins.matches(certificates, domain));
+        let has_records = pins.iter().flatten().any(|pins| !pins.is_empty());
+        let is_covered = certificates.is_some_and(|certificates| {
+            pins.iter()
+                .flatten()
+                .any(|pins| pins.matches(certificates, domain))
+        });
         if is_covered || pins.iter().all(Result::is_ok) {
-            Ok(is_covered)
+            Ok(has_records.then_some(is_covered))
         } else {
             Err(LookupFailed)
         }

@@ -164,6 +164,11 @@ impl Resolver {
         }
     }
 
+    /// Whether the DNSSEC validation of any name server counts. Otherwise DANE does not apply.
+    pub(crate) fn has_trusted_server(&self) -> bool {
+        self.servers.iter().any(|server| self.trusts(server))
+    }
+
     /// Whether the DNSSEC validation of this server counts.
     fn trusts(&self, server: &SocketAddr) -> bool {
         self.are_trusted || server.ip().is_loopback()

@@ -4,7 +4,8 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use hickory_resolver::proto::op::{Message, ResponseCode};
-use hickory_resolver::proto::rr::rdata::SRV;
+use hickory_resolver::proto::rr::rdata::tlsa::{CertUsage, Matching, Selector};
+use hickory_resolver::proto::rr::rdata::{SRV, TLSA};
 use hickory_resolver::proto::rr::{RData, Record, RecordType};
 use muster_proto::federation::{Peer, Route, Rules};
 use muster_proto::hooks::Features;
@@ -24,6 +25,8 @@ enum Fault {
     Loss,
     /// Queries for names with this prefix fail.
     ServFail(&'static str),
+    /// A TLSA record names a key that no server has.
+    UnknownPin,
 }
 
 /// Starts a name server with an SRV record for each of these loopback ports. The
@@ -60,6 +63,15 @@ async fn name_server(ports: Vec<u16>, fault: Fault) -> Rules {
                 }
                 (_, RecordType::SRV) if name.starts_with("_xmpp-") => {
                     ports.iter().zip(0..).map(target).collect()
+                }
+                (Fault::UnknownPin, RecordType::TLSA) => {
+                    let pin = TLSA::new(
+                        CertUsage::DaneEe,
+                        Selector::Spki,
+                        Matching::Sha256,
+                        vec![0; 32],
+                    );
+                    vec![RData::TLSA(pin)]
                 }
                 (_, RecordType::A) => vec![RData::A(Ipv4Addr::LOCALHOST.into())],
                 _ => vec![],
@@ -142,6 +154,27 @@ async fn each_failed_lookup_is_temporary_and_prevents_the_connection() {
             matches!(&result, Err(Failure::Temporary(why)) if why.contains("DNS")),
             "{prefix}: {result:?}"
         );
+    }
+}
+
+#[actix_rt::test]
+async fn an_incoming_connection_carries_stanzas_back_only_if_dane_permits_it() {
+    for (fault, is_permitted) in [
+        (Fault::None, true),
+        (Fault::UnknownPin, false),
+        (Fault::ServFail("_1._tcp"), false),
+    ] {
+        let context = crate::testing::context(Features::new(vec![]), Limits::default()).await;
+        let rules = name_server(vec![1], fault).await;
+        context.options.load().federation.replace(rules);
+        let starttls = Arc::new(ClientListener::new(ListenerTls::StartTls, false, None));
+        let dialer = Dialer::new(Federation {
+            direct: starttls.clone(),
+            starttls,
+        });
+        assert!(SocketRegistry::of(&context).dialer.set(dialer).is_ok());
+
+        assert_eq!(may_send(context, DOMAIN.into(), None).await, is_permitted);
     }
 }
 
