@@ -327,6 +327,28 @@ impl Room {
             .of_type(ErrorType::Wait))
     }
 
+    /// Charges a request for voice to the user's free presences. The common budget does not pay,
+    /// because it would permit thousands of requests in a small room.
+    ///
+    /// # Errors
+    /// `resource-constraint`: the user has asked, or changed its presence, too often.
+    pub(super) fn charge_voice_request(
+        &mut self,
+        user: &BareJid,
+        step: &mut Step<'_, Self>,
+    ) -> Result<(), StanzaError> {
+        let share = self.budget.of_sender(user, step);
+        if share.is_some_and(|(share, at)| share.presences.take(1, &PRESENCES_FREE, at)) {
+            return Ok(());
+        }
+
+        step.out.budget_excess = self.budget.excess(user.clone(), PRESENCES_LIMIT, step);
+        let text = "You cannot ask for voice now. Please wait a minute.";
+        Err(Condition::ResourceConstraint
+            .text(text)
+            .of_type(ErrorType::Wait))
+    }
+
     /// Charges changes of this number of occupants, because each change is broadcast. Removals are
     /// free, so that moderators can always remove people.
     ///

@@ -41,7 +41,12 @@ impl Room {
 
         match form.boolean("muc#request_allow") {
             Err(error) => step.refuse(stanza, error),
-            Ok(None) if sender.role == Role::Visitor => self.ask_for_voice(&sender, step),
+            Ok(None) if sender.role == Role::Visitor => {
+                match self.charge_voice_request(&sender.shown().jid.to_bare(), step) {
+                    Ok(()) => self.ask_for_voice(&sender, step),
+                    Err(error) => step.refuse(stanza, error),
+                }
+            }
             // The occupant has voice already.
             Ok(None) => {}
             Ok(Some(_)) if sender.role != Role::Moderator => {

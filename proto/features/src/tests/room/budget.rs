@@ -143,3 +143,22 @@ fn owners_cannot_show_and_hide_everybody_all_the_time() {
     scene.world.wait(600);
     assert_eq!(shows(&mut scene, 1), "result q");
 }
+
+#[test]
+fn a_visitor_cannot_flood_moderators_with_voice_requests() {
+    let mut scene = Scene::open(&[("muc#roomconfig_moderatedroom", "1")]);
+    scene.enter(HAG, "hag");
+    let request = format!(
+        "<message to='{{room}}'><x xmlns='jabber:x:data' type='submit'><field var='FORM_TYPE'><value>{}</value></field>\
+         <field var='muc#role'><value>participant</value></field></x></message>",
+        ns::MUC_REQUEST
+    );
+
+    for _ in 0..20 {
+        scene.says(HAG, &request);
+    }
+
+    // The entry has used one of the six free presences.
+    assert_eq!(scene.hears(CRONE).len(), 5);
+    assert_eq!(scene.hears(HAG), ["message error resource-constraint"; 15]);
+}
