@@ -121,7 +121,8 @@ impl Overload {
         self.admission.tick();
     }
 
-    /// Resets all counters of an address, except that of its open connections.
+    /// Resets all counters of an address, except that of its open connections. The HTTP
+    /// listeners keep their own rates of input, which recover within seconds.
     pub(crate) fn release_address(&self, address: IpAddr) {
         self.rate_limits.release(address);
         self.failed_logins.release(address);
