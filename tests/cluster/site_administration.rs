@@ -1,9 +1,16 @@
 //! The API and the pages of two sites.
 
+use muster_admin::site_calls::{Call, Origin};
+use muster_cli::serve::Running;
 use muster_config::Kind;
 use muster_kit::poll_until;
+use muster_proto::BareJid;
+use muster_proto::accounts::single_sign_on::Identity;
+use muster_proto::sasl::Source;
+use muster_proto::site::SiteId;
 use muster_tests::stage::Nodes;
 use serde_json::{Value, json};
+use tokio::runtime::Builder;
 
 const ROMEO: &str = "romeo@capulet.lit";
 const PASSWORD: &str = "a long password";
@@ -473,5 +480,60 @@ fn accounts_are_linked_at_their_homes(verona: &Nodes, mantua: &Nodes) {
     );
     for jid in ["host@inn.lit", "cook@inn.lit"] {
         call(verona, &format!("DELETE accounts/{jid}"), Value::Null, 200);
+    }
+}
+
+/// Sends the call that ends a single sign-on to the primary site, as a modified branch can. No
+/// provider has identified the user. Returns the status and the body of the reply.
+fn forge_sign_on(branch: &Nodes, account: &str, source: Source) -> Value {
+    let origin = Origin {
+        address: Some([127, 0, 0, 1].into()),
+        is_secure: true,
+        software: None,
+        site: None,
+    };
+    let user = Identity {
+        account: BareJid::new(account).unwrap(),
+        source,
+        id: Some(account.to_owned()),
+        subject: None,
+    };
+    let sign_on = Call::SignOn(origin, user, json!("chat"));
+
+    let system = branch.with_node(0, Running::system).flatten().unwrap();
+    let accounts = system.accounts();
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    runtime
+        .block_on(sign_on.send(&accounts, SiteId::PRIMARY))
+        .unwrap()
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn a_branch_signs_on_only_in_a_domain_with_an_openid_provider() {
+    let sites = Nodes::sites(&[1, 1], PAGES);
+    let verona = &**sites.site(0);
+    let mantua = &**sites.site(1);
+    let oidc = json!({ "issuer": "https://id.inn.lit", "client_id": "muster" });
+    let domain = json!({ "name": "inn.lit", "accounts": { "oidc": oidc } });
+    call(verona, "POST domains", domain, 201);
+
+    poll_until(
+        "a user of the provider signs on",
+        || forge_sign_on(mantua, "cook@inn.lit", Source::Oidc),
+        |reply| reply["status"] == 200,
+    );
+
+    for (account, source) in [
+        ("nurse@capulet.lit", Source::Ldap),
+        ("peter@capulet.lit", Source::Http),
+        ("tybalt@capulet.lit", Source::Oidc),
+        ("host@inn.lit", Source::Jwt),
+    ] {
+        let reply = forge_sign_on(mantua, account, source);
+        let body = reply["body"].as_str().unwrap();
+        assert_eq!(reply["status"], 403, "{account}: {body}");
+        assert!(body.contains("no single sign-on"), "{account}: {body}");
+        call(verona, &format!("GET accounts/{account}"), Value::Null, 404);
     }
 }
