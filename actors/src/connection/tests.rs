@@ -40,7 +40,7 @@ async fn context(limits: Limits) -> Arc<NodeContext> {
 }
 
 /// A client that has sent nothing yet.
-fn stranger(context: &Arc<NodeContext>) -> TcpStream {
+pub(super) fn stranger(context: &Arc<NodeContext>) -> TcpStream {
     let (_, client) = testing::connection(context);
     client.set_nonblocking(true).unwrap();
     TcpStream::from_std(client).unwrap()
@@ -54,7 +54,7 @@ async fn newcomer(context: &Arc<NodeContext>) -> TcpStream {
 }
 
 /// The input with which a client gets a session.
-fn words() -> String {
+pub(super) fn words() -> String {
     let header = "<stream:stream to='capulet.lit' version='1.0' xmlns='jabber:client' \
                   xmlns:stream='http://etherx.jabber.org/streams'>";
     let auth =

@@ -15,6 +15,13 @@ use super::Socket;
 use crate::account_providers::AccountProviders;
 use crate::runtime::sabotage;
 
+/// The outcome of [`save`].
+enum Outcome {
+    Saved,
+    /// The token of this login was revoked meanwhile, so nothing was written.
+    Revoked,
+}
+
 impl Socket {
     /// Reads the tokens of a client that logs in with one.
     pub(super) fn find_tokens(
@@ -58,8 +65,9 @@ impl Socket {
         );
 
         ctx.spawn(saved.into_actor(self).map(|saved, socket, ctx| {
-            socket.note_token(if saved.is_ok() { kept } else { used });
-            socket.feed(Input::TokensSaved(saved), ctx);
+            let is_saved = matches!(saved, Ok(Outcome::Saved));
+            socket.note_token(if is_saved { kept } else { used });
+            socket.feed(Input::TokensSaved(saved.map(drop)), ctx);
             socket.wake();
         }));
     }
@@ -73,7 +81,7 @@ async fn save(
     tokens: Option<ClientTokens>,
     has_used_token: bool,
     now: Timestamp,
-) -> Result<(), StoreError> {
+) -> Result<Outcome, StoreError> {
     let storage = providers.storage();
     // A login does not wait for the end of an outage to store tokens, because it can continue
     // without a new token. A removal is always attempted, because the token would otherwise stay
@@ -85,20 +93,117 @@ async fn save(
     let stored = TOKENS.all(&account).read(&*providers).await?;
     // Only the chaos tests switch this fault on, to prove that they detect it.
     if tokens.is_none() && sabotage::is_on(sabotage::TOKENS_STAY) {
-        return Ok(());
+        return Ok(Outcome::Saved);
     }
 
-    // A token that was revoked during the login must not be exchanged for a new token. If `tokens`
-    // is `Some`, the login's later check finds no entry and refuses the session. If it is `None`,
-    // the login does not check its token again.
+    // A token that was revoked during the login must not be exchanged for a new token. The login's
+    // later check finds no entry and refuses the session, also if the client invalidates the token.
     if has_used_token && stored.iter().all(|(name, _)| *name != client) {
-        return Ok(());
+        return Ok(Outcome::Revoked);
     }
 
     // The writes also remove outdated tokens of other clients. There are none if the client has
     // ended its token at another node meanwhile.
-    match tokens::writes(account.as_str(), client, tokens, &stored, now) {
-        writes if writes.is_empty() => Ok(()),
-        writes => providers.write(writes).await,
+    let writes = tokens::writes(account.as_str(), client, tokens, &stored, now);
+    if !writes.is_empty() {
+        providers.write(writes).await?;
+    }
+    Ok(Outcome::Saved)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use async_trait::async_trait;
+    use data_encoding::BASE64;
+    use muster_cluster::ViewRegister;
+    use muster_proto::hooks::Features;
+    use muster_proto::options::Limits;
+    use muster_proto::sasl::Hash;
+    use muster_proto::sasl::tokens::TOKENS;
+    use muster_proto::store::{Query, Reply, Write};
+    use tokio::io::AsyncWriteExt;
+
+    use crate::connection::tests::{hears, stranger, words};
+    use crate::storage::{Batch, Memory, Pending, Storage};
+    use crate::testing;
+
+    /// A store that removes the tokens of an account as soon as a login has read one of them.
+    #[derive(Default)]
+    struct RevokingStore(Memory);
+
+    #[async_trait]
+    impl Storage for RevokingStore {
+        fn query(&self, query: Query) -> Pending<Reply> {
+            let removal = match &query {
+                Query::Field(key, _) if key.collection == TOKENS.name => {
+                    Some(Write::Remove(key.clone()))
+                }
+                _ => None,
+            };
+
+            let reply = self.0.query(query);
+            if let Some(removal) = removal {
+                drop(self.0.write(Batch::unfenced(vec![removal])));
+            }
+            reply
+        }
+
+        fn write(&self, batch: Batch) -> Pending<()> {
+            self.0.write(batch)
+        }
+
+        fn register(&self) -> Arc<dyn ViewRegister> {
+            self.0.register()
+        }
+
+        fn is_reachable(&self) -> bool {
+            true
+        }
+
+        fn waiting(&self) -> usize {
+            0
+        }
+
+        async fn close(&self) {}
+    }
+
+    #[actix::test]
+    async fn a_client_that_invalidates_a_token_revoked_during_its_login_gets_no_session() {
+        let store = Arc::new(RevokingStore::default());
+        let context =
+            testing::context_with_store(store, Features::new(vec![]), Limits::default()).await;
+        let words = words();
+        let header = &words[..words.find("<auth").unwrap()];
+        let bind = &words[words.find("<iq").unwrap()..];
+        let login = |mechanism: &str, response: &[u8], request: &str| {
+            let response = BASE64.encode(response);
+            format!(
+                "{header}<authenticate xmlns='urn:xmpp:sasl:2' mechanism='{mechanism}'>\
+                 <user-agent id='phone'/><initial-response>{response}</initial-response>\
+                 {request}</authenticate>"
+            )
+        };
+
+        let request = "<request-token xmlns='urn:xmpp:fast:0' mechanism='HT-SHA-256-NONE'/>";
+        let with_password = login("PLAIN", b"\0romeo\0r0m30", request);
+        let mut first = stranger(&context);
+        first.write_all(with_password.as_bytes()).await.unwrap();
+        let heard = hears(&mut first, "</success>").await;
+        let rest = heard.split_once(" token='").unwrap().1;
+        let token = rest.split_once('\'').unwrap().0;
+
+        let proof = Hash::Sha256.hmac(token.as_bytes(), b"Initiator");
+        let response = [&b"romeo\0"[..], &proof[..]].concat();
+        let request = "<fast xmlns='urn:xmpp:fast:0' invalidate='true'/>";
+        let with_token = login("HT-SHA-256-NONE", &response[..], request);
+        let mut second = stranger(&context);
+        second.write_all(with_token.as_bytes()).await.unwrap();
+        hears(&mut second, "</success>").await;
+
+        context.providers.cache.evict("romeo@capulet.lit");
+        second.write_all(bind.as_bytes()).await.unwrap();
+        hears(&mut second, "<not-authorized").await;
     }
 }
