@@ -237,12 +237,7 @@ impl NodeContext {
 
             Self {
                 sites: SiteHandle::new(parts.options.sites.clone(), requests.clone()),
-                overload: Overload::new(
-                    &parts.options.limits,
-                    &parts.executors,
-                    &membership,
-                    &requests,
-                ),
+                overload: Overload::new(&parts.options, &parts.executors, &membership, &requests),
                 diagnostics: Diagnostics::new(&membership, &requests, parts.executors.len()),
                 membership,
                 requests,

@@ -14,7 +14,7 @@
 //!
 //! A *device* is one address together with one secret. A *branch* is a site other than the primary
 //! site; it can relay logins and names their addresses itself. Familiar addresses are also stored,
-//! so that all nodes know them.
+//! so that all nodes know them. A new login key invalidates them, in the store and in memory.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
@@ -23,9 +23,10 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::clock;
+use muster_proto::secret::LiveSecret;
 use muster_proto::site::SiteId;
 use muster_proto::token_bucket::{Rate, TokenBucket};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::address_limits::{AddressLimit, AddressLimits, network};
@@ -132,6 +133,7 @@ struct Counter {
 /// The counters of a node.
 pub struct FailedLogins {
     limits: Arc<AddressLimits>,
+    login_key: LiveSecret<[u8; 32]>,
     state: Mutex<State>,
     has_unstored: Notify,
 }
@@ -139,6 +141,8 @@ pub struct FailedLogins {
 #[derive(Default)]
 struct State {
     counters: HashMap<Key, Counter>,
+    /// The login key under which the addresses below became familiar.
+    login_key: [u8; 32],
     /// The familiar addresses that this node knows, each with the time of its next
     /// renewal in the store.
     familiar: HashMap<(LoginSource, BareJid), Duration>,
@@ -180,12 +184,28 @@ impl Counter {
 }
 
 impl FailedLogins {
-    pub(super) fn new(limits: Arc<AddressLimits>) -> Arc<Self> {
+    pub(super) fn new(limits: Arc<AddressLimits>, login_key: LiveSecret<[u8; 32]>) -> Arc<Self> {
         Arc::new(Self {
             limits,
+            login_key,
             state: Mutex::default(),
             has_unstored: Notify::new(),
         })
+    }
+
+    /// Locks the state, and forgets the addresses that became familiar under an earlier login key.
+    fn current_state(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        let login_key = self.login_key.current();
+
+        if state.login_key != login_key {
+            *state = State {
+                counters: std::mem::take(&mut state.counters),
+                login_key,
+                ..State::default()
+            };
+        }
+        state
     }
 
     /// Begins an attempt.
@@ -207,7 +227,7 @@ impl FailedLogins {
         secret: &Secret,
         now: Duration,
     ) -> Result<Attempt, Blocked> {
-        let mut state = self.state.lock();
+        let mut state = self.current_state();
         let device = state.counters.get(&Key::Device(source, secret.clone()));
         let failures = device.map_or(0, |counter| counter.recent_failures(now));
         let with_rate = |key| {
@@ -293,16 +313,14 @@ impl FailedLogins {
 
     /// Whether this node knows that the account has logged in from there.
     pub(crate) fn is_familiar(&self, source: LoginSource, account: &BareJid) -> bool {
-        self.state
-            .lock()
+        self.current_state()
             .renewal_of(&(source, account.clone()))
             .is_some()
     }
 
     /// The store says that the account has logged in from there.
     pub(crate) fn add_familiar(&self, source: LoginSource, account: &BareJid) {
-        self.state
-            .lock()
+        self.current_state()
             .set_familiar((source, account.clone()), Duration::ZERO);
     }
 
@@ -311,7 +329,7 @@ impl FailedLogins {
     pub(crate) fn note_login(&self, source: LoginSource, account: &BareJid) {
         let pair = (source, account.clone());
         let now = clock::now();
-        let mut state = self.state.lock();
+        let mut state = self.current_state();
 
         let mut renewal = state.renewal_of(&pair).unwrap_or_default();
         let is_due = renewal <= now;
@@ -330,7 +348,7 @@ impl FailedLogins {
     pub(crate) async fn next_unstored(&self, count_max: usize) -> Vec<(LoginSource, BareJid)> {
         loop {
             let next = Vec::from_iter(
-                std::iter::from_fn(|| self.state.lock().unstored.pop_front()).take(count_max),
+                std::iter::from_fn(|| self.current_state().unstored.pop_front()).take(count_max),
             );
             if !next.is_empty() {
                 return next;
@@ -465,7 +483,7 @@ mod tests {
     const HOME: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 9));
 
     fn logins() -> Arc<FailedLogins> {
-        FailedLogins::new(AddressLimits::new(Limits::default()))
+        FailedLogins::new(AddressLimits::new(Limits::default()), LiveSecret::default())
     }
 
     fn account(name: &str) -> BareJid {
@@ -586,6 +604,27 @@ mod tests {
     }
 
     #[test]
+    fn a_new_login_key_makes_all_addresses_unfamiliar_and_keeps_the_counters() {
+        let logins = logins();
+        let juliet = account("juliet");
+        logins.note_login(HOME.into(), &juliet);
+        for host in 0..20 {
+            guess(&logins, IpAddr::from([198, 51, 100, host]), "juliet");
+        }
+        assert!(attempt(&logins, HOME, "juliet").is_ok());
+
+        logins.login_key.replace(vec![[1; 32]]);
+
+        assert!(attempt(&logins, HOME, "juliet").is_err());
+        assert!(logins.state.lock().unstored.is_empty());
+
+        // The next login stores the address again.
+        logins.note_login(HOME.into(), &juliet);
+        assert!(logins.is_familiar(HOME.into(), &juliet));
+        assert_eq!(logins.state.lock().unstored.len(), 1);
+    }
+
+    #[test]
     fn wrong_passwords_and_expired_tokens_do_not_block_a_new_token() {
         let logins = logins();
         let token = |hash| logins.try_attempt(HOME.into(), &Secret::OpaqueToken(hash));
@@ -620,7 +659,7 @@ mod tests {
             failures_per_address_max: 1,
             ..Limits::default()
         };
-        let logins = FailedLogins::new(AddressLimits::new(limits));
+        let logins = FailedLogins::new(AddressLimits::new(limits), LiveSecret::default());
         let source =
             |site, number: u32| LoginSource::new(number.to_be_bytes().into(), Some(SiteId(site)));
 

@@ -39,7 +39,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use muster_cluster::map::HashMap;
-use muster_proto::options::Limits;
+use muster_proto::options::Options;
 use muster_proto::token_bucket::TokenBucket;
 use parking_lot::Mutex;
 
@@ -89,12 +89,12 @@ pub struct DomainBytes {
 
 impl Overload {
     pub(crate) fn new(
-        limits: &Limits,
+        options: &Options,
         executors: &[Executor],
         membership: &Arc<Membership>,
         requests: &Arc<Requests>,
     ) -> Self {
-        let address_limits = AddressLimits::new(limits.clone());
+        let address_limits = AddressLimits::new(options.limits.clone());
         let load = Arc::<LoadMeter>::default();
 
         Self {
@@ -104,7 +104,7 @@ impl Overload {
                 requests.clone(),
             )),
             rate_limits: RateLimits::new(address_limits.clone()),
-            failed_logins: FailedLogins::new(address_limits.clone()),
+            failed_logins: FailedLogins::new(address_limits.clone(), options.sasl_secret.clone()),
             admission: AdmissionQueue::new(executors, address_limits.clone(), load.clone()),
             load,
             address_limits,
