@@ -12,7 +12,7 @@ use muster_proto::uri::encode;
 use serde_json::{Map, Value, json};
 
 use super::remote::{Remote, Response};
-use super::user::with_users;
+use super::user::change_users;
 use super::{ConfigFile, Failure, output, to_failure};
 use muster_admin::domains::normal_name;
 use muster_config::FILE_SUFFIX;
@@ -121,10 +121,13 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
                     .into_result()
                     .map(drop)
             }
-            None => with_users(&config, async |users| {
-                Ok(set_state_in_store(&users.host, &name, state, reason).await)
-            })?
-            .map_err(to_failure),
+            None => {
+                let command = format!("domain {action}");
+                change_users(&config, &command, &[name.as_str()], async |users| {
+                    Ok(set_state_in_store(&users.host, &name, state, reason).await)
+                })?
+                .map_err(to_failure)
+            }
         }
     };
     match command {

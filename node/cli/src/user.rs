@@ -1,9 +1,11 @@
 //! `muster user`: works through the local node, or directly on the store if no node runs.
 
+use std::borrow::Borrow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Subcommand;
+use jid::BareJid;
 use muster_actors::AccountService;
 use muster_actors::storage::restore_marker::RestoreMarker;
 use muster_actors::storage::{self, Storage};
@@ -18,7 +20,7 @@ use muster_admin::link::SourceName;
 use muster_admin::password_links::{self, OPERATOR};
 use muster_admin::users::{self, UserError, Users};
 use muster_config::Config;
-use muster_runtime::file_store;
+use muster_runtime::{audit_log, file_store};
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -83,11 +85,12 @@ fn add(config: &Config, account: &Value) -> Result<(), Failure> {
     let jid = text(&account["jid"]);
     match (Remote::find(config)?, account["password"].as_str()) {
         (Some(node), _) => drop(node.post("/accounts", account)?.into_result()?),
-        (None, Some(password)) if account["site"].is_null() => {
-            drop(with_users(config, async |users| {
-                users.add(&jid, password).await
-            })?)
-        }
+        (None, Some(password)) if account["site"].is_null() => drop(change_users(
+            config,
+            "user add",
+            &[jid.as_str()],
+            async |users| users.add(&jid, password).await,
+        )?),
         (None, None) => return Err(to_failure("--source needs a running node")),
         (None, _) => return Err(to_failure("--site needs a running node")),
     }
@@ -96,8 +99,9 @@ fn add(config: &Config, account: &Value) -> Result<(), Failure> {
 }
 
 pub(super) fn remove(config: &Config, input: &Value) -> Result<Value, Failure> {
-    let account = with_users(config, async |users| {
-        users.remove(&text(&input["jid"])).await
+    let jid = text(&input["jid"]);
+    let account = change_users(config, "user remove", &[jid.as_str()], async |users| {
+        users.remove(&jid).await
     })?;
     muster_admin::logins::erase_saved(config, &account).map_err(|error| {
         to_failure(format!(
@@ -110,7 +114,7 @@ pub(super) fn remove(config: &Config, input: &Value) -> Result<Value, Failure> {
 pub(super) fn set_password(config: &Config, input: &Value) -> Result<Value, Failure> {
     let jid = text(&input["jid"]);
     let password = text(&input["password"]);
-    with_users(config, async |users| {
+    change_users(config, "user password", &[jid.as_str()], async |users| {
         users.set_password(&jid, &password).await
     })
     .map(|_| json!({}))
@@ -118,7 +122,7 @@ pub(super) fn set_password(config: &Config, input: &Value) -> Result<Value, Fail
 
 pub(super) fn reset_link(config: &Config, input: &Value) -> Result<Value, Failure> {
     let jid = text(&input["jid"]);
-    with_users(config, async |users| {
+    change_users(config, "user reset-link", &[jid.as_str()], async |users| {
         password_links::create(&users, &jid, OPERATOR, None).await
     })
     .map(|it| json!(it))
@@ -137,7 +141,7 @@ pub(super) fn print_link(link: &Value) {
 
 pub(super) fn reset_totp(config: &Config, input: &Value) -> Result<Value, Failure> {
     let jid = text(&input["jid"]);
-    with_users(config, async |users| {
+    change_users(config, "user reset-totp", &[jid.as_str()], async |users| {
         muster_admin::totp::reset(&users, &jid).await
     })
     .map(|()| json!({}))
@@ -145,7 +149,12 @@ pub(super) fn reset_totp(config: &Config, input: &Value) -> Result<Value, Failur
 
 pub(super) fn invite(config: &Config, input: &Value) -> Result<Value, Failure> {
     let new: NewInvitation = serde_json::from_value(input.clone()).map_err(to_failure)?;
-    with_users(config, async |users| {
+    let subject = new
+        .name
+        .as_deref()
+        .or(new.domain.as_deref())
+        .unwrap_or_default();
+    change_users(config, "invitation add", &[subject], async |users| {
         invitations::create(&users.host, &new, None, None).await
     })
     .map(|it| json!(it))
@@ -172,14 +181,35 @@ fn import(config: &Config, file: &Path) -> Result<(), Failure> {
     let count = accounts.len();
     match Remote::find(config)? {
         Some(node) => drop(node.post_text("/accounts/import", &text)?.into_result()?),
-        None => drop(with_users(config, async |users| {
-            users.import(accounts).await
-        })?),
+        None => {
+            // The first word of a malformed line can be a password.
+            let addresses: Vec<String> = accounts
+                .iter()
+                .map(|(address, _)| address.clone())
+                .filter(|address| BareJid::new(address).is_ok_and(|it| it.node().is_some()))
+                .collect();
+            change_users(config, "user import", addresses.as_slice(), async |users| {
+                users.import(accounts).await
+            })?;
+        }
     }
     output::print(&json!({ "added": count }), || {
         say!("{count} account{}", if count == 1 { "" } else { "s" })
     });
     Ok(())
+}
+
+/// As [`with_users`], for a change. The audit log gets its entry first, so no change lacks one.
+pub(super) fn change_users<T>(
+    config: &Config,
+    command: &str,
+    subjects: &[impl Borrow<str>],
+    work: impl AsyncFnOnce(Users) -> Result<T, UserError>,
+) -> Result<T, Failure> {
+    with_users(config, async |users| {
+        audit_log::record_change(config, &users.host, command, subjects).await?;
+        work(users).await
+    })
 }
 
 /// Runs an operation on accounts directly in the store, for when no local node runs.

@@ -4,6 +4,7 @@
 //! The node's own log stays the complete record: a killed node loses its queue, and the store keeps
 //! only recent entries.
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use muster_proto::authorization::{Principal, Scope, Target};
 use muster_proto::options::Options;
 use muster_proto::share::Share;
 use muster_proto::site::SiteId;
-use muster_proto::store::{FieldRange, Store, StoreError, table};
+use muster_proto::store::{FieldRange, Store, StoreError, Write, table};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -54,6 +55,8 @@ pub(super) const VALUE_CHARS_MAX: usize = 4_096;
 const QUEUED_MAX: usize = 16_384;
 /// The number of entries in one request to the store.
 const BATCH: usize = 500;
+/// The number of addresses in one entry. A larger change has several entries.
+const SUBJECTS_PER_ENTRY: usize = 100;
 /// The number of batches that one search examines.
 const SEARCHED_BATCHES_MAX: usize = 10;
 
@@ -236,21 +239,53 @@ pub async fn record_command(
     command: &str,
     subject: &str,
 ) -> Result<(), StoreError> {
-    let fields = [
-        ("message", "access to content"),
-        ("credential", COMMAND_LINE),
-        ("who", &author::of_command()),
-        ("command", command),
-        ("subject", subject),
-    ];
+    let writes = command_writes(config, "access to content", command, &[subject]);
+    store.write(writes).await
+}
+
+/// Stores the entries of a command that is about to change these subjects directly in the store.
+///
+/// # Errors
+/// The store has failed.
+pub async fn record_change(
+    config: &muster_config::Config,
+    store: &(impl Store + ?Sized),
+    command: &str,
+    subjects: &[impl Borrow<str>],
+) -> Result<(), StoreError> {
+    for write in command_writes(config, "administration", command, subjects) {
+        store.write(vec![write]).await?;
+    }
+    Ok(())
+}
+
+/// The writes that store the entries of a command.
+fn command_writes(
+    config: &muster_config::Config,
+    event: &str,
+    command: &str,
+    subjects: &[impl Borrow<str>],
+) -> Vec<Write> {
+    let who = author::of_command();
     let mut queue = Queue::default();
-    let fields = fields.map(|(name, it)| (name.to_owned(), it.to_owned()));
-    queue.push(muster_actors::now().0, &config.node.id, fields.into());
-    let writes = queue
-        .entries
-        .iter()
-        .map(|it| AUDIT_LOG.set(it.partition(&config.options), &it.id, it));
-    store.write(writes.collect()).await
+
+    for chunk in subjects.chunks(SUBJECTS_PER_ENTRY) {
+        let subject: String = chunk.join(", ");
+        let fields = [
+            ("message", event),
+            ("credential", COMMAND_LINE),
+            ("who", who.as_str()),
+            ("command", command),
+            ("subject", subject.as_str()),
+        ];
+        let fields = fields.map(|(name, it)| (name.to_owned(), it.to_owned()));
+        queue.push(muster_actors::now().0, &config.node.id, fields.into());
+    }
+
+    let entries = queue.entries.iter();
+    entries
+        .map(|it| AUDIT_LOG.set(it.partition(&config.options), &it.id, it))
+        .collect()
 }
 
 /// Stores new entries and removes old ones, as long as the node runs.

@@ -15,7 +15,7 @@ use clap::Args;
 
 use super::owner::FileOwner;
 use super::serve::is_store_missing;
-use super::user::{with_store, with_users};
+use super::user::{change_users, with_store};
 use super::{Failure, to_failure};
 use files::{NewFile, Transaction};
 use muster_admin::password_links::{self, OPERATOR, PasswordLink};
@@ -186,7 +186,7 @@ fn new_files(plan: &Plan<'_>) -> Vec<NewFile> {
 /// Creates the account with a password that nobody knows, and a link that sets another. An existing
 /// account keeps its password.
 fn first_administrator(config: &Config, admin: &str) -> Result<PasswordLink, Failure> {
-    with_users(config, async |users| {
+    change_users(config, "init", &[admin], async |users| {
         match users.add(admin, &random_secret()).await {
             Ok(_) | Err(UserError::Exists(_)) => {
                 password_links::create(&users, admin, OPERATOR, None).await

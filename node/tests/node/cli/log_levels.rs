@@ -117,6 +117,37 @@ fn exports_and_an_administrators_reads_by_xmpp_are_audited() {
     }
 }
 
+#[test]
+#[ignore = "slow: make test-all"]
+fn changes_of_accounts_without_a_node_are_audited() {
+    let scene = Scene::new("");
+    let juliet = "juliet@capulet.lit";
+    scene.says(&["user", "add", juliet], "well a day\n");
+    scene.says(&["user", "password", juliet], "well a night\n");
+    scene.says(&["user", "import", "-"], "nurse@capulet.lit well a day\n");
+    scene.says(&["user", "remove", juliet, "--yes"], "");
+
+    let _node = scene.serve();
+    let list = ["audit", "list", "--search", "command line", "--json"];
+    eventually(|| {
+        let is_listed = scene.muster(&list, "").status.success();
+        is_listed.then_some(()).ok_or_else(String::new)
+    });
+
+    let log = scene.says(&list, "");
+    for entry in [
+        "user add",
+        "user password",
+        "user import",
+        "user remove",
+        juliet,
+        "nurse@capulet.lit",
+    ] {
+        assert!(log.contains(&format!("{entry:?}")), "{entry}: {log}");
+    }
+    assert!(!log.contains("well a"), "{log}");
+}
+
 /// A webhook that refuses its first two requests. Returns its URL.
 fn start_webhook() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
