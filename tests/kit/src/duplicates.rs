@@ -256,6 +256,12 @@ impl DuplicateProbe {
                 form("")
             )));
         }
+
+        // An earlier session with the same address has created this room, which ends with it.
+        if !room.starts_with(&format!("{}-", self.name)) {
+            return Ok(None);
+        }
+
         let id = format!("[{room}-{CHANGE}]");
         let persistent = "<field var='muc#roomconfig_persistentroom'><value>1</value></field>";
         self.inverses
@@ -349,6 +355,18 @@ mod tests {
                 "{id}"
             );
         }
+    }
+
+    #[test]
+    fn a_probe_configures_only_the_rooms_that_it_has_created() {
+        let mut probe = DuplicateProbe::new("a".into(), "a@b/c".into(), "d@b".into(), "e@f".into());
+        let mut is_configured = |room: &str| {
+            let created = format!("<presence from='{room}/me'><status code='201'/></presence>");
+            probe.receive(&created).unwrap().is_some()
+        };
+
+        assert!(is_configured("a-43@f"));
+        assert!(!is_configured("earlier-43@f"));
     }
 
     #[test]
