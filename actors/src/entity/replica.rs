@@ -26,8 +26,7 @@ use crate::runtime::mailbox::{after_mailbox, later};
 const DONE_WAIT: Duration = Duration::from_secs(1);
 /// The backup learns of many acknowledged stanzas with the next change, or after this time.
 const STALE_WAIT: Duration = Duration::from_secs(3);
-/// A batch is sent with the next confirmation of the backup, or after this time. A full link can
-/// drop a confirmation.
+/// A batch is sent with the next confirmation of the backup, or after this time.
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(10);
 
 impl<M: EntityKind> EntityActor<M> {
