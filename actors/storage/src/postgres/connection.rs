@@ -11,6 +11,7 @@ use std::time::Duration;
 use postgres_openssl::MakeTlsConnector;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use tokio_postgres::error::DbError;
 use tokio_postgres::{AsyncMessage, Client, Config, Error};
 
 use super::errors;
@@ -23,6 +24,8 @@ const CANCELS_MAX: usize = 3;
 /// The routine of PostgreSQL that waits for synchronous standbys. It warns if it is cancelled, and
 /// the commit still succeeds.
 const STANDBY_WAIT: &str = "SyncRepWaitForLSN";
+/// A part of that warning. The coordinator of Citus forwards a worker's warning without its routine.
+const STANDBY_WAIT_TEXT: &str = "wait for synchronous replication";
 
 /// An open connection.
 pub(super) struct Connection {
@@ -51,7 +54,7 @@ impl Connection {
             while let Some(message) = poll_fn(|cx| connection.poll_message(cx)).await {
                 match message {
                     // The commit has no second copy. The end of the connection fails its statement.
-                    Ok(AsyncMessage::Notice(notice)) if notice.routine() == Some(STANDBY_WAIT) => {
+                    Ok(AsyncMessage::Notice(notice)) if lacks_second_copy(&notice) => {
                         return;
                     }
                     Ok(_) => {}
@@ -85,6 +88,11 @@ impl Connection {
             _dropped: sender,
         })
     }
+}
+
+/// Whether the notice says that a commit has stopped waiting for its standby.
+fn lacks_second_copy(notice: &DbError) -> bool {
+    notice.routine() == Some(STANDBY_WAIT) || notice.message().contains(STANDBY_WAIT_TEXT)
 }
 
 impl Deref for Connection {

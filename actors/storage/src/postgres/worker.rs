@@ -17,6 +17,7 @@ use super::super::remote::queue::LATE;
 use super::super::remote::recent_writes::{MarkKey, RecentWrites, Replay};
 use super::super::remote::worker::{PROBE_TIME, Worker};
 use super::super::remote::{Request, RequestBody};
+use super::direct::WorkerConnections;
 use super::errors::{self, RetryAction};
 use super::server::Server;
 use super::session::{PostgresSession, started};
@@ -76,6 +77,7 @@ impl Worker for StoreWorker {
         let found = late::watch(
             &self.server,
             &session.client.name,
+            &session.workers,
             false,
             started(&session.client),
         )
@@ -101,6 +103,7 @@ impl Worker for StoreWorker {
         let served = late::watch(
             &self.server,
             &session.client.name,
+            &session.workers,
             writes,
             serve(&session, group),
         )
@@ -220,7 +223,9 @@ impl StoreWorker {
                 .map(|()| session)
         };
 
-        self.session = Some(late::watch(&self.server, &name, true, prepare).await??);
+        // A new session begins with a detour.
+        let workers = WorkerConnections::new();
+        self.session = Some(late::watch(&self.server, &name, &workers, true, prepare).await??);
         Ok(())
     }
 

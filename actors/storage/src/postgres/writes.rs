@@ -5,6 +5,9 @@
 //! counters of changes of access, and then records. The exception is the document of a condition,
 //! which is locked after the fencing tokens. If another node replaces it at that moment, the server
 //! can abort one transaction, which is then repeated.
+//!
+//! A repeated batch always locks a row, even if it changes nothing. The lock is logged, so its
+//! commit waits until the synchronous standby also has the first attempt.
 
 use std::collections::BTreeMap;
 
@@ -57,11 +60,12 @@ statements! {
             PERFORM FROM marks WHERE slot = _slot[i] AND writer = _writer[i] AND number >= _id[i];
             IF NOT FOUND THEN RETURN QUERY SELECT _slot[i], NULL::BIGINT; END IF;
         END IF; END";
-    // The row lock keeps the document unchanged until the commit.
+    // The row lock keeps the document unchanged until the commit. A repeated batch can have
+    // changed the document itself, and then locks its mark instead.
     Require = "PERFORM FROM documents WHERE $key AND value = _value[i] FOR UPDATE;
         IF NOT FOUND THEN
             skipped := skipped || _request[i];
-            PERFORM FROM marks WHERE slot = _request[i] AND writer = _writer[i] AND number >= _id[i];
+            PERFORM FROM marks WHERE slot = _request[i] AND writer = _writer[i] AND number >= _id[i] FOR UPDATE;
             IF NOT FOUND THEN RETURN QUERY SELECT _request[i], NULL::BIGINT; END IF;
         END IF";
     // The row lock blocks a retry until the first attempt has ended. The first slot of a batch

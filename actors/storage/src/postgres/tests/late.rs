@@ -7,16 +7,29 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt;
 use muster_cluster::Epoch;
 use muster_dev::postgres::Postgres;
-use muster_store::{Query, StoreError};
+use muster_store::{Query, StoreError, Write};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio_postgres::Client;
 
+use super::super::Server;
+use super::super::connection::Connection;
+use super::super::direct::WorkerConnections;
+use super::super::late::is_served;
 use super::{config, connect, number, open, put, start_server};
 use crate::contract::{self, document};
 use crate::{Backend, Batch, BatchId, Config, Pending, Retry, RetryingStorage, Storage};
 
 const BLOCKED: &str = "wait_event_type = 'Lock'";
 const COMMITTING: &str = "wait_event = 'SyncRep'";
+
+/// The parts of Citus that the check of a late write uses. The server is its own worker.
+const CITUS: &str = "CREATE TABLE pg_dist_node AS SELECT 1 AS nodeid, 1 AS groupid, true AS answers;
+    CREATE TABLE pg_dist_placement AS SELECT 1 AS groupid;
+    CREATE FUNCTION run_command_on_all_nodes(command TEXT) RETURNS TABLE (nodeid INT, success BOOL, result TEXT)
+    LANGUAGE plpgsql AS $$ DECLARE waits BOOL; BEGIN
+        EXECUTE command INTO waits;
+        RETURN QUERY SELECT 1, answers, left(waits::TEXT, 1) FROM pg_dist_node;
+    END $$";
 
 /// A store with one connection for writes, and a short timeout.
 async fn impatient(server: &Postgres) -> Arc<dyn Backend> {
@@ -59,6 +72,32 @@ async fn until(client: &Client, count: usize, condition: &str) -> Vec<i32> {
     }
 }
 
+/// Makes commits wait for a standby that does not exist. Returns a connection whose commit waits.
+async fn lose_standby(server: &mut Postgres, client: &Client) -> Connection {
+    server
+        .configure("synchronous_standby_names = 'absent'")
+        .unwrap();
+    // Commits wait after the checkpointer has read the setting.
+    let other = connect(server).await;
+    let deadline = Instant::now() + muster_kit::WAIT_TIME_MAX;
+    while number(
+        client,
+        &format!("SELECT count(*) FROM pg_stat_activity WHERE {COMMITTING}"),
+    )
+    .await
+        == 0
+    {
+        assert!(Instant::now() < deadline, "commits do not wait");
+        drop(
+            other
+                .batch_execute("INSERT INTO slots VALUES (-txid_current(), 0)")
+                .now_or_never(),
+        );
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    other
+}
+
 #[test]
 fn commits_that_wait_for_a_standby_keep_their_connections_and_are_never_confirmed_without_it() {
     let mut server = start_server();
@@ -66,27 +105,7 @@ fn commits_that_wait_for_a_standby_keep_their_connections_and_are_never_confirme
         let store = impatient(&server).await;
         let client = connect(&server).await;
         let store = RetryingStorage::new(store, 1 << 20, Duration::from_secs(60)).unwrap();
-        server
-            .configure("synchronous_standby_names = 'absent'")
-            .unwrap();
-        // Commits wait after the checkpointer has read the setting.
-        let other = connect(&server).await;
-        let deadline = Instant::now() + muster_kit::WAIT_TIME_MAX;
-        while number(
-            &client,
-            &format!("SELECT count(*) FROM pg_stat_activity WHERE {COMMITTING}"),
-        )
-        .await
-            == 0
-        {
-            assert!(Instant::now() < deadline, "commits do not wait");
-            drop(
-                other
-                    .batch_execute("INSERT INTO slots VALUES (-txid_current(), 0)")
-                    .now_or_never(),
-            );
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        let other = lose_standby(&mut server, &client).await;
         let other_name = other.name.clone();
         let committing = format!("{COMMITTING} AND application_name <> '{other_name}'");
         let mut written = store.write(message());
@@ -133,6 +152,76 @@ fn commits_that_wait_for_a_standby_keep_their_connections_and_are_never_confirme
         assert!((&mut written).now_or_never().is_none());
         server.configure("synchronous_standby_names = ''").unwrap();
         assert_eq!(written.await, Ok(()));
+    });
+}
+
+#[test]
+fn a_repeated_batch_that_has_changed_its_condition_waits_for_the_standby() {
+    let mut server = start_server();
+    contract::run(async {
+        let store = open(&config(&server)).await;
+        let client = connect(&server).await;
+        let batch = Arc::new(Batch::unfenced(vec![
+            Write::Require(document("a@x"), "1".into()),
+            Write::Put(document("a@x"), "2".into()),
+        ]));
+        let attempt = || store.write_once(BatchId::new(1, 2), batch.clone());
+        assert_eq!(write(&store).await, Ok(()));
+        assert_eq!(attempt().await, Ok(()));
+        let _other = lose_standby(&mut server, &client).await;
+
+        let mut repeated = attempt();
+
+        let committing = format!("{COMMITTING} AND query LIKE '%muster_write%'");
+        until(&client, 1, &committing).await;
+        assert!((&mut repeated).now_or_never().is_none());
+        server.configure("synchronous_standby_names = ''").unwrap();
+        assert_eq!(repeated.await, Ok(()));
+    });
+}
+
+#[test]
+fn a_write_waits_for_the_standby_of_a_citus_worker_until_the_worker_is_replaced() {
+    let mut server = start_server();
+    contract::run(async {
+        let client = connect(&server).await;
+        client.batch_execute(CITUS).await.unwrap();
+        client
+            .batch_execute(
+                "CREATE TABLE slots (slot BIGINT, epoch BIGINT); SET synchronous_commit = local",
+            )
+            .await
+            .unwrap();
+        let workers = WorkerConnections::from([(1, lose_standby(&mut server, &client).await)]);
+        let coordinator = Server::new(&config(&server)).unwrap();
+        let now = tokio::time::Instant::now();
+        // The coordinator has no statement of a direct write.
+        let check = async || is_served(&coordinator, "idle", Some(&workers), now).await;
+        assert_eq!(check().await, Some(true));
+
+        client
+            .batch_execute("UPDATE pg_dist_node SET answers = false")
+            .await
+            .unwrap();
+        assert_eq!(check().await, None);
+
+        client
+            .batch_execute("DELETE FROM pg_dist_node")
+            .await
+            .unwrap();
+        assert_eq!(check().await, Some(false));
+    });
+}
+
+#[test]
+fn a_forwarded_warning_about_a_missing_second_copy_fails_its_statement() {
+    let server = start_server();
+    contract::run(async {
+        let client = connect(&server).await;
+        let warn = "DO $$ BEGIN
+            RAISE WARNING 'canceling wait for synchronous replication due to user request';
+        END $$";
+        assert!(client.batch_execute(warn).await.is_err());
     });
 }
 
