@@ -14,6 +14,7 @@ use muster_cluster::{
     Body, BodyError, Epoch, Inbox, Incarnation, Lsn, Peer, Role, Slot, Unreadable, simulation,
 };
 use muster_proto::machine::{SocketId, ToSocket};
+use muster_proto::stanza::Condition;
 
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
@@ -222,7 +223,9 @@ impl NodeContext {
                 self.call_if_running(kind, &address, Call::ReplicaNack(from, Lsn(lsn), why));
             }
             // The other node could not decode that delivery, so its sender gets an error.
-            NodeMessage::Unreadable { number } => self.undelivered(from, number),
+            NodeMessage::Unreadable { number } => {
+                self.undelivered(from, number, Condition::FeatureNotImplemented)
+            }
             NodeMessage::Request(message) => self.requests.receive(from, message),
             #[cfg(feature = "next-version")]
             NodeMessage::Steps(_) => {}

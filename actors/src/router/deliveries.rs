@@ -151,25 +151,40 @@ impl NodeContext {
         }
     }
 
-    /// Sends the messages that wait for a link, until it is full again. After another error the
-    /// message is repeated later.
+    /// Sends the messages that wait for a link, until it is full again.
     fn send_unsent(&self, to: Incarnation, unconfirmed: &mut UnconfirmedMessages) {
         while let Some(next) = unconfirmed.unsent.pop_front() {
             match next {
                 Unsent::Barrier(message) => self.send_essential(to, *message),
                 Unsent::Delivery(number) => {
-                    if let Some(Some(in_flight)) = unconfirmed.entry(number)
-                        && !self.try_send(to, number, in_flight)
-                    {
-                        return unconfirmed.unsent.push_front(Unsent::Delivery(number));
+                    let Some(Some(in_flight)) = unconfirmed.entry(number) else {
+                        continue;
+                    };
+                    match self.send_kept(to, number, in_flight) {
+                        // The messages to a dead node go to the new owners with the next table.
+                        Ok(()) | Err(Condition::RecipientUnavailable) => {}
+                        Err(Condition::ResourceConstraint) => {
+                            return unconfirmed.unsent.push_front(Unsent::Delivery(number));
+                        }
+                        // After a failover, the new owner can have an older version than the node
+                        // to which the message went first.
+                        Err(condition) => unconfirmed.unsendable.push((number, condition)),
                     }
                 }
             }
         }
     }
 
-    /// Sends a kept message. Returns `false` if the link is full.
-    fn try_send(&self, to: Incarnation, number: u64, in_flight: &mut InFlight) -> bool {
+    /// Sends a kept message.
+    ///
+    /// # Errors
+    /// As [`NodeContext::send`].
+    fn send_kept(
+        &self,
+        to: Incarnation,
+        number: u64,
+        in_flight: &mut InFlight,
+    ) -> Result<(), Condition> {
         let epoch = self.membership.epoch();
         let message = NodeMessage::Delivery {
             epoch,
@@ -184,10 +199,7 @@ impl NodeContext {
         };
 
         in_flight.since = Instant::now();
-        !matches!(
-            self.send(to, message),
-            Err((_, Condition::ResourceConstraint))
-        )
+        self.send(to, message).map_err(|(_, condition)| condition)
     }
 
     /// Sends an essential message, which even a full link takes, after all deliveries that wait for
@@ -251,13 +263,14 @@ impl NodeContext {
         }
     }
 
-    /// Refuses a message that the node `by` cannot decode. Repeating it would not help.
-    pub fn undelivered(self: &Arc<Self>, by: Incarnation, number: u64) {
+    /// Refuses a message that the node `by` can never take, for example because it cannot
+    /// decode it. Repeating it would not help.
+    pub fn undelivered(self: &Arc<Self>, by: Incarnation, number: u64, condition: Condition) {
         if let Some(InFlight {
             routed, delivery, ..
         }) = self.take_back(by, number)
         {
-            self.refuse_routed(routed, delivery, Condition::FeatureNotImplemented);
+            self.refuse_routed(routed, delivery, condition);
         }
     }
 
@@ -418,13 +431,26 @@ impl NodeContext {
         }
     }
 
+    /// Sends the messages that wait for room on their links, and refuses those that a link can
+    /// never take.
+    fn send_or_refuse_unsent(self: &Arc<Self>) {
+        let mut unsendable = Vec::new();
+        for (to, unconfirmed) in self.deliveries.unconfirmed.read().iter() {
+            let mut unconfirmed = unconfirmed.lock();
+            self.send_unsent(*to, &mut unconfirmed);
+            unsendable.extend(unconfirmed.unsendable.drain(..).map(|it| (*to, it)));
+        }
+
+        for (to, (number, condition)) in unsendable {
+            self.undelivered(to, number, condition);
+        }
+    }
+
     /// Repeats messages that have waited too long for a confirmation. Called twice a second. The
     /// time of an outage of the store does not count, because a message is confirmed only after it
     /// is stored.
     pub fn resend_unconfirmed(self: &Arc<Self>) {
-        for (to, unconfirmed) in self.deliveries.unconfirmed.read().iter() {
-            self.send_unsent(*to, &mut unconfirmed.lock());
-        }
+        self.send_or_refuse_unsent();
 
         let mut last_outage = self.deliveries.last_outage.lock();
         if self.store_outage.is_ongoing() {

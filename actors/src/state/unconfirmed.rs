@@ -17,7 +17,7 @@ use muster_cluster::map::HashMap;
 use muster_cluster::{Incarnation, simulation};
 use muster_proto::machine::{ClusterTime, Input};
 use muster_proto::session::Session;
-use muster_proto::stanza::Stanza;
+use muster_proto::stanza::{Condition, Stanza};
 use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::time::Instant;
 
@@ -85,6 +85,9 @@ pub(crate) struct UnconfirmedMessages {
     pub(crate) count: usize,
     /// The messages that wait for room on the link, in order.
     pub(crate) unsent: VecDeque<Unsent>,
+    /// The numbers of waiting messages that the link can never take, each with the reason. The
+    /// router refuses them later, because a refusal must not run under this lock.
+    pub(crate) unsendable: Vec<(u64, Condition)>,
     /// The repetitions of the last slow message. All messages wait as long, until one is confirmed
     /// quickly (RFC 6298 §5).
     last_repetitions: u32,
@@ -194,6 +197,7 @@ impl UnconfirmedMessages {
         self.first += self.messages.len() as u64;
         self.count = 0;
         self.unsent.clear();
+        self.unsendable.clear();
         std::mem::take(&mut self.messages)
     }
 }

@@ -50,6 +50,34 @@ fn a_cluster_is_upgraded_and_downgraded_under_load() {
     }
 }
 
+/// Two nodes are upgraded. One of them dies with unconfirmed messages of the other, which the
+/// third node does not know. Only few pairs of accounts have such messages, so each node dies once.
+#[test]
+fn messages_that_the_new_owner_cannot_decode_do_not_stay_unconfirmed() {
+    for (sender, receiver) in [(0, 1), (1, 2), (2, 0), (1, 0), (2, 1), (0, 2)] {
+        let act = |seconds, fault| ScheduledFault {
+            at: Duration::from_secs(seconds),
+            lasts: Duration::from_secs(1),
+            fault,
+        };
+        let acts = vec![
+            act(0, Fault::Drain(sender)),
+            act(3, Fault::Drain(receiver)),
+            act(7, Fault::Kill(receiver, true)),
+        ];
+
+        holds(
+            0,
+            Script {
+                nodes: Some(3),
+                acts: Some(acts),
+                probes: 12,
+                ..Script::default()
+            },
+        );
+    }
+}
+
 #[test]
 fn invariants_hold_with_two_versions_and_faults() {
     for seed in 0..seeds() {
