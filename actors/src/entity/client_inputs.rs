@@ -417,28 +417,22 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Reports the safe inputs of one session, and handles the requests that waited for them.
     fn advance_session(&mut self, sid: SessionId, ctx: &mut Context<Self>) {
-        while let Some(next) = self.unacked.next(sid, input::copy_ack_request) {
+        while let Some(next) = self.unacked.next(sid) {
             match next {
                 NextAction::Report(done) => self.report_safe(done, true, ctx),
                 NextAction::Await(open) => self.await_safe(sid, &open),
                 // All earlier inputs are safe now, so this request for an
                 // acknowledgement gets its answer.
                 NextAction::Handle(index, input, done) => {
-                    let (completion, open) = CompletionState::new();
-                    self.unacked.begin(sid, index, open);
                     // The report shares a frame with the acknowledgement.
                     self.unacked
                         .hasten_report(sid, index, self.context.membership.me());
-                    self.step(
-                        ctx,
-                        DeliveryContext::new(completion, None),
-                        |machine, step| {
-                            if let Some(done) = done {
-                                report(machine, done, false, step);
-                            }
-                            super::handle(machine, input, step);
-                        },
-                    );
+                    self.step(ctx, DeliveryContext::default(), |machine, step| {
+                        if let Some(done) = done {
+                            report(machine, done, false, step);
+                        }
+                        super::handle(machine, input, step);
+                    });
                 }
             }
         }

@@ -9,8 +9,7 @@
 //! earlier inputs are safe.
 //!
 //! An input is *safe* when the death of a node can no longer lose its effects. A report is *due* if
-//! the socket should get it at once; other reports wait for a later step or a timer. The function
-//! `again` copies a waiting request.
+//! the socket should get it at once; other reports wait for a later step or a timer.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -68,6 +67,10 @@ enum State<I> {
     Open(Arc<CompletionState>),
     /// The input waits until all earlier ones are safe.
     Waits(Box<I>),
+    /// The input has waited, and the entity has handled it. It is safe at once, because its report
+    /// follows its answer in the commit pipeline. So a series of requests needs one commit time,
+    /// and not one for each request.
+    Answered,
 }
 
 /// All inputs of a client up to this one are safe.
@@ -206,13 +209,6 @@ impl<I> UnackedInputs<I> {
         queue.first + queue.entries.len() as u64 - 1
     }
 
-    /// Notes that a waiting input is being handled now.
-    pub fn begin(&mut self, sid: SessionId, index: u64, open: Arc<CompletionState>) {
-        if let Some(entry) = self.entry(sid, index) {
-            entry.state = State::Open(open);
-        }
-    }
-
     /// Informs a socket on another node than `me` as soon as that input is safe, unless a later
     /// input has arrived.
     pub fn hasten_report(&mut self, sid: SessionId, index: u64, me: Incarnation) {
@@ -243,8 +239,8 @@ impl<I> UnackedInputs<I> {
             .is_some_and(|entry| matches!(entry.state, State::Waits(_)))
     }
 
-    /// Returns a copy of a waiting input although earlier ones are not safe. The input
-    /// continues to wait.
+    /// Returns a copy of a waiting input although earlier ones are not safe. `again` makes that
+    /// copy, and the input continues to wait.
     pub fn release_overdue(
         &mut self,
         sid: SessionId,
@@ -253,7 +249,7 @@ impl<I> UnackedInputs<I> {
     ) -> Option<I> {
         match &self.entry(sid, index)?.state {
             State::Waits(input) => again(input),
-            State::Open(_) => None,
+            State::Open(_) | State::Answered => None,
         }
     }
 
@@ -265,15 +261,10 @@ impl<I> UnackedInputs<I> {
 
     /// The next action for a session. Called until there is none.
     ///
-    /// After `Handle`, the caller must call `begin`, and after `Await` it must watch the
-    /// completion. Otherwise the same action comes again.
-    pub fn next(
-        &mut self,
-        sid: SessionId,
-        again: impl FnOnce(&I) -> Option<I>,
-    ) -> Option<NextAction<I>> {
+    /// After `Await`, the caller must watch the completion. Otherwise the same action comes again.
+    pub fn next(&mut self, sid: SessionId) -> Option<NextAction<I>> {
         let queue = self.queues.iter_mut().find(|queue| queue.sid == sid)?;
-        queue.next(again)
+        queue.next()
     }
 
     /// The number of the oldest unsafe input of a session: in its managed stream, or
@@ -323,7 +314,7 @@ impl<I> UnackedInputs<I> {
     pub fn in_flight(&self) -> Vec<(SessionId, Arc<CompletionState>)> {
         let of = |entry: &Entry<I>| match &entry.state {
             State::Open(open) => Some(open.clone()),
-            State::Waits(_) => None,
+            State::Waits(_) | State::Answered => None,
         };
         self.queues
             .iter()
@@ -400,6 +391,7 @@ impl<I> ClientQueue<I> {
         let is_safe = |entry: &mut Entry<I>| match &entry.state {
             State::Open(open) => open.is_safe(),
             State::Waits(_) => false,
+            State::Answered => true,
         };
 
         while let Some(entry) = self.entries.pop_front_if(is_safe) {
@@ -419,7 +411,7 @@ impl<I> ClientQueue<I> {
     }
 
     /// A due report comes first. Otherwise the oldest unsafe input decides the action.
-    fn next(&mut self, again: impl FnOnce(&I) -> Option<I>) -> Option<NextAction<I>> {
+    fn next(&mut self) -> Option<NextAction<I>> {
         self.collect();
         if let Some(done) = self.done.take_if(|done| done.is_due) {
             return Some(NextAction::Report(done));
@@ -430,17 +422,16 @@ impl<I> ClientQueue<I> {
             .iter()
             .any(|entry| entry.is_due || entry.waits());
 
-        match &self.entries.front()?.state {
+        let oldest = &mut self.entries.front_mut()?.state;
+        if let State::Open(open) = oldest {
             // `is_watched`: the entity has already asked to be woken when this input is safe.
-            State::Open(open) if somebody_waits && !open.is_watched() => {
-                Some(NextAction::Await(open.clone()))
-            }
-            State::Open(_) => None,
-            State::Waits(input) => Some(NextAction::Handle(
-                self.first,
-                again(input)?,
-                self.done.take(),
-            )),
+            let must_watch = somebody_waits && !open.is_watched();
+            return must_watch.then(|| NextAction::Await(open.clone()));
+        }
+
+        match std::mem::replace(oldest, State::Answered) {
+            State::Waits(input) => Some(NextAction::Handle(self.first, *input, self.done.take())),
+            State::Open(_) | State::Answered => None,
         }
     }
 }
@@ -485,13 +476,6 @@ mod tests {
         completion
     }
 
-    fn next(
-        unacked: &mut UnackedInputs<&'static str>,
-        sid: SessionId,
-    ) -> Option<NextAction<&'static str>> {
-        unacked.next(sid, |input| Some(*input))
-    }
-
     #[test]
     fn safe_inputs_are_reported_in_order_and_in_batches() {
         let mut unacked = UnackedInputs::default();
@@ -500,14 +484,12 @@ mod tests {
             .collect();
         let first = receipts.remove(0);
         receipts.into_iter().rev().for_each(Completion::settle);
-        assert!(
-            matches!(next(&mut unacked, SID), Some(NextAction::Await(open)) if !open.is_safe())
-        );
+        assert!(matches!(unacked.next(SID), Some(NextAction::Await(open)) if !open.is_safe()));
         first.settle();
         assert!(
-            matches!(next(&mut unacked, SID), Some(NextAction::Report(told)) if told == SafePrefix { is_due: true, ..done(SID, 20) })
+            matches!(unacked.next(SID), Some(NextAction::Report(told)) if told == SafePrefix { is_due: true, ..done(SID, 20) })
         );
-        assert!(next(&mut unacked, SID).is_none());
+        assert!(unacked.next(SID).is_none());
         said(&mut unacked, SID, 21).settle();
         assert_eq!(unacked.take_reports().collect::<Vec<_>>(), [done(SID, 21)]);
         unacked.shrink();
@@ -557,13 +539,10 @@ mod tests {
         let mut unacked = UnackedInputs::<&str>::default();
         let (completion, open) = CompletionState::new();
         unacked.open(SID, origin_at(1), None, LARGE_STANZA_BYTES, open);
-        assert!(matches!(
-            next(&mut unacked, SID),
-            Some(NextAction::Await(_))
-        ));
+        assert!(matches!(unacked.next(SID), Some(NextAction::Await(_))));
         completion.settle();
         assert!(
-            matches!(next(&mut unacked, SID), Some(NextAction::Report(told)) if told.origin == origin_at(1))
+            matches!(unacked.next(SID), Some(NextAction::Report(told)) if told.origin == origin_at(1))
         );
     }
 
@@ -571,23 +550,17 @@ mod tests {
     fn ack_requests_wait_for_earlier_writes() {
         let mut unacked = UnackedInputs::default();
         let one = said(&mut unacked, SID, 1);
-        assert!(next(&mut unacked, SID).is_none(), "nobody waits");
+        assert!(unacked.next(SID).is_none(), "nobody waits");
         let asks = unacked.wait(SID, origin_at(2), "asks");
         let three = said(&mut unacked, SID, 3);
-        assert!(matches!(
-            next(&mut unacked, SID),
-            Some(NextAction::Await(_))
-        ));
+        assert!(matches!(unacked.next(SID), Some(NextAction::Await(_))));
         three.settle();
         one.settle();
-        let (completion, open) = CompletionState::new();
-        let Some(NextAction::Handle(index, "asks", Some(told))) = next(&mut unacked, SID) else {
+        let Some(NextAction::Handle(index, "asks", Some(told))) = unacked.next(SID) else {
             panic!()
         };
         assert_eq!((index, told), (asks, done(SID, 1)));
-        unacked.begin(SID, index, open);
-        completion.settle();
-        assert!(next(&mut unacked, SID).is_none());
+        assert!(unacked.next(SID).is_none());
         assert_eq!(unacked.take_reports().collect::<Vec<_>>(), [done(SID, 3)]);
     }
 
@@ -598,7 +571,7 @@ mod tests {
         let asks = unacked.wait(SID, origin_at(2), "asks");
         said(&mut unacked, OTHER, 16).settle();
         assert!(
-            matches!(next(&mut unacked, OTHER), Some(NextAction::Report(told)) if told == done(OTHER, 16))
+            matches!(unacked.next(OTHER), Some(NextAction::Report(told)) if told == done(OTHER, 16))
         );
         assert_eq!(
             unacked.release_overdue(SID, asks, |input| Some(*input)),

@@ -97,6 +97,41 @@ fn a_socket_gets_the_answers_and_stanzas_that_the_old_owner_has_lost() {
     });
 }
 
+/// One commit for each request would take 20 s of simulated time.
+#[test]
+fn waiting_requests_for_acknowledgements_do_not_delay_a_handover() {
+    around_owner(0, async |scene, [owner, backup, third]| {
+        const COUNT: usize = 40;
+        let mut writer = log_in(&scene, owner, "writer", true).await;
+        let mut reader = log_in(&scene, third, "reader", true).await;
+        scene
+            .network
+            .slow(owner, backup, Duration::from_millis(500));
+
+        let message = |number| {
+            format!(
+                "<message to='u1@{DOMAIN}/reader' type='chat'><body>{number}</body></message>\
+                 <r xmlns='{SM}'/>"
+            )
+        };
+        let since = Instant::now();
+        writer
+            .send(&(0..COUNT).map(message).collect::<String>())
+            .await
+            .unwrap();
+        begin_handover(&scene, owner, third).await;
+        send(&mut reader, COUNT..COUNT + 1).await;
+
+        receives_burst(&mut reader, COUNT + 1).await;
+        wait_for(&mut writer, &format!("h='{COUNT}'")).await;
+        assert!(
+            since.elapsed() < Duration::from_secs(8),
+            "{:?}",
+            since.elapsed()
+        );
+    });
+}
+
 #[test]
 fn no_socket_repeats_anything_after_a_finished_handover() {
     around_owner(0, async |scene, [owner, _, third]| {
