@@ -37,6 +37,13 @@ pub(super) struct Departure {
     pub(super) deadline: Instant,
 }
 
+impl Departure {
+    /// Whether the wait for pending effects has ended.
+    pub(super) fn is_overdue(&self) -> bool {
+        Instant::now() >= self.deadline
+    }
+}
+
 impl<M: EntityKind> EntityActor<M> {
     /// Begins the move when a view has given the slot to `to`. A further call only changes the
     /// destination. `try_leave` finishes the move.
@@ -65,12 +72,13 @@ impl<M: EntityKind> EntityActor<M> {
         let Exit::Handover(departure) = &self.exit else {
             return;
         };
-        let Departure { to, deadline } = **departure;
+        let to = departure.to;
+        let is_overdue = departure.is_overdue();
 
         // The last node applies no further view, so it would wait for a dead holder of a
         // replica for ever. A snapshot with uncommitted changes is like a replica whose
         // confirmation was lost.
-        let skips_commits = to == STORE && Instant::now() >= deadline;
+        let skips_commits = to == STORE && is_overdue;
         if !self.commits.is_empty() && !skips_commits {
             return;
         }
@@ -89,7 +97,7 @@ impl<M: EntityKind> EntityActor<M> {
         // No write is unconfirmed, no effect is pending, and all inputs of clients are safe.
         // `for_answer` has the inputs that wait for a filter or for a search of the archive.
         let is_safe = self.writes.is_none() && self.tracker.is_settled() && self.unacked.is_clear();
-        if (!is_safe || self.inbox.for_answer.is_some()) && Instant::now() < deadline {
+        if (!is_safe || self.inbox.for_answer.is_some()) && !is_overdue {
             return;
         }
 

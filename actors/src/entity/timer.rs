@@ -7,7 +7,7 @@ use muster_proto::machine::ClusterTime;
 
 use super::ack_requests::AckDeadlines;
 use super::passivation::QuietTimer;
-use super::{EntityActor, EntityKind, State};
+use super::{EntityActor, EntityKind, Exit, State};
 use crate::delivery::completion::DeliveryContext;
 use crate::poison::Fingerprint;
 use crate::state::stops::Stage;
@@ -67,6 +67,12 @@ impl<M: EntityKind> EntityActor<M> {
         if M::FANS_OUT && self.is_congested()
             || self.context.lifecycle.stops.has_reached(Stage::Closed)
         {
+            return;
+        }
+
+        // The next owner inherits the timer. Here, steps that follow each other faster than their
+        // commits would delay the move for as long as they continue.
+        if matches!(&self.exit, Exit::Handover(departure) if departure.is_overdue()) {
             return;
         }
 
