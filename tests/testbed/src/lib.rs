@@ -501,7 +501,10 @@ impl Testbed {
             };
             let moving = status.slots_arriving + status.slots_leaving;
             if moving > 0 {
-                return Some(format!("{moving} slots are moving to it at {}", node.name));
+                return Some(format!(
+                    "{moving} slots are moving to or from {}",
+                    node.name
+                ));
             }
             let bare = node
                 .observer
