@@ -398,7 +398,8 @@ impl Socket {
             } else {
                 SessionRequest::Server(Direction::Inbound)
             };
-            if socket.state == State::Open && socket.check_connected(ctx) {
+            // A peer that has closed meanwhile needs the session too, for its unread stanzas.
+            if socket.state == State::Open {
                 socket.request_session_in_turn(request, ctx);
             }
             socket.wake();
