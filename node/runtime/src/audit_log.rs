@@ -279,6 +279,8 @@ fn command_writes(
             ("subject", subject.as_str()),
         ];
         let fields = fields.map(|(name, it)| (name.to_owned(), it.to_owned()));
+        // The command waits for the store itself, so no share limits its entries.
+        queue.shares = Shares::default();
         queue.push(muster_actors::now().0, &config.node.id, fields.into());
     }
 
