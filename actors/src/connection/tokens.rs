@@ -144,10 +144,13 @@ mod tests {
             };
 
             let reply = self.0.query(query);
-            if let Some(removal) = removal {
-                drop(self.0.write(Batch::unfenced(vec![removal])));
-            }
-            reply
+            let removed = removal.map(|removal| self.0.write(Batch::unfenced(vec![removal])));
+            Box::pin(async move {
+                if let Some(removed) = removed {
+                    removed.await?;
+                }
+                reply.await
+            })
         }
 
         fn write(&self, batch: Batch) -> Pending<()> {
