@@ -117,6 +117,7 @@ mod tests {
 
     use async_trait::async_trait;
     use data_encoding::BASE64;
+    use futures_util::FutureExt;
     use muster_cluster::ViewRegister;
     use muster_proto::hooks::Features;
     use muster_proto::options::Limits;
@@ -144,13 +145,11 @@ mod tests {
             };
 
             let reply = self.0.query(query);
-            let removed = removal.map(|removal| self.0.write(Batch::unfenced(vec![removal])));
-            Box::pin(async move {
-                if let Some(removed) = removed {
-                    removed.await?;
-                }
-                reply.await
-            })
+            if let Some(removal) = removal {
+                let removed = self.0.write(Batch::unfenced(vec![removal]));
+                assert_eq!(removed.now_or_never(), Some(Ok(())));
+            }
+            reply
         }
 
         fn write(&self, batch: Batch) -> Pending<()> {
