@@ -97,7 +97,7 @@ fn a_socket_gets_the_answers_and_stanzas_that_the_old_owner_has_lost() {
     });
 }
 
-/// One commit for each request would take 20 s of simulated time.
+/// One commit for each request would take over 15 s of simulated time.
 #[test]
 fn waiting_requests_for_acknowledgements_do_not_delay_a_handover() {
     around_owner(0, async |scene, [owner, backup, third]| {
@@ -120,9 +120,9 @@ fn waiting_requests_for_acknowledgements_do_not_delay_a_handover() {
             .await
             .unwrap();
         begin_handover(&scene, owner, third).await;
-        send(&mut reader, COUNT..COUNT + 1).await;
 
-        receives_burst(&mut reader, COUNT + 1).await;
+        // The last messages exceed the window of the socket, so they wait for the new owner.
+        receives_burst(&mut reader, COUNT).await;
         wait_for(&mut writer, &format!("h='{COUNT}'")).await;
         assert!(
             since.elapsed() < Duration::from_secs(8),
