@@ -160,6 +160,9 @@ impl<'a> Collector<'a> {
     }
 
     /// Sorts the facts.
+    ///
+    /// # Errors
+    /// A temporary file cannot be written or read.
     pub fn finish(mut self) -> Result<Records, Error> {
         for ((what, place), entries) in std::mem::take(&mut self.unknown) {
             self.skip(

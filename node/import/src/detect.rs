@@ -53,6 +53,9 @@ pub struct Findings {
 
 impl Findings {
     /// Examines a canonical path.
+    ///
+    /// # Errors
+    /// The directory cannot be read.
     pub fn of(path: &Path) -> Result<Self, Error> {
         let mut findings = Self::default();
         if !path.is_dir() {

@@ -49,6 +49,9 @@ pub fn utf8(bytes: &[u8]) -> Parsed<&str> {
 }
 
 /// Opens a regular file. A pipe cannot block the call.
+///
+/// # Errors
+/// The path cannot be opened, or is not a regular file ([`NotRegular`]).
 pub fn open(path: &Path) -> io::Result<File> {
     let refused = || io::Error::other(NotRegular);
     if !fs::symlink_metadata(path)?.is_file() {
@@ -66,6 +69,9 @@ pub fn open(path: &Path) -> io::Result<File> {
 }
 
 /// The entries of a directory, sorted by name. The type of a symbolic link is that of the link.
+///
+/// # Errors
+/// The directory cannot be read.
 pub fn list(directory: &Path) -> io::Result<Vec<(OsString, FileType)>> {
     let entries = fs::read_dir(directory)?
         .map(|entry| entry.and_then(|it| Ok((it.file_name(), it.file_type()?))));
@@ -109,6 +115,9 @@ pub struct Window {
 
 impl Window {
     /// Opens a file after its byte order mark.
+    ///
+    /// # Errors
+    /// The path is not a regular file, or cannot be read.
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = open(path)?;
         let bytes = usize::try_from(file.metadata()?.len())
@@ -142,6 +151,9 @@ impl Window {
     }
 
     /// Moves the position within the view.
+    ///
+    /// # Errors
+    /// The file cannot be read.
     pub fn advance(&mut self, bytes: usize) -> io::Result<()> {
         let bytes = bytes.min(self.view().len());
         self.line += memchr::memchr_iter(b'\n', &self.view()[..bytes]).count() as u64;
@@ -160,6 +172,9 @@ impl Window {
     }
 
     /// Moves forward to the next occurrence of `marker`, or to the end of the file.
+    ///
+    /// # Errors
+    /// The file cannot be read.
     pub fn seek(&mut self, marker: &[u8]) -> io::Result<()> {
         loop {
             match memchr::memmem::find(self.view(), marker) {

@@ -44,6 +44,9 @@ impl Sorter {
     }
 
     /// Adds an entry whose value is JSON.
+    ///
+    /// # Errors
+    /// A temporary file cannot be written or read.
     pub fn push(&mut self, key: &[u8], value: &impl serde::Serialize) -> io::Result<()> {
         let start = self.buffer.len();
         self.buffer.extend_from_slice(key);
@@ -59,6 +62,9 @@ impl Sorter {
     }
 
     /// Returns the entries by key. Entries with equal keys keep their order.
+    ///
+    /// # Errors
+    /// A temporary file cannot be written or read.
     pub fn finish(mut self) -> io::Result<Sorted> {
         if self.runs.is_empty() {
             let mut run = Vec::with_capacity(self.buffer.len() + 8 * self.entries.len());
@@ -203,6 +209,9 @@ impl Sorted {
     }
 
     /// The entry with the lowest key.
+    ///
+    /// # Errors
+    /// A temporary file cannot be read.
     pub fn pop(&mut self) -> io::Result<Option<Entry>> {
         let Some(Reverse((key, run, value))) = self.heads.pop() else {
             return Ok(None);
@@ -212,6 +221,9 @@ impl Sorted {
     }
 
     /// The entry with the lowest key, if that key begins with `prefix`.
+    ///
+    /// # Errors
+    /// A temporary file cannot be read.
     pub fn pop_within(&mut self, prefix: &[u8]) -> io::Result<Option<Entry>> {
         if self
             .heads

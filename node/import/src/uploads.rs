@@ -16,6 +16,9 @@ const DEPTH_MAX: usize = 4;
 
 /// Reads a directory. `parts` is the number of names in a URL after its prefix: 3 for
 /// ejabberd, 2 for Prosody.
+///
+/// # Errors
+/// The source cannot be read, or a temporary file cannot be written.
 pub fn read(directory: &Path, parts: usize, out: &mut Collector<'_>) -> Result<(), Error> {
     walk(directory, &mut Vec::new(), parts, out)
 }

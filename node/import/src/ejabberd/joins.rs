@@ -58,6 +58,9 @@ impl Joins {
     }
 
     /// Gives each row the owner and the name of its node or list.
+    ///
+    /// # Errors
+    /// A temporary file cannot be written or read.
     pub fn finish(self, place: &str, out: &mut Collector<'_>) -> io::Result<()> {
         self.failure.map_or(Ok(()), Err)?;
         let mut sorted = self.sorter.finish()?;

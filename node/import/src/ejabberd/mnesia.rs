@@ -74,6 +74,9 @@ fn address(key: &Term<'_>) -> Parsed<Address> {
 }
 
 /// Reads a dump.
+///
+/// # Errors
+/// The source cannot be read, or a temporary file cannot be written.
 pub fn read(path: &Path, out: &mut Collector<'_>) -> Result<(), Error> {
     let unreadable = |error| Error::unreadable(path, &error);
     let mut window = Window::open(path).map_err(unreadable)?;

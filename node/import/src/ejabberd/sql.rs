@@ -113,6 +113,9 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the rows that had to wait for others.
+    ///
+    /// # Errors
+    /// A temporary file cannot be written or read.
     pub fn finish(self, place: &str, out: &mut Collector<'_>) -> io::Result<()> {
         self.joins.finish(place, out)
     }

@@ -106,6 +106,9 @@ fn walk(host: &Path, visit: &mut dyn FnMut(Found<'_>) -> Result<(), Error>) -> R
 }
 
 /// Reads the directories of these hosts, except for the stores that an SQL database has replaced.
+///
+/// # Errors
+/// The source cannot be read, or a temporary file cannot be written.
 pub fn read(
     hosts: &[PathBuf],
     in_sql: &Stores,

@@ -64,6 +64,9 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a row of one of the [`TABLES`].
+    ///
+    /// # Errors
+    /// A temporary file cannot be written or read.
     pub fn row(&mut self, row: &Row<'_>, out: &mut Collector<'_>) -> io::Result<()> {
         let [host, user, store] = ["host", "user", "store"].map(|column| row.lossy(column));
         if TRANSIENT.contains(&&*store) {
@@ -109,6 +112,9 @@ impl<'a> Reader<'a> {
     }
 
     /// Joins the rows of each document and reads it.
+    ///
+    /// # Errors
+    /// A temporary file cannot be written or read.
     pub fn finish(self, out: &mut Collector<'_>) -> io::Result<()> {
         let mut sorted = self.fields.finish()?;
         while let Some((key, first)) = sorted.pop()? {

@@ -195,6 +195,9 @@ pub struct Database {
 
 impl Database {
     /// Opens an SQLite file or a dump.
+    ///
+    /// # Errors
+    /// The SQLite file cannot be opened. A dump is not opened yet.
     pub fn open(path: &Path, is_sqlite: bool) -> Result<Self, Error> {
         let (storage, tables) = if is_sqlite {
             (
@@ -218,6 +221,9 @@ impl Database {
     }
 
     /// Connects to a PostgreSQL server.
+    ///
+    /// # Errors
+    /// The URL is invalid, or the server cannot be reached or refuses the login.
     pub fn connect(url: &str) -> Result<Self, Error> {
         let server = server::Server::parse(url)?;
         let connection = Box::new(postgres::connect(&server)?);
@@ -231,6 +237,9 @@ impl Database {
 
     /// Reads until the schema and the domain are known. Returns `None` if neither
     /// server has rows here.
+    ///
+    /// # Errors
+    /// The database or the dump cannot be read.
     pub fn survey(&mut self) -> Result<Option<Schema>, Error> {
         let mut schema = None;
         let mut visit = |event: Event<'_>| {
@@ -278,6 +287,9 @@ impl Database {
     }
 
     /// Passes each row of the wanted tables to `read`, and reports the other tables.
+    ///
+    /// # Errors
+    /// The source cannot be read, or a temporary file cannot be written.
     pub fn read(
         self,
         wanted: &[&str],

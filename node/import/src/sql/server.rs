@@ -55,6 +55,9 @@ fn decode(text: &str) -> String {
 impl Server {
     /// Parses `postgres://USER:PASSWORD@HOST:PORT/DATABASE?PARAMETERS`. The password may
     /// lack percent-encoding.
+    ///
+    /// # Errors
+    /// The URL is invalid, or names another kind of database.
     pub fn parse(url: &str) -> Result<Self, Error> {
         let invalid = |advice: &str| Error(format!("The URL of the database is invalid. {advice}"));
         let rest = match url.split_once("://") {

@@ -107,6 +107,9 @@ pub fn root(head: &[u8]) -> Option<String> {
 }
 
 /// Reads these files and what they include. Each file is read once.
+///
+/// # Errors
+/// The source cannot be read, or a temporary file cannot be written.
 pub fn read(files: &[PathBuf], out: &mut Collector<'_>) -> Result<(), Error> {
     let mut visited = HashSet::new();
     out.progress.total += files.iter().map(|file| input::size(file)).sum::<u64>();

@@ -91,6 +91,9 @@ impl Ledger {
     }
 
     /// The values that imports have written, with their digests.
+    ///
+    /// # Errors
+    /// A stored section cannot be decoded.
     pub fn places(&self) -> Result<BTreeMap<Location, u64>> {
         let mut places = BTreeMap::new();
         for name in [DATA, CONTACTS, NODES, OFFLINE] {
@@ -104,6 +107,10 @@ impl Ledger {
         Ok(places)
     }
 
+    /// The section with this name, if the ledger has it.
+    ///
+    /// # Errors
+    /// The stored section cannot be decoded.
     pub fn get<T: Serialize + DeserializeOwned + 'static>(&self, name: &str) -> Result<Option<T>> {
         let Some(json) = self.sections.get(name) else {
             return Ok(None);

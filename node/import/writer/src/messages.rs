@@ -81,6 +81,9 @@ fn next_id(message: &Archived, previous: u64, imported_last: u64, now: u64) -> u
 
 impl Archives {
     /// Imports parts of archives. Only the first one can continue an archive.
+    ///
+    /// # Errors
+    /// The target refuses a query or a write.
     pub async fn import(&mut self, import: &Import<'_>, parts: Vec<Part>) -> Result {
         let mut archives = vec![];
         for part in parts {

@@ -117,6 +117,9 @@ pub(super) struct HeldChunks {
 
 impl HeldChunks {
     /// Keeps a chunk of accounts, groups or rooms. Returns the parts of any other chunk.
+    ///
+    /// # Errors
+    /// The temporary file cannot be written.
     pub fn hold(
         &mut self,
         import: &Import<'_>,
@@ -147,6 +150,9 @@ impl HeldChunks {
     }
 
     /// Checks the quotas, and then imports the chunks. Calls `progress` after each one.
+    ///
+    /// # Errors
+    /// A quota would be exceeded, the temporary file cannot be read, or the target refuses a write.
     pub async fn release(self, import: &Import<'_>, progress: impl Fn(Progress)) -> Result {
         import.check_quotas(self.addresses).await?;
 

@@ -40,6 +40,10 @@ fn create() -> io::Result<File> {
 }
 
 impl Spool {
+    /// Appends a value, and returns its position.
+    ///
+    /// # Errors
+    /// The temporary file cannot be created or written.
     pub fn push(&mut self, value: &impl Serialize) -> Result<Position> {
         let file = match &mut self.0 {
             Some(file) => file,
@@ -52,6 +56,10 @@ impl Spool {
         Ok((offset, json.len()))
     }
 
+    /// Reads the value at a position. Without a position, it returns the default value.
+    ///
+    /// # Errors
+    /// The temporary file cannot be read.
     pub fn read<T: DeserializeOwned + Default>(&self, position: Option<Position>) -> Result<T> {
         let (Some(file), Some((offset, length))) = (&self.0, position) else {
             return Ok(T::default());

@@ -129,6 +129,10 @@ impl KeyUse {
 
     /// Stores the outcome, unless the message is known as sent. Returns the stored use, which has
     /// the id of the first request.
+    ///
+    /// # Errors
+    /// 409: the key was used for another message. 429: the tenant uses too many keys. A failure of
+    /// the store is an error too.
     pub async fn store(mut self, outcome: Outcome, system: &System) -> Result<Self, ApiError> {
         let record = self.key[..4].to_owned();
         let now = muster_actors::now().0;

@@ -230,6 +230,9 @@ impl FileDirectory {
 
 impl PartialUpload {
     /// Makes a complete upload visible. It survives a loss of power from then on.
+    ///
+    /// # Errors
+    /// The file cannot be synchronised or moved, or the account was removed during the upload.
     pub fn publish(self, file: &File) -> io::Result<()> {
         let directory = self.target.parent().unwrap_or(Path::new("."));
         fs::create_dir_all(directory)?;
