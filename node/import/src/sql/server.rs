@@ -151,37 +151,20 @@ impl Server {
     }
 
     /// The error for a connection that has failed.
+    ///
+    /// The advice about TLS is conditional. `tokio-postgres` hides the kind of its errors, and
+    /// PostgreSQL has no code of its own for a connection that lacks TLS.
     pub fn refused(&self, error: &dyn std::error::Error) -> Error {
-        let reason = reason(error);
-        let advice = match (ConnectFailure::parse(&reason), self.uses_tls) {
-            (ConnectFailure::Tls, true) => {
-                "Add ?sslrootcert=FILE for a private certificate authority, or ?sslmode=disable for no TLS."
-            }
-            (ConnectFailure::Tls, false) => "Add ?sslmode=verify-full to use TLS.",
-            (ConnectFailure::Other, _) => "Check the address, the user and the password.",
-        };
-        Error(format!("Cannot connect to {self}: {reason}. {advice}"))
-    }
-}
-
-/// Why a connection has failed. It selects the advice for the operator.
-enum ConnectFailure {
-    /// The handshake has failed, or the two sides disagree about the use of TLS.
-    Tls,
-    Other,
-}
-
-impl ConnectFailure {
-    /// `tokio-postgres` hides the kind of its errors, and PostgreSQL has no code of its own for a
-    /// connection that lacks TLS. So only the text shows the cause.
-    fn parse(reason: &str) -> Self {
-        let reason = reason.to_lowercase();
-        let mentions = |word: &str| reason.contains(word);
-        if mentions("tls") || mentions("ssl") || mentions("certificate") {
-            Self::Tls
+        let tls_advice = if self.uses_tls {
+            "If the server has a private certificate authority, add ?sslrootcert=FILE. If it has no TLS, add ?sslmode=disable."
         } else {
-            Self::Other
-        }
+            "If the server requires TLS, add ?sslmode=verify-full."
+        };
+
+        Error(format!(
+            "Cannot connect to {self}: {}. Check the address, the database, the user and the password. {tls_advice}",
+            reason(error)
+        ))
     }
 }
 
@@ -249,6 +232,16 @@ mod tests {
         ] {
             assert!(!Server::parse(url).unwrap().uses_tls);
         }
+    }
+
+    #[test]
+    fn the_advice_does_not_depend_on_the_words_of_the_error() {
+        let server = Server::parse("postgres://ada@localhost/kessler").unwrap();
+        let error = std::io::Error::other("database \"kessler\" does not exist");
+
+        let text = server.refused(&error).to_string();
+
+        assert!(text.contains("Check the address, the database"), "{text}");
     }
 
     #[test]
