@@ -213,7 +213,7 @@ fn answer<M: Responder>(
 /// Lists the rooms for disco#items. A client that requests no page gets the first one.
 ///
 /// # Errors
-/// As [`Page::parse`]: the request for a page is invalid.
+/// The request for a page is invalid.
 pub fn list(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let query = iq.child("query", ns::DISCO_ITEMS);
     let asked = query
