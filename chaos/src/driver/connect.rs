@@ -1,7 +1,7 @@
 //! Sessions log in, lose their connection, and resume at another node.
 
 use muster_testbed::client::{ClientId, Clients, Loss, LossCause};
-use rand::Rng;
+use rand::RngExt;
 
 use super::session::{SessionState, WrongCount};
 use super::{ASK_EVERY, TrafficDriver};

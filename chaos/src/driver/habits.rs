@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use muster_testbed::client::LossCause;
-use rand::Rng;
+use rand::RngExt;
 
 /// The behaviour of all clients of a run.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,7 @@ impl Habits {
     }
 
     /// The pause before the next attempt. `cause` belongs to the last failure.
-    pub(super) fn pause(self, failures: usize, cause: LossCause, rng: &mut impl Rng) -> Duration {
+    pub(super) fn pause(self, failures: usize, cause: LossCause, rng: &mut impl RngExt) -> Duration {
         let short = Duration::from_millis(rng.random_range(50..250));
         match self {
             Self::Prompt => short * if failures > 10 { 4 } else { 1 },

@@ -4,7 +4,7 @@
 
 use anyhow::Context;
 use muster_testbed::Store;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Fault, Injection};
 use crate::history::Restore;

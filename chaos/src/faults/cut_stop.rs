@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use muster_testbed::network::LinkState;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Fault, Injection};
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use muster_testbed::{DIRECTORY_SERVERS, Directory};
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Fault, Injection};
 use crate::invariants::DIRECTORY_LOGINS;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use muster_testbed::client::BlockingClient;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Fault, Injection};
 

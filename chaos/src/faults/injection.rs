@@ -7,7 +7,7 @@ use anyhow::ensure;
 use muster_testbed::client::{Accounts, BlockingClient};
 use muster_testbed::interrupt;
 use muster_testbed::{DOMAIN, SITE_NAMES, Testbed};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::history::{History, Incident, SharedHistory, Step, Violation};

@@ -1,7 +1,7 @@
 //! Messages between a node and the others pass in one direction only.
 
 use muster_testbed::network::LinkState;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Fault, Injection};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use muster_testbed::network::LinkState;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Fault, Injection};
 

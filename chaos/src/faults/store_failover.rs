@@ -3,7 +3,7 @@
 
 use muster_testbed::Store;
 use muster_testbed::StoreServer;
-use rand::Rng;
+use rand::RngExt;
 
 use super::takeover::{Takeover, server_of};
 use super::{Fault, Injection};

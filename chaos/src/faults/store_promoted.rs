@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use muster_testbed::{Store, StoreServer};
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Fault, Injection};
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use muster_testbed::StoreServer;
 use muster_testbed::{Redis, RedisGroup, partner};
-use rand::Rng;
+use rand::RngExt;
 
 use super::Injection;
 

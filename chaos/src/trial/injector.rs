@@ -11,7 +11,7 @@ use muster_testbed::Testbed;
 use muster_testbed::client::Accounts;
 use muster_testbed::interrupt;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::Plan;
 use crate::driver::Signals;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use muster_testbed::Node;
 use muster_testbed::client::ClientId;
-use rand::Rng;
+use rand::RngExt;
 use serde_json::Value;
 
 use super::{Fault, Injection};

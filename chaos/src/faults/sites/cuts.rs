@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use muster_testbed::SITE_NAMES;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Fault, Injection, LONG, SHORT};
 

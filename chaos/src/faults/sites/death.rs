@@ -1,6 +1,6 @@
 //! All nodes of a site are killed at once. Only its store survives.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Fault, LONG, SHORT};
 

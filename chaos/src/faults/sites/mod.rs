@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use rand::Rng;
+use rand::RngExt;
 
 pub(crate) use outbox_full::{OUTBOX_FULL, SMALL_OUTBOX};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use muster_testbed::SITE_NAMES;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::{Fault, Injection};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use muster_testbed::client::BlockingClient;
 use muster_testbed::{DOMAIN, SITE_NAMES};
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Fault, Injection};
 use crate::invariants::ONE_HOME;

@@ -7,7 +7,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use data_encoding::HEXLOWER;
 use openssl::sha::sha1;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::population::{Population, ROOMS, application, is_phone};
 use crate::client::{ClientId, attribute};

@@ -19,7 +19,7 @@ pub use muster_testbed::phones::population::Population;
 use muster_testbed::phones::population::{desktop, phone};
 use muster_testbed::phones::stanzas::{self, Script};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{FinalFigures, Phase, PhaseController, Report, Status};
 use devices::Devices;
