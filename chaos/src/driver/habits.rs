@@ -34,7 +34,12 @@ impl Habits {
     }
 
     /// The pause before the next attempt. `cause` belongs to the last failure.
-    pub(super) fn pause(self, failures: usize, cause: LossCause, rng: &mut impl RngExt) -> Duration {
+    pub(super) fn pause(
+        self,
+        failures: usize,
+        cause: LossCause,
+        rng: &mut impl RngExt,
+    ) -> Duration {
         let short = Duration::from_millis(rng.random_range(50..250));
         match self {
             Self::Prompt => short * if failures > 10 { 4 } else { 1 },

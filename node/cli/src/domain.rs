@@ -316,7 +316,7 @@ impl Settings {
         let mut changes = vec![
             (
                 "admins",
-                Some(json!(self.admin)).filter(|_| !self.admin.is_empty()),
+                (!self.admin.is_empty()).then(|| json!(self.admin)),
             ),
             ("title", self.title.clone().map(Value::from)),
             ("web_url", self.web_url.clone().map(Value::from)),

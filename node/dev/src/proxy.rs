@@ -102,7 +102,7 @@ impl Proxy {
     /// Joins each connection with the next target that accepts it. `targets` is called once
     /// for each connection.
     pub async fn serve(self, listener: TcpListener, targets: impl Fn() -> Vec<SocketAddr>) {
-        for turn in 0.. {
+        for turn in 0..=usize::MAX {
             match listener.accept().await {
                 Ok((near, _)) => drop(tokio::spawn(self.clone().connect(near, targets(), turn))),
                 Err(_) => sleep(POLL_TIME).await,

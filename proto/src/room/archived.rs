@@ -196,13 +196,13 @@ impl Room {
             step.persist(messages.iter().map(write).collect());
         }
 
-        let ids = self
+        let subject_id = self
             .subject
             .message
             .iter()
             .flat_map(Stanza::children)
-            .filter(|it| it.is("stanza-id", ns::SID));
-        let subject_id = ids.last().and_then(|id| id.attr("id")?.parse().ok());
+            .rfind(|it| it.is("stanza-id", ns::SID))
+            .and_then(|id| id.attr("id")?.parse().ok());
 
         for (id, stanza) in messages {
             if let Some(at) = self

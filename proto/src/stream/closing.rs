@@ -94,10 +94,9 @@ impl Stream {
     pub(super) fn close(&mut self, error: StreamError, step: &mut StreamStep<'_>) {
         match (&self.state, self.is_managed()) {
             // Another server takes a stream error for a failure.
-            (State::Open(_), true) => self.begin_close(
-                Some(error).filter(|_| self.profile != Profile::Server),
-                step,
-            ),
+            (State::Open(_), true) => {
+                self.begin_close((self.profile != Profile::Server).then_some(error), step)
+            }
             _ => self.handle_input(Input::End(error), step),
         }
     }

@@ -155,20 +155,20 @@ impl Stream {
         let attributes = [
             (
                 "xmlns:db",
-                Some(ns::DIALBACK).filter(|_| self.profile == Profile::Server),
+                (self.profile == Profile::Server).then_some(ns::DIALBACK),
             ),
             // The initiating side does not send an id.
-            ("id", Some(&*id).filter(|_| !self.is_outgoing())),
+            ("id", (!self.is_outgoing()).then_some(&*id)),
             ("from", self.domain.as_deref().or(first)),
             ("to", to.map(|to| to.as_str())),
             // XEP-0114 is older than versions and features.
             (
                 "version",
-                Some("1.0").filter(|_| self.profile != Profile::Component),
+                (self.profile != Profile::Component).then_some("1.0"),
             ),
             (
                 "xml:lang",
-                Some(lang).filter(|_| self.profile != Profile::Component),
+                (self.profile != Profile::Component).then_some(lang),
             ),
         ];
         let attributes: Vec<_> = attributes

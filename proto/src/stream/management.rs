@@ -567,7 +567,7 @@ fn parse_ack_element(bytes: &[u8]) -> Option<(AckElement, &[u8])> {
             let rest = rest[digits..].strip_prefix(&[*quote])?;
             (
                 AckElement::Ack(h),
-                Some(rest).filter(|_| matches!(quote, b'\'' | b'"'))?,
+                matches!(quote, b'\'' | b'"').then_some(rest)?,
             )
         }
         _ => return None,

@@ -649,7 +649,7 @@ impl InboxTask {
             cursor.number as u32,
             self.handle.watermark(cursor.producer) as u32,
         );
-        let key = Some(key).filter(|_| !sabotage::is_on(sabotage::SITE_DEDUP_OFF));
+        let key = (!sabotage::is_on(sabotage::SITE_DEDUP_OFF)).then_some(key);
         let mut delivery = DeliveryContext::new(self.handle.completion(cursor.number), key);
 
         let arrival = Arrival {

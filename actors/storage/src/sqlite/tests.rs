@@ -423,7 +423,7 @@ fn the_process_that_is_killed() {
             .await
             .last()
             .map_or(0, |(id, _)| *id);
-        for n in last + 1.. {
+        for n in last + 1..=u64::MAX {
             let append = |owner: &str| Write::Append(log(owner), n, vec![7; 500]);
             // Both writes must be in one transaction. If the process died between two, one document
             // would lack what the other has.

@@ -159,8 +159,7 @@ async fn check_settings(
 
 /// Finds a directory or a port that would prevent a start here and now.
 fn check_machine(config: &Config) -> Result<(), StartError> {
-    let uploads =
-        Some(&config.upload.directory).filter(|_| config.upload.store == Store::Directory);
+    let uploads = (config.upload.store == Store::Directory).then_some(&config.upload.directory);
     let is_of_unit = |path: &Path| {
         UNIT_DIRECTORIES
             .iter()

@@ -153,13 +153,12 @@ impl<N: Node> Pass<'_, N> {
             .map(|address| (*address).to_owned())
             .chain(groups)
             .collect();
-        self.report.hold = Some(Hold {
+        self.report.hold = (!self.is_confirmed).then_some(Hold {
             users: users.len(),
             members,
             examples,
             ..hold
-        })
-        .filter(|_| !self.is_confirmed);
+        });
         Ok(())
     }
 }

@@ -60,7 +60,7 @@ pub fn preferences(
 /// The name and the write of an element of private XML (XEP-0049). `None`: the element is
 /// for [`bookmarks()`].
 pub fn private_xml(account: &BareJid, element: &Element) -> Option<(String, Write)> {
-    let field = Some(private::field(element)).filter(|_| !bookmarks::is_storage(element))?;
+    let field = (!bookmarks::is_storage(element)).then(|| private::field(element))?;
     Some((field.clone(), PRIVATE.set(account, &field, element)))
 }
 

@@ -219,7 +219,7 @@ fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     } else {
         Reader::of(cx, iq.from.as_ref().ok_or(Condition::BadRequest)?)
     };
-    let picture_for = Some(reader.clone()).filter(|_| !user_search::is_search_request(iq));
+    let picture_for = (!user_search::is_search_request(iq)).then(|| reader.clone());
     let select = move |cx: &Cx<'_, '_>| {
         let picture = picture_for
             .as_ref()

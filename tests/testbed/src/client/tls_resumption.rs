@@ -33,6 +33,10 @@ pub(super) struct ResumingStream {
 
 impl ResumptionConfig {
     pub(super) fn new() -> anyhow::Result<Self> {
+        #[expect(
+            deprecated,
+            reason = "these test clients need no post-quantum keys, and the other provider compiles a large C library"
+        )]
         let provider = Arc::new(ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()?;

@@ -68,7 +68,7 @@ impl Offices {
     fn pass(&mut self, site: usize) -> Report {
         let [own, other] = self.sites.get_disjoint_mut([site, 1 - site]).unwrap();
         let mut host = own.world.host();
-        host.other_site = Some(&other.world.store).filter(|_| !self.is_cut);
+        host.other_site = (!self.is_cut).then_some(&other.world.store);
         let node = TestNode {
             host,
             checks_left: usize::MAX.into(),
