@@ -1,9 +1,13 @@
 """The back end of a support chat. docs/tutorial.md explains it."""
 import re
 import secrets
+import sys
 import time
 import uuid
 from pathlib import Path
+
+if sys.version_info < (3, 15):
+    sys.exit("This example needs Python 3.15 or newer.")
 
 import jwt
 from flask import Flask, abort, request, session
