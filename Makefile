@@ -69,6 +69,8 @@ build: needs web ## Build the server for production, target/release/muster, and 
 .PHONY: web
 web: $(WEB)/chat/chat.html.gz
 
+# The README promises `make up` on a Debian 12 that has only Rust, so the chat must be packed with Debian's Node.js 18.
+# The tests need a newer one, which tests/require names.
 $(WEB)/chat/chat.html.gz: $(wildcard node/web/*.* node/web/chat/*)
 	$(call need,command -v node && command -v npm,nodejs npm ca-certificates)
 	@printf '%s\n' v18.17 "$$(node --version)" | sort -VC || \

@@ -136,9 +136,9 @@ long-large-room: $(if $(MUSTER),,quick) ## On four real nodes: the cost of a del
 
 .PHONY: long-push
 long-push: $(if $(MUSTER),,quick) ## APNs, FCM and Web Push on three nodes against stand-ins, with outages, wrong keys and a killed node
-	$(call need,command -v npm && command -v openssl && python3 -c 'import venv$(,) ensurepip',nodejs npm openssl python3-venv)
-	python3 -m venv $(TOOLS)/push
-	$(TOOLS)/push/bin/pip install -q h2==4.4.1 PyJWT==2.15.1 http-ece==1.2.1
+	@tests/require python node
+	$(call need,command -v openssl,openssl)
+	tests/venv $(TOOLS)/push h2==4.4.1 PyJWT==2.16.0 http-ece==1.2.3
 	npm --prefix $(TOOLS)/push install --loglevel=error --no-audit --no-fund --ignore-scripts web-push-testing@1.2.2
 	$(TOOLS)/push/bin/python -B tests/system/push.py $(or $(MUSTER),$(QUICK)) $(TOOLS)/push/node_modules
 
@@ -177,13 +177,13 @@ long-site-recovery: $(if $(MUSTER),,quick) ## A lost site continues on a Postgre
 	$(call need,ls /usr/lib/postgresql/*/bin/pg_basebackup && command -v python3,postgresql python3)
 	python3 -B tests/system/site_recovery.py $(or $(MUSTER),$(QUICK))
 
-SOFTWARE_PACKAGES := sendxmpp libio-socket-ssl-perl go-sendxmpp python3-slixmpp python3-venv libmagic-dev biboumi ngircd tsung openssl
+SOFTWARE_PACKAGES := sendxmpp libio-socket-ssl-perl go-sendxmpp python3-slixmpp libmagic-dev biboumi ngircd tsung openssl
 
 .PHONY: long-software
 long-software: $(if $(MUSTER),,quick) $(if $(PROGRAMS),,long-odd-stanzas) ## Scripts, libraries, gateways and Tsung with their default settings, and odd-stanzas; PROGRAMS=
+	@tests/require python node
 	$(call need,dpkg -s $(SOFTWARE_PACKAGES),$(SOFTWARE_PACKAGES))
-	$(call need,command -v npm,nodejs npm)
-	python3 -m venv $(TARGET)/software/venv && $(TARGET)/software/venv/bin/pip install -q slidge==0.4.2
+	tests/venv $(TARGET)/software/venv slidge==0.5.3
 	npm --prefix $(TARGET)/software install --loglevel=error --no-audit --no-fund --ignore-scripts stanza@12.22.1 strophe.js@5.0.0 @xmldom/xmldom@0.9.12
 	python3 -B tests/interop/software.py $(or $(MUSTER),$(QUICK)) $(TARGET)/software $(PROGRAMS)
 

@@ -3,7 +3,6 @@
 Usage: bot.py NAME SECRET PORT FILE   (its domain; its secret; where it connects; where it notes what comes)
 """
 
-import asyncio
 import sys
 
 import slixmpp
@@ -25,4 +24,4 @@ class Bot(slixmpp.ComponentXMPP):
 name, secret, port, file = sys.argv[1:]
 bot = Bot(name, secret, int(port), file)
 bot.connect("127.0.0.1", int(port))
-asyncio.get_event_loop().run_forever()
+bot.loop.run_forever()

@@ -1,9 +1,7 @@
-import { pbkdf2Sync, webcrypto } from "node:crypto";
+import { pbkdf2Sync } from "node:crypto";
 import scram from "sasl-scram-sha-1/lib/bitops.js";
 
-// @xmpp/client needs this global, which Node.js 18 does not have.
-globalThis.crypto ??= webcrypto;
-// Its own function waits for another thread in each iteration. On a busy machine, that takes longer than a login may.
+// The function of @xmpp/client waits for another thread in each iteration. On a busy machine, that takes longer than a login may.
 scram.Hi = async (password, salt, iterations) => new Uint8Array(pbkdf2Sync(password, salt, iterations, 20, "sha1"));
 
 // Makes a client of @xmpp/client reliable on a busy machine.

@@ -127,7 +127,7 @@ async def scene(muster, folder, base, hook_port, redis_port):
     await juliet.plugin["xep_0045"].join_muc_wait(room, "Juliet")
     await juliet.plugin["xep_0045"].set_room_config(room, await juliet.plugin["xep_0045"].get_room_config(room))
 
-    # Before Python 3.12, `wait_for` can ignore a cancellation. So an event ends the task.
+    # An event ends the task, because a cancellation could leave the last message unconfirmed.
     said, restarted = [], asyncio.Event()
 
     async def speaks():
