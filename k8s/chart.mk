@@ -1,14 +1,13 @@
 # The Helm chart and the plain manifests. The root Makefile includes this file.
 
-KUBERNETES_VALIDATE := $(TOOLS)/kubernetes/bin/kubernetes-validate
-$(KUBERNETES_VALIDATE):
-	$(call need,python3 -c 'import venv$(,) ensurepip',python3 python3-venv)
-	@python3 -m venv $(TOOLS)/kubernetes
-	@$(TOOLS)/kubernetes/bin/pip install -q --disable-pip-version-check kubernetes-validate==1.34.1
+KUBERNETES_VALIDATE := $(TOOLS)/kubernetes/bin/kubernetes-validate --strict --quiet
 
+# The first check is for the oldest Kubernetes that the chart accepts. The second is for the newest that the validator knows.
 .PHONY: manifests
-manifests: $(KUBERNETES_VALIDATE)
-	@$(KUBERNETES_VALIDATE) --strict --quiet k8s/redis.yaml k8s/base/manifests.yaml
+manifests:
+	@tests/venv $(TOOLS)/kubernetes kubernetes-validate==1.37.0
+	@$(KUBERNETES_VALIDATE) --kubernetes-version 1.30 k8s/redis.yaml k8s/base/manifests.yaml
+	@$(KUBERNETES_VALIDATE) k8s/redis.yaml k8s/base/manifests.yaml
 	@k8s/generate --check
 
 # Debian has no package of Helm. If it is missing, it comes from conda-forge.

@@ -150,7 +150,7 @@ def check(title, *options):
     objects = render(*options)
     for (kind, _), item in objects.items():
         if kind not in CUSTOM_KINDS:
-            kubernetes_validate.validate(item, '1.34', strict=True)
+            kubernetes_validate.validate(item, '1.37', strict=True)
     pods = [item['spec']['template'] for (kind, _), item in objects.items() if kind == 'StatefulSet']
     check_references(objects, pods)
     for pod in pods:
