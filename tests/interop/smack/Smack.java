@@ -2,12 +2,7 @@
 //
 // Usage: java -Dsinttest.service=DOMAIN -Dsinttest.…=… Smack RESULTS   (the committed results, which name the tests to leave out)
 
-import java.lang.reflect.Modifier;
-import java.nio.file.Files;
-import java.nio.file.Path;
-import java.security.Security;
-import java.util.Map;
-import java.util.TreeMap;
+import module java.base;
 
 import org.bouncycastle.jce.provider.BouncyCastleProvider;
 import org.igniterealtime.smack.inttest.AbstractSmackIntTest;
@@ -18,7 +13,7 @@ import org.jivesoftware.smackx.omemo.signal.SignalOmemoService;
 import org.reflections.Reflections;
 
 class Smack {
-    public static void main(String[] arguments) throws Exception {
+    static void main(String[] arguments) throws Exception {
         var committed = "\n" + Files.readString(Path.of(arguments[0]));
         // Some tests print their own lines.
         var results = System.out;

@@ -4,6 +4,10 @@
   <groupId>muster</groupId>
   <artifactId>interop</artifactId>
   <version>1</version>
+  <properties>
+    <maven.compiler.release>25</maven.compiler.release>
+    <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
+  </properties>
   <dependencies>
     <dependency>
       <groupId>org.igniterealtime.smack</groupId>
@@ -16,5 +20,24 @@
       <artifactId>smack-omemo-signal</artifactId>
       <version>4.5.0-beta5</version>
     </dependency>
+    <dependency>
+      <groupId>org.reflections</groupId>
+      <artifactId>reflections</artifactId>
+      <version>0.10.2</version>
+    </dependency>
   </dependencies>
+  <build>
+    <sourceDirectory>${project.basedir}</sourceDirectory>
+    <directory>${project.basedir}/../../../target/interop/smack</directory>
+    <plugins>
+      <plugin>
+        <artifactId>maven-compiler-plugin</artifactId>
+        <version>3.16.0</version>
+      </plugin>
+      <plugin>
+        <artifactId>maven-dependency-plugin</artifactId>
+        <version>3.11.0</version>
+      </plugin>
+    </plugins>
+  </build>
 </project>
