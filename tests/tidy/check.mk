@@ -29,7 +29,7 @@ fix: ## Repair what can be repaired: format and lints
 
 CARGO_DENY := $(or $(shell command -v cargo-deny),$(TOOLS)/bin/cargo-deny)
 $(TOOLS)/bin/cargo-deny:
-	cargo install --locked --debug --root $(TOOLS) cargo-deny@0.19.0
+	cargo install --locked --debug --root $(TOOLS) cargo-deny@0.22.3
 
 # cargo-deny fetches the advisories with git, which can take them from a local clone.
 LOCAL_ADVISORIES = GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=url.$(abspath $(ADVISORIES)).insteadOf GIT_CONFIG_VALUE_0=https://github.com/RustSec/advisory-db
