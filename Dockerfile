@@ -1,10 +1,13 @@
 # The image of a node. `docker build -t muster .` builds it from the sources.
 # `make image` uses the same file, but replaces the stage `root` by a directory with a program that is already built.
 FROM docker.io/library/rust:1.95.0-bookworm@sha256:6258907abe69656e41cd992e0b705cdcfabcbbe3db374f92ed2d47121282d4a1 AS build
+# This compiler replaces that of the base image.
+ENV RUSTUP_TOOLCHAIN=1.100.1
+RUN rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
 WORKDIR /source
 COPY . .
-# The image gets its libraries from this stage, so they need their security updates. The compiler is that of the base image.
-RUN apt-get update && apt-get upgrade --yes && RUSTUP_TOOLCHAIN=$RUST_VERSION make image-root
+# The image gets its libraries from this stage, so they need their security updates.
+RUN apt-get update && apt-get upgrade --yes && make image-root
 
 FROM scratch AS root
 COPY --from=build /source/target/image/root/ /

@@ -31,18 +31,19 @@ jobs:
     name: instructions and memory
     runs-on: ubuntu-latest
     timeout-minutes: 90
-    # The baseline of instructions belongs to the compiler and the libraries of this image.
+    # The baseline of instructions belongs to the compiler below and to the libraries of this image.
     container:
       image: rust:1.95.0-bookworm@sha256:6258907abe69656e41cd992e0b705cdcfabcbbe3db374f92ed2d47121282d4a1
       options: --init
     env:
-      RUSTUP_TOOLCHAIN: 1.95.0
+      RUSTUP_TOOLCHAIN: 1.100.1
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: { persist-credentials: false }
-      - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
+      - uses: actions/setup-node@8fccf151e3ba8038c300f83b40c8fd1e94f9c5ce # v7.2.0
         with:
-          node-version: 20
+          node-version: 26
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: make bench-counts
 
   long:
@@ -94,8 +95,24 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: { persist-credentials: false }
-      - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
+      - uses: actions/setup-node@8fccf151e3ba8038c300f83b40c8fd1e94f9c5ce # v7.2.0
         with:
-          node-version: 20
+          node-version: 26
+      # uv installs the Python of .python-version. Unlike the builds of setup-python, it also runs on Debian 12.
+      - uses: astral-sh/setup-uv@36300bab3f61b84e19f32b6bd26b7897f3c7e951 # v10.4.2
+        with: { version: 0.14.1, activate-environment: true, venv-path: /tmp/python, enable-cache: false }
+      - uses: actions/setup-java@d1374f8ac74474200d16ef8ecee22c7ae7a51880 # v6.3.0
+        if: matrix.test == 'suites'
+        with: { distribution: temurin, java-version: 25 }
+      - name: Install Maven
+        if: matrix.test == 'suites'
+        run: |
+          curl -fsSo /tmp/maven.tar.gz "https://repo.maven.apache.org/maven2/org/apache/maven/apache-maven/$VERSION/apache-maven-$VERSION-bin.tar.gz"
+          echo "$SHA512  /tmp/maven.tar.gz" | sha512sum --check
+          tar -C /opt -xzf /tmp/maven.tar.gz
+          ln -s "/opt/apache-maven-$VERSION/bin/mvn" /usr/local/bin/
+        env:
+          VERSION: 3.10.3
+          SHA512: 7d3df2acfb4fd2a6e0e2bd19509e336484cc7c205e6c26bdba4cf5656a6513ee64d97e8de0350eb484b8e905c9b4b0058b9a14086293fed788599b593a3c16ff
       - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy
       - run: make test-long T=${{ matrix.test }}

@@ -32,17 +32,18 @@ jobs:
       # buildah and the tests mount file systems.
       options: --init --privileged --shm-size 1g
     env:
-      # The compiler of the image.
-      RUSTUP_TOOLCHAIN: 1.95.0
+      # This compiler replaces that of the image.
+      RUSTUP_TOOLCHAIN: 1.100.1
       MAINTAINER: ${{ vars.MAINTAINER }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: { persist-credentials: false }
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - name: Check that the tag has the version of Cargo.toml, and that the variables are set
         run: test "$GITHUB_REF_NAME" = "v$(make -s version)" && test -n "$MAINTAINER" && test -n "$REGISTRY"
-      - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
+      - uses: actions/setup-node@8fccf151e3ba8038c300f83b40c8fd1e94f9c5ce # v7.2.0
         with:
-          node-version: 20.20.2
+          node-version: 26.15.1
           package-manager-cache: false
       - uses: azure/setup-helm@9bc31f4ebc9c6b171d7bfbaa5d006ae7abdb4310 # v5.0.1
         with: { version: v4.2.0 }
@@ -50,13 +51,16 @@ jobs:
         run: apt-get update && apt-get upgrade --yes
       - run: make release
       # The upload comes first, so the tools of the tests cannot change the files. It has one copy of the chart.
-      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+      - uses: actions/upload-artifact@cf430e030ddbb5b0abf93d22962f4752f3646cd9 # v7.0.2
         with:
           name: dist-${{ matrix.arch }}
           path: |
             target/dist/*${{ matrix.arch }}*
             ${{ matrix.arch == 'amd64' && 'target/dist/*.tgz' || '' }}
           if-no-files-found: error
+      # uv installs the Python of .python-version. Unlike the builds of setup-python, it also runs on Debian 12.
+      - uses: astral-sh/setup-uv@36300bab3f61b84e19f32b6bd26b7897f3c7e951 # v10.4.2
+        with: { version: 0.14.1, activate-environment: true, venv-path: /tmp/python, enable-cache: false }
       - run: make test-release
 
   publish:
@@ -73,8 +77,8 @@ jobs:
         with: { persist-credentials: false }
       - uses: azure/setup-helm@9bc31f4ebc9c6b171d7bfbaa5d006ae7abdb4310 # v5.0.1
         with: { version: v4.2.0 }
-      - uses: sigstore/cosign-installer@6f9f17788090df1f26f669e9d70d6ae9567deba6 # v4.1.2
-      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+      - uses: sigstore/cosign-installer@881c63bd87e38389154debd8331404ce7ca8a3ab # v4.1.4
+      - uses: actions/download-artifact@9000827ccba6bdab643e8b6fd33ac0654aef8333 # v8.0.2
         with:
           pattern: dist-*
           path: target/dist
