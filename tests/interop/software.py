@@ -28,18 +28,19 @@ bot.loop.run_until_complete(bot.disconnected)
 # A network with contacts that repeat messages. slidge turns the name in its group into a nickname with a leading space.
 SLIDGE = '''
 import slidge
-class Gateway(slidge.BaseGateway):
-    COMPONENT_NAME, GROUPS = 'Echo', True
-    async def validate(self, user_jid, registration_form): pass
-class Session(slidge.BaseSession):
-    async def login(self): return 'Connected'
 class Contact(slidge.LegacyContact):
     async def on_message(self, message): self.send_text('echo of ' + message.body)
-class Bookmarks(slidge.LegacyBookmarks):
-    async def fill(self): await self.by_legacy_id('feast')
+class Roster(slidge.LegacyRoster[Contact]): pass
 class Room(slidge.LegacyMUC):
     async def update_info(self): self.name = 'Feast'
     async def fill_participants(self): yield await self.get_participant('🎉 The joker 🎉')
+class Bookmarks(slidge.LegacyBookmarks[Room]):
+    async def fill(self): await self.by_legacy_id('feast')
+class Session(slidge.BaseSession[Roster, Bookmarks]):
+    async def login(self): return 'Connected'
+class Gateway(slidge.BaseGateway[Session]):
+    COMPONENT_NAME, GROUPS = 'Echo', True
+    async def validate(self, user_jid, registration_form): pass
 '''
 
 
