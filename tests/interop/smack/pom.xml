@@ -20,10 +20,11 @@
       <artifactId>smack-omemo-signal</artifactId>
       <version>4.5.0-beta5</version>
     </dependency>
+    <!-- Smack's tests call a method that version 0.10 no longer has. -->
     <dependency>
       <groupId>org.reflections</groupId>
       <artifactId>reflections</artifactId>
-      <version>0.10.2</version>
+      <version>0.9.11</version>
     </dependency>
   </dependencies>
   <build>
