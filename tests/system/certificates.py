@@ -338,6 +338,7 @@ def doctor():
     nodes[1].file.write_text(nodes[1].file.read_text().replace('"files"', '"other-files"'))
     nodes[1].start().ready()
     Path('turn.secret').write_text('a wrong secret')
+    until('the node has read the changed secret', lambda: 'refuses the credentials' in nodes[0].doctor()[1])
     RECORDS.update({f'_xmpp-client._tcp.{DOMAIN}': (DOMAIN, PORT['peer']), f'_xmpps-client._tcp.{DOMAIN}': ('verona.lit', PORT['direct'])})
     del RECORDS[f'pubsub.{DOMAIN}'], RECORDS[f'_xmpp-server._tcp.pubsub.{DOMAIN}']
     status, findings = nodes[0].doctor('--remote', 'nowhere.lit')
