@@ -16,6 +16,8 @@ mod usage;
 use std::sync::Arc;
 use std::time::Duration;
 
+use icu_properties::CodePointMapData;
+use icu_properties::props::{GeneralCategory, GeneralCategoryGroup};
 use jid::BareJid;
 use muster_cluster::{Incarnation, RoutingTable, State};
 use muster_proto::options::Options;
@@ -78,14 +80,23 @@ impl Request for Update {
 /// Shortens a text of a peer, and escapes the characters that could control a terminal
 /// or reorder a line.
 fn printable(text: &str) -> String {
-    let mut escaped = text.escape_debug();
-    let mut short: String = escaped.by_ref().take(TEXT_CHARS_MAX).collect();
-    short.extend(escaped.next().map(|_| '…'));
-    if short.contains('\\') {
-        short.replace("\\'", "'").replace("\\\"", "\"")
-    } else {
-        short
+    let categories = CodePointMapData::<GeneralCategory>::new();
+    let mut escaped = String::new();
+
+    for character in text.chars().take(TEXT_CHARS_MAX + 1) {
+        // `escape_debug` would also escape quotes, and the combining marks that many scripts need.
+        let is_mark = GeneralCategoryGroup::Mark.contains(categories.get(character));
+        if is_mark || matches!(character, '\'' | '"') {
+            escaped.push(character);
+        } else {
+            escaped.extend(character.escape_debug());
+        }
     }
+
+    if let Some((end, _)) = escaped.char_indices().nth(TEXT_CHARS_MAX) {
+        escaped.replace_range(end.., "…");
+    }
+    escaped
 }
 
 /// The records that a node keeps for administrators.
