@@ -8,7 +8,7 @@ use instant_acme::{
     Account, AccountCredentials, AuthorizationStatus, ChallengeStatus, ChallengeType, Error,
     Identifier, NewAccount, NewOrder, Order, Problem, RetryPolicy,
 };
-use rcgen::{CertificateParams, DistinguishedName, KeyPair};
+use rcgen::{CertificateParams, DistinguishedName};
 use serde::{Deserialize, Serialize};
 
 use super::http_client::Client;
@@ -245,7 +245,7 @@ async fn finalize(order: &mut Order, names: &BTreeSet<String>) -> Result<(String
     let mut params =
         CertificateParams::new(Vec::from_iter(names.iter().cloned())).map_err(other)?;
     params.distinguished_name = DistinguishedName::new();
-    let key = KeyPair::generate().map_err(other)?;
+    let key = crate::certificates::generate_key().map_err(other)?;
     order
         .finalize_csr(params.serialize_request(&key).map_err(other)?.der())
         .await?;

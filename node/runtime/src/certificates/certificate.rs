@@ -8,7 +8,7 @@ use openssl::error::ErrorStack;
 use openssl::pkey::{PKey, Private};
 use openssl::ssl::{SslContext, SslMethod, SslRef};
 use openssl::x509::X509;
-use rcgen::{CertificateParams, DnType, KeyPair};
+use rcgen::{CertificateParams, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
 
 use super::{DAY, now};
 use crate::tls::TlsError;
@@ -126,7 +126,7 @@ impl Certificate {
         let today = std::time::SystemTime::now();
         let day = std::time::Duration::from_secs(DAY);
         (params.not_before, params.not_after) = ((today - day).into(), (today + day * 365).into());
-        let key = KeyPair::generate().ok()?;
+        let key = generate_key().ok()?;
         let chain = params.self_signed(&key).ok()?.pem();
         Self::from_pem(
             Source::Temporary,
@@ -232,6 +232,15 @@ fn seconds(time: &Asn1TimeRef) -> Result<u64, ErrorStack> {
     )
 }
 
+/// A new key for a certificate of this server. It uses P-256, because each full TLS handshake needs
+/// a signature. OpenSSL signs far more slowly with P-384, which is the default of rcgen.
+///
+/// # Errors
+/// The system gives no random numbers.
+pub(crate) fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -242,5 +251,13 @@ mod tests {
         assert!(matches_wildcard("*.example.org", "chat.example.org"));
         assert!(!matches_wildcard("*.example.org", "a.chat.example.org"));
         assert!(!matches_wildcard("*.example.org", "example.org"));
+    }
+
+    #[test]
+    fn a_generated_key_uses_p256() {
+        let pem = generate_key().unwrap().serialize_pem();
+        let key = PKey::private_key_from_pem(pem.as_bytes()).unwrap();
+
+        assert_eq!(key.bits(), 256);
     }
 }

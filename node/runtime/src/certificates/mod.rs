@@ -22,6 +22,7 @@ use parking_lot::RwLock;
 
 use super::data_dir::write_private;
 use super::tls::TlsError;
+pub(crate) use certificate::generate_key;
 pub use certificate::{Certificate, Source};
 use muster_config::{CertificateFiles, Config};
 pub(crate) use names::Names;

@@ -204,7 +204,9 @@ impl Scene {
 
     /// Writes the files that [`SETTINGS`] names, and returns a line of each private key.
     fn plant_files(&self) -> [String; 2] {
-        let p256 = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let p256 = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem();
         let rsa = String::from_utf8(
             openssl::rsa::Rsa::generate(2048)
                 .unwrap()

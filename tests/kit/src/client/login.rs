@@ -214,7 +214,11 @@ impl Client {
             }
             "tls-server-end-point" => {
                 let certificate = tls.peer_certificate().expect("a server has a certificate");
-                let digest = openssl::hash::MessageDigest::sha256();
+                // The binding uses the hash function of the certificate's signature (RFC 5929 §4.1).
+                let signature = certificate.signature_algorithm().object().nid();
+                let algorithms = signature.signature_algorithms().expect("a known signature");
+                let digest = openssl::hash::MessageDigest::from_nid(algorithms.digest)
+                    .expect("a hash function");
                 certificate.digest(digest).expect("a hash").to_vec()
             }
             _ => vec![],
