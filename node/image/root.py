@@ -89,7 +89,9 @@ def add_package(root, package, system):
 
 def add_system(root, muster):
     """Adds the shared libraries of the program and the public certificate authorities. Returns their components."""
-    libraries = re.findall(r'(/\S+) \(0x', output('ldd', muster))
+    # Debian's libraries come first. A compiler from another source can put its own libgcc, which no package owns, before them.
+    debian_directories = ':'.join(map(str, Path('/lib').glob('*-linux-gnu')))
+    libraries = re.findall(r'(/\S+) \(0x', output('env', f'LD_LIBRARY_PATH={debian_directories}', 'ldd', muster))
     for library in libraries:
         write(root / library[1:], Path(library).read_bytes(), 0o755)
     authorities = sorted(PUBLIC_AUTHORITIES.glob('*.crt'))
