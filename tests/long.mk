@@ -17,6 +17,10 @@ long-upgrades: harness next-version ## Upgrade and downgrade a real cluster, and
 	SEEDS=$(SEEDS) $(TEST) $(NEXT_VERSION) --test simulation upgrades::
 	$(GOLDEN_SUMS) >tests/upgrades.sha256
 
+.PHONY: long-fuzz-import
+long-fuzz-import: needs web ## Mutate exports for SECONDS (60) for each reader of the import: XML, Lua, Erlang and SQL; SEED=
+	FUZZ_SECONDS=$(or $(SECONDS),60) FUZZ_SEED=$(SEED) $(TEST) $(OPTIMISED) --lib -- tests::linear::fuzz --nocapture --test-threads 1
+
 .PHONY: long-model
 long-model: needs ## Explore the orders of events of views, replicas, handovers and duplicates with a model checker
 	$(BUILD) $(OPTIMISED) --features muster-model/check --bin muster-model

@@ -65,6 +65,7 @@ jobs:
           - deployment
           - directory-faults
           - export
+          - fuzz-import
           - gajim
           - gajim-directory
           - impaired STORE=postgres

@@ -27,8 +27,37 @@ pub fn within<T>(bytes_max: usize, work: impl FnOnce() -> T) -> T {
     result.expect("the work has run")
 }
 
+/// Runs `work`, and returns the sum of the allocations of this thread, in bytes.
+pub fn allocated(work: impl FnOnce()) -> u64 {
+    allocation_counter::measure(work).bytes_total
+}
+
+/// The number in an environment variable.
+fn variable(name: &str) -> Option<u64> {
+    std::env::var(name).ok()?.parse().ok()
+}
+
+/// The seed of the first input: `FUZZ_SEED`, or 0.
+fn first_seed() -> u64 {
+    variable("FUZZ_SEED").unwrap_or(0)
+}
+
+/// Returns `count` texts of about this size. Each repeats a random series of up to four fragments.
+/// Such a text shows whether a reader examines the same bytes again and again.
+pub fn repetitions(fragments: &[&str], count: usize, bytes: usize) -> Vec<String> {
+    let mut random = StdRng::seed_from_u64(first_seed());
+    let text = |_| {
+        let length = random.random_range(1..=4);
+        let series: String = (0..length)
+            .map(|_| fragments[random.random_range(0..fragments.len())])
+            .collect();
+        series.repeat(bytes / series.len())
+    };
+    (0..count).map(text).collect()
+}
+
 /// Calls `read` with the index of a sample and a mutation of it, for a second or
-/// for `FUZZ_SECONDS`.
+/// for `FUZZ_SECONDS`. `FUZZ_SEED` chooses other mutations.
 ///
 /// `read` returns whether it has accepted the input. It must accept some inputs, refuse others, and
 /// stay [`within`] `bytes_max`.
@@ -37,13 +66,12 @@ pub fn fuzz(
     bytes_max: usize,
     mut read: impl FnMut(usize, &[u8]) -> bool,
 ) {
-    let seconds = std::env::var("FUZZ_SECONDS")
-        .ok()
-        .and_then(|value| value.parse().ok())
-        .unwrap_or(1);
+    let seconds = variable("FUZZ_SECONDS").unwrap_or(1);
     let deadline = Instant::now() + Duration::from_secs(seconds);
     let mut counts = [0_u64; 2];
-    for seed in (0..).take_while(|seed| *seed < INPUTS_MIN || Instant::now() < deadline) {
+    let first = first_seed();
+    let continues = |seed: &u64| seed - first < INPUTS_MIN || Instant::now() < deadline;
+    for seed in (first..).take_while(continues) {
         let mut random = StdRng::seed_from_u64(seed);
         let index = random.random_range(0..samples.len());
         let mut input = samples[index].as_ref().to_vec();

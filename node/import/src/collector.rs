@@ -1,7 +1,7 @@
 //! Readers report facts in any order. The collector sorts them for [`Records`].
 
 use std::collections::{BTreeMap, HashMap};
-use std::fmt::Display;
+use std::fmt::{self, Display, Write};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -15,6 +15,8 @@ use crate::{Error, Progress, Records};
 
 /// The number of unknown tables or stores that are reported by name.
 const UNKNOWN_NAMES_MAX: usize = 1000;
+/// The number of characters of each text in a report.
+const REPORT_CHARS_MAX: usize = 500;
 
 /// A record, or a part of one.
 #[derive(Serialize, Deserialize)]
@@ -207,9 +209,27 @@ pub fn skipped(
 
 /// Text from a source must not control the operator's terminal or fill it.
 fn printable(text: impl Display) -> String {
-    text.to_string()
-        .chars()
-        .take(500)
-        .map(|char| if char.is_control() { '\u{fffd}' } else { char })
-        .collect()
+    let mut out = Printable {
+        text: String::new(),
+        chars_left: REPORT_CHARS_MAX,
+    };
+    let _ = write!(out, "{text}");
+    out.text
+}
+
+/// Ignores the excess without copying it, because many reports can repeat one long name.
+struct Printable {
+    text: String,
+    chars_left: usize,
+}
+
+impl Write for Printable {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        for char in text.chars().take(self.chars_left) {
+            self.text
+                .push(if char.is_control() { '\u{fffd}' } else { char });
+            self.chars_left -= 1;
+        }
+        Ok(())
+    }
 }

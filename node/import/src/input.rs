@@ -1,5 +1,6 @@
 //! Reads files of a source: only regular files, no symbolic links, and a bounded window of each.
 
+use std::cell::Cell;
 use std::ffi::OsString;
 use std::fs::{self, File, FileType};
 use std::io::{self, Read};
@@ -11,12 +12,22 @@ use muster_text::Encoding;
 /// The size of the largest record, in bytes.
 pub const RECORD_BYTES_MAX: usize = 16 << 20;
 /// The number of values or elements in one record. It limits the memory of a parsed record.
-const VALUES_MAX: usize = 1_000_000;
+pub const VALUES_MAX: usize = 1_000_000;
 /// The deepest nesting in one record. Parsers are recursive.
 const DEPTH_MAX: usize = 160;
+/// The memory for the names and attributes of one record, in bytes. A short prefix can stand for a
+/// long namespace.
+const NAMES_BYTES_MAX: usize = 4 * RECORD_BYTES_MAX;
+/// After an error, a reader returns to the next record, and so examines bytes again. Failed
+/// attempts may examine this multiple of a file, which keeps the work linear.
+const ATTEMPTS_MAX: u64 = 16;
+/// A smaller file may have as many failed attempts as a file of this size, in bytes.
+const SMALL_FILE_BYTES: u64 = 4096;
 
 /// The reason for a record above [`RECORD_BYTES_MAX`].
 pub const TOO_LARGE: &str = "It is larger than 16 MiB.";
+/// The reason for a record above [`VALUES_MAX`].
+pub const TOO_MANY_PARTS: &str = "It has more than a million parts.";
 /// The reason for a symbolic link, a pipe or a device.
 pub const NOT_REGULAR: &str =
     "It is not a regular file or directory. Symbolic links are not followed.";
@@ -31,18 +42,50 @@ pub type Parsed<T> = Result<T, &'static str>;
 
 /// Counts the values of one record.
 #[derive(Default)]
-pub struct Budget(usize);
+pub struct Budget {
+    values: usize,
+    names_bytes: usize,
+}
 
 impl Budget {
     /// Counts a value at this depth.
     pub fn spend(&mut self, depth: usize) -> Parsed<()> {
-        self.0 += 1;
-        match (depth > DEPTH_MAX, self.0 > VALUES_MAX) {
+        self.values += 1;
+        match (depth > DEPTH_MAX, self.values > VALUES_MAX) {
             (true, _) => Err("It is nested too deeply."),
-            (_, true) => Err("It has more than a million parts."),
+            (_, true) => Err(TOO_MANY_PARTS),
             _ => Ok(()),
         }
     }
+
+    /// Counts the memory of names and attributes.
+    pub fn spend_bytes(&mut self, bytes: usize) -> Parsed<()> {
+        self.names_bytes += bytes;
+        (self.names_bytes <= NAMES_BYTES_MAX)
+            .then_some(())
+            .ok_or(TOO_LARGE)
+    }
+}
+
+#[cfg(test)]
+thread_local! {
+    /// The bytes that this thread has examined. Tests show with it that the work is linear.
+    pub static EXAMINED: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Adds to the count for tests, and returns its argument.
+#[inline]
+fn examined(bytes: usize) -> usize {
+    #[cfg(test)]
+    EXAMINED.set(EXAMINED.get() + bytes);
+    bytes
+}
+
+/// The position of `marker`.
+fn find(bytes: &[u8], marker: &[u8]) -> Option<usize> {
+    let at = memchr::memmem::find(bytes, marker);
+    examined(at.unwrap_or(bytes.len()));
+    at
 }
 
 /// Bytes as text.
@@ -109,6 +152,8 @@ pub struct Window {
     buffer: Vec<u8>,
     start: usize,
     is_at_end: bool,
+    /// The bytes that failed attempts have examined.
+    wasted: Cell<u64>,
     /// The number of bytes before the position.
     pub offset: u64,
     /// The line of the position, from 1.
@@ -139,6 +184,7 @@ impl Window {
             buffer,
             start: 0,
             is_at_end: false,
+            wasted: Cell::new(0),
             offset: 0,
             line: 1,
         };
@@ -157,11 +203,25 @@ impl Window {
         self.is_at_end && self.buffer.len() - self.start <= RECORD_BYTES_MAX
     }
 
+    /// Counts an attempt that began at the position, and has failed at this cursor.
+    pub fn count_failure(&self, input: &Cursor<'_>) {
+        let bytes = self.view().len() - input.0.len();
+        self.wasted.update(|sum| sum + bytes as u64);
+    }
+
     /// Moves the position within the view.
     ///
     /// # Errors
-    /// The file cannot be read.
+    /// The file cannot be read, or failed attempts have exceeded [`ATTEMPTS_MAX`].
     pub fn advance(&mut self, bytes: usize) -> io::Result<()> {
+        let seen = self.offset + self.view().len() as u64;
+        if self.wasted.get() > ATTEMPTS_MAX * seen.max(SMALL_FILE_BYTES) {
+            return Err(io::Error::other(format!(
+                "It is too damaged. Many records up to line {} have no end.",
+                self.line
+            )));
+        }
+
         let bytes = bytes.min(self.view().len());
         self.line += memchr::memchr_iter(b'\n', &self.view()[..bytes]).count() as u64;
         self.start += bytes;
@@ -184,7 +244,7 @@ impl Window {
     /// The file cannot be read.
     pub fn seek(&mut self, marker: &[u8]) -> io::Result<()> {
         loop {
-            match memchr::memmem::find(self.view(), marker) {
+            match find(self.view(), marker) {
                 Some(at) => return self.advance(at),
                 None if self.shows_all() => return self.advance(usize::MAX),
                 None => self.advance(RECORD_BYTES_MAX - marker.len())?,
@@ -195,7 +255,7 @@ impl Window {
     /// The bytes before the next `marker` that is not at the position itself.
     pub fn until(&self, marker: &[u8]) -> Parsed<&[u8]> {
         let view = self.view();
-        match memchr::memmem::find(view.get(1..).unwrap_or_default(), marker) {
+        match find(view.get(1..).unwrap_or_default(), marker) {
             Some(at) => Ok(&view[..=at]),
             None if self.shows_all() => Ok(view),
             None => Err(TOO_LARGE),
@@ -204,6 +264,9 @@ impl Window {
 }
 
 /// The unread part of a record.
+///
+/// A search that fails consumes all bytes. So after an error, the cursor shows how far the parser
+/// has looked, which [`Window::count_failure`] needs.
 pub struct Cursor<'a>(pub &'a [u8]);
 
 impl<'a> Cursor<'a> {
@@ -214,7 +277,7 @@ impl<'a> Cursor<'a> {
 
     /// Consumes up to this number of bytes.
     pub fn take(&mut self, bytes: usize) -> &'a [u8] {
-        let (taken, rest) = self.0.split_at(bytes.min(self.0.len()));
+        let (taken, rest) = self.0.split_at(examined(bytes.min(self.0.len())));
         self.0 = rest;
         taken
     }
@@ -234,11 +297,15 @@ impl<'a> Cursor<'a> {
         )
     }
 
+    /// Consumes the bytes before the position that a search has found, or else all bytes.
+    pub fn take_until(&mut self, position: Option<usize>) -> &'a [u8] {
+        self.take(position.unwrap_or(usize::MAX))
+    }
+
     /// Consumes the bytes before `end`, and `end` itself.
     pub fn through(&mut self, end: &str) -> Option<&'a [u8]> {
-        let before = self.take(memchr::memmem::find(self.0, end.as_bytes())?);
-        self.take(end.len());
-        Some(before)
+        let before = self.take_until(memchr::memmem::find(self.0, end.as_bytes()));
+        self.eat(end).then_some(before)
     }
 
     /// Consumes this text if it is next.
@@ -251,7 +318,7 @@ impl<'a> Cursor<'a> {
 
     /// Consumes white space.
     pub fn space(&mut self) {
-        self.0 = self.0.trim_ascii_start();
+        self.take(self.0.len() - self.0.trim_ascii_start().len());
     }
 
     /// Consumes white space, and then this text if it is next.

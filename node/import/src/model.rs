@@ -11,6 +11,21 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+/// The length of a name that many records repeat, in bytes. A valid address is shorter
+/// (RFC 7622 §3.1).
+pub(crate) const NAME_BYTES_MAX: usize = 3072;
+/// The reason for a longer name.
+pub(crate) const NAME_TOO_LONG: &str = "Its name is too long.";
+
+/// Cuts a longer name, and ends it with a character that no address can have.
+pub(crate) fn shortened(mut name: String) -> String {
+    if name.len() > NAME_BYTES_MAX {
+        name.truncate(name.floor_char_boundary(NAME_BYTES_MAX));
+        name.push(char::REPLACEMENT_CHARACTER);
+    }
+    name
+}
+
 /// One unit of a source.
 ///
 /// Records arrive in the order of these variants, except that the items of a node follow that node
@@ -52,11 +67,11 @@ pub struct Address {
 }
 
 impl Address {
-    /// The address `name@domain`.
+    /// The address `name@domain`. A part that is far too long is cut, and stays invalid.
     pub fn new(name: impl Into<String>, domain: impl Into<String>) -> Self {
         Self {
-            domain: domain.into(),
-            name: name.into(),
+            domain: shortened(domain.into()),
+            name: shortened(name.into()),
         }
     }
 

@@ -16,7 +16,7 @@ pub const CLIENT: &str = "jabber:client";
 pub const MALFORMED: &str = "Its XML is malformed.";
 /// The number of attributes of an element, and of namespace declarations in scope.
 const ATTRIBUTES_MAX: usize = 256;
-/// The length of a namespace in bytes. The writer may repeat it for each element.
+/// The length of a namespace or its prefix, in bytes. The writer may repeat it for each element.
 const NAMESPACE_BYTES_MAX: usize = 1024;
 
 /// A piece of a document.
@@ -33,9 +33,7 @@ pub enum Token<'a> {
 /// Reads a token. Returns `None` at the end and for a broken tag.
 pub fn token<'a>(input: &mut Cursor<'a>) -> Option<Token<'a>> {
     if input.peek()? != b'<' {
-        return Some(Token::Text(
-            input.take(memchr::memchr(b'<', input.0).unwrap_or(usize::MAX)),
-        ));
+        return Some(Token::Text(input.take_until(memchr::memchr(b'<', input.0))));
     }
     if input.eat("</") {
         let name = input.take_while(|byte| byte != b'>' && byte != b'<');
@@ -54,8 +52,8 @@ pub fn token<'a>(input: &mut Cursor<'a>) -> Option<Token<'a>> {
             _ => {}
         }
         *byte == b'<' || *byte == b'>' && quote.is_none()
-    })?;
-    let attributes = input.take(end);
+    });
+    let attributes = input.take_until(end);
     let inner = attributes.strip_suffix(b"/");
     input.eat(">").then_some(Token::Start(
         name,
@@ -71,7 +69,11 @@ fn special<'a>(input: &mut Cursor<'a>) -> Option<Token<'a>> {
     if input.eat("<!--") {
         input.through("-->")?;
     } else if input.eat("<?") {
-        input.through("?>")?;
+        // An instruction without an end stops at the next one, so many of them stay cheap.
+        let text = input.0;
+        let is_edge = |at: &usize| text[*at..].starts_with(b"?>") || text[..*at].ends_with(b"<");
+        input.take_until(memchr::memchr_iter(b'?', text).find(is_edge));
+        input.eat("?>").then_some(())?;
     } else {
         input.take_while(|byte| byte != b'[' && byte != b'>');
         if input.eat("[") {
@@ -190,7 +192,7 @@ impl Element {
                 .strip_prefix("xmlns:")
                 .or((key == "xmlns").then_some(""))
             {
-                Some(_) if value.len() > NAMESPACE_BYTES_MAX => {
+                Some(prefix) if prefix.len().max(value.len()) > NAMESPACE_BYTES_MAX => {
                     return Err("A namespace is too long.");
                 }
                 Some(prefix) => scope.push((prefix.to_owned(), value.into())),
@@ -249,6 +251,7 @@ impl Element {
                 Token::Start(name, attributes, is_empty) => {
                     let outer = scope.len();
                     let mut child = Self::open(name, attributes, scope)?;
+                    budget.spend_bytes(child.tag_bytes(&self.ns))?;
                     if !is_empty {
                         child = child.content(name, input, scope, budget, depth + 1)?;
                     }
@@ -262,6 +265,13 @@ impl Element {
                 Token::Other => continue,
             });
         }
+    }
+
+    /// The memory for the attributes, and for a namespace that the writer must declare.
+    fn tag_bytes(&self, inherited: &str) -> usize {
+        let bytes = |it: &(String, String)| size_of_val(it) + it.0.len() + it.1.len();
+        let declared = if *self.ns == *inherited { "" } else { &self.ns };
+        declared.len() + self.attributes.iter().map(bytes).sum::<usize>()
     }
 
     /// The value of an attribute.

@@ -162,7 +162,7 @@ impl<'a> Decoder<'a> {
         };
 
         self.xml.extend(["<", name]);
-        if ns != inherited {
+        if code != ELEMENT && ns != inherited {
             write_attribute("xmlns", ns, &mut self.xml);
         }
         self.attributes(known)?;

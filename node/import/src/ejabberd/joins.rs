@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::account::{Part, Rule};
 use crate::collector::{Collector, Fact};
-use crate::model::{Address, Damage, Item, Node, Record};
+use crate::model::{Address, Damage, Item, NAME_BYTES_MAX, NAME_TOO_LONG, Node, Record};
 use crate::sorter::{self, Sorter};
 
 /// The number of rules in one privacy list.
@@ -73,6 +73,9 @@ impl Joins {
                 None => Ok(None),
             };
             match serde_json::from_slice(&value)? {
+                Joined::Node(node) if node.name.len() > NAME_BYTES_MAX => {
+                    out.skip(Damage::of(&node.owner), "node", &node.owner, NAME_TOO_LONG);
+                }
                 Joined::Node(node) => {
                     while let Some(row) = next()? {
                         let owner = node.owner.clone();

@@ -10,9 +10,12 @@ use super::{RosterRow, TRANSIENT};
 use crate::account::{Part, Rule};
 use crate::collector::{Collector, Fact};
 use crate::input::{self, Cursor, Parsed, Window};
-use crate::model::{Address, Archived, Damage, Item, Node, Record};
+use crate::model::{Address, Archived, Damage, Item, Node, Record, shortened};
 use crate::xml::Element;
 use crate::{Error, stanzas};
+
+/// The number of fields that a dump can name for a table.
+const FIELDS_MAX: usize = 64;
 
 /// The fields of each record in ejabberd 23.01. A dump names its own, which take precedence.
 const FIELDS: [(&str, &str); 16] = [
@@ -86,12 +89,20 @@ pub fn read(path: &Path, out: &mut Collector<'_>) -> Result<(), Error> {
     let mut tables: HashMap<&str, Vec<String>> = FIELDS.into_iter().map(split).collect();
     let mut joins = Joins::new(&out.directory);
     out.progress.total += input::size(path);
+    // The offset of the next line that begins with a brace, which only a record does. Many records
+    // can precede that line, so one search serves them all.
+    let mut end = 0;
     while !window.view().is_empty() {
         let before = window.offset;
-        // Only the first line of a record begins with a brace.
+        let text = if end > before {
+            Ok(&window.view()[..(end - before) as usize])
+        } else {
+            window.until(b"\n{")
+        };
         let mut key = None;
         let mut length = None;
-        let result = window.until(b"\n{").and_then(|text| {
+        let result = text.and_then(|text| {
+            end = before + text.len() as u64;
             let mut input = Cursor(text);
             term::space(&mut input);
             if input.0.len() == text.len() {
@@ -155,6 +166,7 @@ fn dispatch(
             {
                 *known = names
                     .iter()
+                    .take(FIELDS_MAX)
                     .map(|name| name.text().unwrap_or_default().to_owned())
                     .collect();
             }
@@ -328,7 +340,7 @@ fn pubsub(
             joins.push(fields.get("id").integer()?, &Joined::Node(node));
         }
         "pubsub_state" => {
-            let jid = key.at(0).jid()?;
+            let jid = shortened(key.at(0).jid()?);
             let number = key.at(1).integer()?;
             node.affiliations.extend(super::node_affiliation(
                 jid.clone(),
@@ -336,7 +348,7 @@ fn pubsub(
             ));
             for subscription in fields.get("subscriptions").items() {
                 if subscription.at(0).is("subscribed") {
-                    node.subscribers.push(jid.clone());
+                    node.subscribers = vec![jid.clone()];
                 } else {
                     out.skip(
                         Damage::None,

@@ -10,7 +10,7 @@ use super::{RosterRow, compressed, node_affiliation};
 use crate::account::{Part, Rule, filled};
 use crate::collector::{Collector, Fact};
 use crate::input::Parsed;
-use crate::model::{Address, Archived, Damage, Item, Node, Record};
+use crate::model::{Address, Archived, Damage, Item, Node, Record, shortened};
 use crate::sql::{Row, Schema};
 use crate::stanzas;
 use crate::xml::Element;
@@ -355,13 +355,14 @@ fn pubsub(row: &Row<'_>, out: &mut Collector<'_>) -> Parsed<Joined> {
                 jid.to_owned(),
                 affiliation.unwrap_or("none"),
             ));
+            let jid = shortened(jid.to_owned());
             for subscription in row
                 .text("subscriptions")?
                 .split(',')
                 .filter(|it| !it.is_empty())
             {
                 if subscription.starts_with("s:") {
-                    node.subscribers.push(jid.to_owned());
+                    node.subscribers = vec![jid.clone()];
                 } else {
                     out.skip(
                         Damage::None,

@@ -117,8 +117,8 @@ fn binary<'a>(input: &mut Cursor<'a>) -> Option<Cow<'a, [u8]>> {
 
 fn quoted<'a>(input: &mut Cursor<'a>) -> Option<Cow<'a, [u8]>> {
     let quote = input.byte()?;
-    let plain = |input: &mut Cursor<'a>| Some(input.take(memchr::memchr2(quote, b'\\', input.0)?));
-    let mut text = Cow::Borrowed(plain(input)?);
+    let plain = |input: &mut Cursor<'a>| input.take_until(memchr::memchr2(quote, b'\\', input.0));
+    let mut text = Cow::Borrowed(plain(input));
     while input.eat("\\") {
         let code = match input.digits(8, 3) {
             Some(code) => code,
@@ -136,7 +136,7 @@ fn quoted<'a>(input: &mut Cursor<'a>) -> Option<Cow<'a, [u8]>> {
             Ok(byte) => text.to_mut().push(byte),
             Err(_) => input::push_char(code, text.to_mut())?,
         }
-        text.to_mut().extend_from_slice(plain(input)?);
+        text.to_mut().extend_from_slice(plain(input));
     }
     input.byte().map(|_| text)
 }

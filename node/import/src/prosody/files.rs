@@ -234,11 +234,15 @@ fn read_list(
         let mut input = Cursor(window.view());
         let parsed = lua::item(&mut input);
         let length = parsed.is_ok().then(|| window.view().len() - input.0.len());
+        if parsed.is_err() {
+            window.count_failure(&input);
+        }
+        let is_cut = parsed.is_err() && input.0.is_empty() && !window.shows_all();
         let result = parsed
             .and_then(|value| value.map_or(Ok(()), |it| list.read(owner, entry(&it)?, roots, out)));
         if let Err(reason) = result {
             let blank = Cursor(window.view()).take_while(|byte| byte == b'\n').len() as u64;
-            let reason = window.until(START).err().unwrap_or(reason);
+            let reason = if is_cut { TOO_LARGE } else { reason };
             out.skip(
                 list.damage(owner),
                 list.describe(owner),

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde_json::Value as Json;
 
-use crate::input::{self, Budget, Cursor, Parsed, utf8};
+use crate::input::{self, Budget, Cursor, Parsed, TOO_MANY_PARTS, VALUES_MAX, utf8};
 use crate::xml;
 
 const MALFORMED: &str = "It is not a Lua table of plain values.";
@@ -117,8 +117,8 @@ fn table<'a>(input: &mut Cursor<'a>, budget: &mut Budget, depth: usize) -> Parse
 fn string<'a>(input: &mut Cursor<'a>) -> Option<Cow<'a, [u8]>> {
     let quote = input.byte()?;
     let plain =
-        |input: &mut Cursor<'a>| Some(input.take(memchr::memchr3(quote, b'\\', b'\n', input.0)?));
-    let mut text = Cow::Borrowed(plain(input)?);
+        |input: &mut Cursor<'a>| input.take_until(memchr::memchr3(quote, b'\\', b'\n', input.0));
+    let mut text = Cow::Borrowed(plain(input));
     while input.eat("\\") {
         let out = text.to_mut();
         match input.digits(10, 3) {
@@ -132,9 +132,21 @@ fn string<'a>(input: &mut Cursor<'a>) -> Option<Cow<'a, [u8]>> {
                 letter => out.push(input::unescape(letter)),
             },
         }
-        out.extend_from_slice(plain(input)?);
+        out.extend_from_slice(plain(input));
     }
     (input.byte()? == quote).then_some(text)
+}
+
+/// The approximate number of values in a JSON text, from the signs outside its strings.
+fn count_values(json: &str) -> usize {
+    let mut is_quoted = false;
+    let mut is_escaped = false;
+    let begins_value = |byte: &u8| {
+        is_quoted ^= *byte == b'"' && !is_escaped;
+        is_escaped = *byte == b'\\' && !is_escaped;
+        !is_quoted && matches!(byte, b',' | b'[' | b'{')
+    };
+    json.bytes().filter(begins_value).count()
 }
 
 impl<'a> Value<'a> {
@@ -145,6 +157,9 @@ impl<'a> Value<'a> {
             "boolean" => Self::Boolean(text == "true"),
             "number" => Self::Number(text.parse().map_err(|_| "It is not a number.")?),
             "xml" => Self::Xml(text.into()),
+            "json" if text.len() > VALUES_MAX && count_values(text) > VALUES_MAX => {
+                return Err(TOO_MANY_PARTS);
+            }
             "json" => {
                 Self::of_json(serde_json::from_str(text).map_err(|_| "Its JSON is malformed.")?)
             }
@@ -273,14 +288,16 @@ impl<'a> Value<'a> {
     fn write(&self, is_listed: bool, inherited: &str, out: &mut String) -> Parsed<()> {
         const NO_STANZA: &str = "It is not an XML element.";
         let name = xml::checked_name(self.get("name").bytes().ok_or(NO_STANZA)?)?;
-        let ns = self.get("attr").get("xmlns").text().unwrap_or(inherited);
+        let own = self.get("attr").get("xmlns").text();
+        let is_inherited = own.is_none_or(|own| own == inherited);
+        let ns = own.unwrap_or(inherited);
         out.extend(["<", name]);
         // Lua's order of keys differs from one write to the next.
         let mut attributes: Vec<_> = self.get("attr").entries().collect();
         attributes.sort_by(|a, b| a.0.cmp(&b.0));
         for (index, (key, value)) in attributes.into_iter().enumerate() {
             if is_listed && (key == "stamp" || key == "stamp_legacy")
-                || key == "xmlns" && ns == inherited
+                || key == "xmlns" && is_inherited
             {
                 continue;
             }

@@ -1,7 +1,7 @@
 //! Reads Prosody's stores. Files and SQL have the same stores: documents, and lists of stanzas.
 
 pub mod files;
-mod lua;
+pub mod lua;
 mod services;
 pub mod sql;
 mod users;

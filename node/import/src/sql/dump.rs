@@ -6,10 +6,11 @@
 use std::collections::HashMap;
 use std::io;
 use std::path::Path;
+use std::rc::Rc;
 
 use super::lexer::{self, Lexer};
 use super::{Cell, Event, Position, Row, Visitor};
-use crate::input::{Cursor, TOO_LARGE, Window};
+use crate::input::{Cursor, RECORD_BYTES_MAX, TOO_LARGE, Window};
 use crate::{Damage, Error, ejabberd};
 
 /// The number of tables whose columns are kept, and of columns in a table.
@@ -51,10 +52,12 @@ enum State {
 struct Parser {
     state: State,
     has_escapes: bool,
-    declared: HashMap<String, Vec<String>>,
+    declared: HashMap<String, Rc<[String]>>,
+    /// The memory of `declared`. Tables beyond [`RECORD_BYTES_MAX`] are not kept.
+    declared_bytes: usize,
     has_several_databases: bool,
     table: String,
-    columns: Vec<String>,
+    columns: Rc<[String]>,
 }
 
 /// Visits all rows of a dump.
@@ -69,6 +72,7 @@ pub(super) fn scan(path: &Path, visit: Visitor<'_>) -> Result<(), Error> {
         state: State::Statement,
         has_escapes,
         declared,
+        declared_bytes: 0,
         has_several_databases,
         table,
         columns,
@@ -103,7 +107,7 @@ pub(super) fn scan(path: &Path, visit: Visitor<'_>) -> Result<(), Error> {
             has_escapes: parser.has_escapes,
         };
         let mut is_broken = false;
-        match parser.step(&mut lexer) {
+        match parser.step(&mut lexer, &window) {
             Ok(None) => {}
             Ok(Some(cells)) => {
                 let table = &parser.table;
@@ -117,6 +121,9 @@ pub(super) fn scan(path: &Path, visit: Visitor<'_>) -> Result<(), Error> {
             }
             Err(reason) => {
                 is_broken = reason.is_none();
+                if is_broken {
+                    window.count_failure(&lexer.input);
+                }
                 let is_large = is_broken && window.until(b"\n").is_err();
                 let broken = if is_large {
                     TOO_LARGE
@@ -182,13 +189,13 @@ impl Parser {
     fn step<'a>(
         &mut self,
         lexer: &mut Lexer<'a>,
+        window: &Window,
     ) -> Result<Option<Vec<Cell<'a>>>, Option<&'static str>> {
         let start = lexer.input.0;
         let cells = if self.state == State::Copy {
-            let line = lexer
-                .input
-                .through("\n")
-                .or_else(|| lexer.input.eat("\\.").then_some(b"\\."))
+            let line = lexer.input.through("\n");
+            let line = line
+                .or_else(|| start.starts_with(b"\\.").then_some(b"\\."))
                 .ok_or(None)?;
             if line.trim_ascii_end() == b"\\." {
                 self.state = State::Statement;
@@ -196,7 +203,7 @@ impl Parser {
             }
             lexer::copied(line)
         } else {
-            lexer.space();
+            lexer.space().ok_or(None)?;
             if lexer.input.0.len() < start.len() {
                 return Ok(None);
             } else if self.state == State::Statement {
@@ -209,15 +216,11 @@ impl Parser {
             }
             let row = lexer.input.0;
             lexer.values(0).ok_or_else(|| {
+                window.count_failure(&lexer.input);
                 lexer.input = Cursor(row);
-                let line = lexer.input.take_while(|byte| byte != b'\n');
-                let mut within = Lexer {
-                    input: Cursor(line),
-                    has_escapes: lexer.has_escapes,
-                };
-                within.skip_to(b")")?;
-                lexer.input = Cursor(&row[line.len() - within.input.0.len()..]);
-                Some("A value is not a literal.")
+                lexer.skip_to(b")")?;
+                let is_one_line = !row[..row.len() - lexer.input.0.len()].contains(&b'\n');
+                is_one_line.then_some("A value is not a literal.")
             })?
         };
         match self.columns.len() {
@@ -255,7 +258,7 @@ impl Parser {
             self.columns = if lexer.symbol("(") {
                 columns(lexer)?
             } else {
-                Vec::new()
+                Rc::default()
             };
             (lexer.keyword("from") && lexer.keyword("stdin") && lexer.symbol(";")).then_some(())?;
             return lexer.input.through("\n").map(|_| self.state = State::Copy);
@@ -267,10 +270,15 @@ impl Parser {
         } else if lexer.keyword("create") && (lexer.keyword("unlogged"), lexer.keyword("table")).1 {
             optional(lexer, "if not exists");
             let table = lexer.name()?;
-            if lexer.symbol("(") && self.declared.len() < NAMES_MAX {
+            let has_room =
+                self.declared.len() < NAMES_MAX && self.declared_bytes < RECORD_BYTES_MAX;
+            if lexer.symbol("(") && has_room {
                 let is_main = table == "users" || table == "prosody";
+                let columns = columns(lexer)?;
+                let bytes = columns.iter().map(|it| size_of_val(it) + it.len());
+                self.declared_bytes += bytes.sum::<usize>();
                 self.has_several_databases |=
-                    self.declared.insert(table, columns(lexer)?).is_some() && is_main;
+                    self.declared.insert(table, columns).is_some() && is_main;
             }
         }
         lexer.skip_to(b";").map(drop)
@@ -303,7 +311,7 @@ impl Parser {
 }
 
 /// The names in a list of columns or of their definitions, through the closing parenthesis.
-fn columns(lexer: &mut Lexer<'_>) -> Option<Vec<String>> {
+fn columns(lexer: &mut Lexer<'_>) -> Option<Rc<[String]>> {
     let mut names = Vec::new();
     while names.len() < NAMES_MAX {
         let mut constraints =
@@ -318,7 +326,7 @@ fn columns(lexer: &mut Lexer<'_>) -> Option<Vec<String>> {
             names.push(lexer.name()?);
         }
         if lexer.skip_to(b",)")? == b')' {
-            return Some(names);
+            return Some(names.into());
         }
     }
     None

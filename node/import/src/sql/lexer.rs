@@ -7,6 +7,8 @@ use crate::input::{self, Cursor, RECORD_BYTES_MAX};
 
 /// The nesting of functions around a literal. SQLite writes at most two.
 const DEPTH_MAX: usize = 8;
+/// The length of the name of a table or a column, in bytes. Each row repeats it.
+const NAME_BYTES_MAX: usize = 1024;
 
 /// A piece of a statement.
 #[derive(PartialEq)]
@@ -27,20 +29,22 @@ pub struct Lexer<'a> {
 }
 
 impl<'a> Lexer<'a> {
-    /// Consumes white space and comments.
-    pub fn space(&mut self) {
+    /// Consumes white space and comments. A comment without an end consumes all input.
+    pub fn space(&mut self) -> Option<()> {
         loop {
             if self.input.token("--") {
                 self.input.take_while(|byte| byte != b'\n');
-            } else if !(self.input.eat("/*") && self.input.through("*/").is_some()) {
-                return;
+            } else if self.input.eat("/*") {
+                self.input.through("*/")?;
+            } else {
+                return Some(());
             }
         }
     }
 
     /// The next token.
     pub fn token(&mut self) -> Option<Token<'a>> {
-        self.space();
+        self.space()?;
         let word = self
             .input
             .take_while(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | 0x80..));
@@ -67,8 +71,8 @@ impl<'a> Lexer<'a> {
     fn quoted(&mut self, quote: u8, has_escapes: bool) -> Option<Cow<'a, [u8]>> {
         let escape = if has_escapes { b'\\' } else { quote };
         let plain =
-            |input: &mut Cursor<'a>| Some(input.take(memchr::memchr2(quote, escape, input.0)?));
-        let mut text = Cow::Borrowed(plain(&mut self.input)?);
+            |input: &mut Cursor<'a>| input.take_until(memchr::memchr2(quote, escape, input.0));
+        let mut text = Cow::Borrowed(plain(&mut self.input));
         loop {
             let byte = match (self.input.byte()?, self.input.peek()) {
                 (b'\\', Some(b'0')) => 0,
@@ -79,7 +83,7 @@ impl<'a> Lexer<'a> {
             };
             self.input.take(1);
             text.to_mut().push(byte);
-            text.to_mut().extend_from_slice(plain(&mut self.input)?);
+            text.to_mut().extend_from_slice(plain(&mut self.input));
         }
     }
 
@@ -108,7 +112,8 @@ impl<'a> Lexer<'a> {
                 Token::Symbol(_) => return None,
             };
             if !self.symbol(".") {
-                return Some(String::from_utf8_lossy(&name).to_lowercase());
+                return (name.len() <= NAME_BYTES_MAX)
+                    .then(|| String::from_utf8_lossy(&name).to_lowercase());
             }
         }
     }
@@ -149,7 +154,7 @@ impl<'a> Lexer<'a> {
     }
 
     fn value(&mut self, depth: usize) -> Option<Cell<'a>> {
-        self.space();
+        self.space()?;
         let hex = |digits: &[u8]| {
             Some(Some(
                 data_encoding::HEXLOWER_PERMISSIVE

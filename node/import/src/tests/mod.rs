@@ -5,6 +5,7 @@ mod damage;
 mod databases;
 mod encodings;
 mod hostile;
+mod linear;
 mod versions;
 
 use std::fs;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use crate::collector::Collector;
 use crate::input::{self, Cursor, Parsed, Window};
-use crate::model::Address;
+use crate::model::{Address, NAME_BYTES_MAX, NAME_TOO_LONG};
 use crate::xml::{self, Element, MALFORMED, Scope, Token};
 use crate::{Damage, Error};
 
@@ -39,7 +39,10 @@ impl Container {
     fn child(&self, child: &Element) -> Parsed<Option<Self>> {
         let required = |name| {
             let value = child.attribute(name).filter(|value| !value.is_empty());
-            value.map(str::to_owned).ok_or("It has no name.")
+            match value.ok_or("It has no name.")? {
+                value if value.len() > NAME_BYTES_MAX => Err(NAME_TOO_LONG),
+                value => Ok(value.to_owned()),
+            }
         };
         Ok(Some(match (self, child.name.as_str()) {
             (Self::Document, "server-data") => Self::Server,
@@ -274,6 +277,7 @@ impl Document<'_> {
                     }
                 };
                 if let Err(reason) = result {
+                    self.window.count_failure(&input);
                     let is_cut = is_unfinished && !self.window.shows_all();
                     let reason = if is_cut { input::TOO_LARGE } else { reason };
                     out.skip(
@@ -294,6 +298,7 @@ impl Document<'_> {
             }
             Some(_) => {}
             None => {
+                self.window.count_failure(&input);
                 out.skip(
                     self.container().damage(None, false),
                     self.container().describe("?"),
@@ -315,13 +320,18 @@ impl Document<'_> {
     fn skip_element(&mut self, tag: &[u8]) -> io::Result<()> {
         let mut input = Cursor(self.window.view());
         let mut open = Vec::new();
-        loop {
-            match xml::token(&mut input) {
-                Some(Token::Start(name, _, false)) => open.push(name),
-                Some(Token::End(name)) if open.pop() != Some(name) => return self.skip_broken(tag),
-                None if input.0.is_empty() && !self.window.shows_all() => break,
-                None => return self.skip_broken(tag),
-                Some(_) => {}
+        while !input.0.is_empty() || self.window.shows_all() {
+            let is_broken = match xml::token(&mut input) {
+                Some(Token::Start(name, _, false)) => {
+                    open.push(name);
+                    false
+                }
+                Some(Token::End(name)) => open.pop() != Some(name),
+                token => token.is_none(),
+            };
+            if is_broken {
+                self.window.count_failure(&input);
+                return self.skip_broken(tag);
             }
             if open.is_empty() {
                 return self
@@ -329,13 +339,19 @@ impl Document<'_> {
                     .advance(self.window.view().len() - input.0.len());
             }
         }
+
+        // The element is larger than the view.
         let mut depth = 0_u64;
         loop {
             let mut input = Cursor(self.window.view());
             match xml::token(&mut input) {
                 Some(Token::Start(_, _, false)) => depth += 1,
                 Some(Token::End(_)) => depth = depth.saturating_sub(1),
-                _ => {}
+                Some(_) => {}
+                None => {
+                    self.window.count_failure(&input);
+                    input = Cursor(self.window.view());
+                }
             }
             self.window
                 .advance((self.window.view().len() - input.0.len()).max(1))?;
@@ -350,6 +366,10 @@ impl Document<'_> {
         loop {
             self.window.advance(1)?;
             self.window.seek(b"<")?;
+            // Only a tag is a boundary, and the search for the end of a comment can be long.
+            if matches!(self.window.view(), [_, b'!' | b'?', ..]) {
+                continue;
+            }
             let is_boundary = match xml::token(&mut Cursor(self.window.view())) {
                 Some(Token::Start(name, ..)) => name == tag || tag.is_empty(),
                 Some(Token::End(name)) => {
