@@ -30,13 +30,14 @@ use crate::sasl::Hash;
 use crate::stanza::{Facts, Kind, Stanza};
 use crate::store::{Codec, Write, table};
 pub use accounts::{account_change, admit_sent, emit, is_wanted, on_received};
-pub(crate) use accounts::{admit_received, admits_login, on_stale_presence};
+pub(crate) use accounts::{admit_received, admits_login, is_wanted_offline, on_stale_presence};
 use journal::Head;
 
 table! {
     /// The events in a [`queue`], as JSON. Each field names the domain, the address and the time.
     pub EVENTS: Map<str, Vec<u8>> = "events", Codec::BYTES,
-    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Fail, flags: [Paged];
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Fail,
+    flags: [Paged, Collected, Unordered];
 }
 
 /// The number of queues for one receiver. The events of an address always go to the
@@ -269,8 +270,14 @@ fn members(object: Value) -> Members {
 }
 
 fn event(kind: EventKind, address: &BareJid, at: Timestamp, details: Value) -> Members {
-    let mut event = members(json!({ "event": kind, "address": address.as_str(), "at": at.0 }));
-    event.extend(members(details));
+    let mut event = members(details);
+    for (name, value) in [
+        ("event", json!(kind)),
+        ("address", address.as_str().into()),
+        ("at", at.0.into()),
+    ] {
+        event.entry(name.into()).or_insert(value);
+    }
     event
 }
 
@@ -305,16 +312,20 @@ fn prepare<M: Machine>(
         .filter(|it| it.wants(kind, address, options) && filter(it))
         .peekable();
     receivers.peek()?;
-    let event = event(kind, address, step.date, details());
+    let mut event = event(kind, address, step.date, details());
     let mut writes = vec![];
     let mut last = states.get::<LastEvent>().cloned().unwrap_or_default();
     last.id = archive::next_id(last.id, step.date);
-    for receiver in receivers {
+    while let Some(receiver) = receivers.next() {
+        let copy = match receivers.peek() {
+            Some(_) => event.clone(),
+            None => std::mem::take(&mut event),
+        };
         let write = receiver.enqueue(
             address,
             options,
             &format!("{:016}", last.id),
-            event.clone(),
+            copy,
             |record| {
                 if receiver.journal_max.is_some() {
                     let head = last.heads.entry(receiver.name.clone()).or_default();

@@ -6,7 +6,8 @@
 //! `muster` are its callers.
 //!
 //! Requests take effect in the order in which [`Storage::query`] and [`Storage::write`]
-//! are *called*. When their answers are awaited does not matter.
+//! are *called*. When their answers are awaited does not matter. [`Flag::Unordered`] describes the
+//! one exception.
 //!
 //! Begin with the trait [`Storage`], and then read `memory.rs`, its simplest implementation.
 //! [`open`] wraps the configured backend in layers that repeat failed writes, record metrics and
@@ -50,6 +51,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use muster_cluster::{Epoch, Slot, ViewRegister};
+use muster_store::catalogue::{Flag, has_flag};
 use muster_store::{Query, QueueState, Reply, StoreError, Write};
 
 pub use clock::{ClockOffset, clock_offset};
@@ -177,7 +179,7 @@ pub trait Backend: Storage {
     /// them until its answer.
     fn write_once(&self, batch_id: BatchId, batch: Arc<Batch>) -> Pending<()>;
 
-    /// The time in which the caller should collect messages for archives. `None`: each
+    /// The time in which the caller should collect the records of messages. `None`: each
     /// write is sent at once.
     fn commit_delay(&self) -> Option<&CommitDelay> {
         None
@@ -189,7 +191,7 @@ pub trait Backend: Storage {
     }
 }
 
-/// The time in which messages for archives are collected, so that they share one transaction.
+/// The time in which the records of messages are collected, so that they share one transaction.
 #[derive(Clone, Debug)]
 pub struct CommitDelay {
     /// The longest wait of a message at a quiet node.
@@ -297,9 +299,16 @@ impl Batch {
         self.conditions().next().is_some()
     }
 
-    /// Whether the batch only archives accepted messages. Their delivery does not wait for it.
-    fn only_archives_messages(&self) -> bool {
-        let is_message = |write: &Write| matches!(write, Write::Append(log, ..) if compression::ARCHIVES.contains(&log.collection));
+    /// Whether the batch only records accepted messages, in archives or in tables with
+    /// [`Flag::Collected`]. Their delivery does not wait for it.
+    fn only_records_messages(&self) -> bool {
+        let is_message = |write: &Write| match write {
+            Write::Append(log, ..) if compression::ARCHIVES.contains(&log.collection) => true,
+            Write::Append(key, ..) | Write::SetField(key, ..) => {
+                has_flag(key.collection, Flag::Collected)
+            }
+            _ => false,
+        };
         self.fence.is_some()
             && self.retry != Retry::UntilTimeout
             && self.writes.iter().all(is_message)

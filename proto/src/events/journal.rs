@@ -10,9 +10,8 @@ use std::collections::BTreeMap;
 use data_encoding::HEXLOWER;
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
-use super::{EventKind, LastEvent, Members, Receiver, members};
+use super::{EventKind, LastEvent, Members, Receiver};
 use crate::hooks::{FeatureChange, States};
 use crate::sasl::Hash;
 use crate::secret::derive;
@@ -23,7 +22,7 @@ table! {
     /// The heads of an address, by the name of the journal. A later account or room with this
     /// address continues the chains.
     pub JOURNAL_HEADS: Map<str, Head> = "journal-heads", Codec::JSON,
-    owner: Address, removal: Keep, moved: Yes, readers: None, damaged: Skip;
+    owner: Address, removal: Keep, moved: Yes, readers: None, damaged: Skip, flags: [Collected];
 }
 
 /// The default of [`Receiver::journal_max`].
@@ -83,18 +82,21 @@ impl Head {
     ) {
         let chain = if self.number == 0 { id } else { self.chain };
         let number = self.number.saturating_add(1);
-        event.extend(members(
-            json!({ "journal": journal, "chain": chain, "number": number, "previous": self.hash }),
-        ));
-        event.insert(
-            "previous_head".into(),
-            digest(self.signature.as_bytes()).into(),
-        );
+        event.extend([
+            ("journal".into(), journal.into()),
+            ("chain".into(), chain.into()),
+            ("number".into(), number.into()),
+            ("previous".into(), std::mem::take(&mut self.hash).into()),
+            (
+                "previous_head".into(),
+                digest(self.signature.as_bytes()).into(),
+            ),
+        ]);
+
         (self.chain, self.number, self.hash, self.id) = (chain, number, hash(event), id);
         self.signature = key.sign_head(journal, address, self);
-        event.extend(members(
-            json!({ "hash": self.hash, "signature": key.sign(&self.hash) }),
-        ));
+        event.insert("hash".into(), self.hash.as_str().into());
+        event.insert("signature".into(), key.sign(&self.hash).into());
     }
 }
 

@@ -22,7 +22,7 @@ crate::store::table! {
     /// The accounts with sessions that owe an event, with the records and fields of
     /// [`sleeping::SLEEPING`].
     pub ANNOUNCED: Map<str, ()> = "announced-by-slot", Codec::EMPTY,
-    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Paged];
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Paged, Unordered];
 }
 
 /// The sessions of an account that owe an event, by their numbers.

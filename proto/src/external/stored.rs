@@ -23,7 +23,7 @@ use crate::{datetime, ns};
 crate::store::table! {
     /// The stanzas that another server or a component has not confirmed, by partition.
     pub UNCONFIRMED: Log<Stanza> = "unconfirmed", crate::codecs::STANZA,
-    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Collected];
     /// The partitions that can have entries in [`UNCONFIRMED`].
     pub UNCONFIRMED_INDEX: Map<BareJid, ()> = "unconfirmed-index", Codec::EMPTY,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip

@@ -24,7 +24,8 @@ crate::store::table! {
     owner: Account, removal: Retire, moved: Yes, readers: None, damaged: Skip;
     /// The accounts with messages in [`OFFLINE`].
     pub WAITING: Map<BareJid, ()> = "waiting", Codec::EMPTY,
-    owner: Domain, removal: Erase, moved: Yes, readers: None, damaged: Skip, flags: [Paged]
+    owner: Domain, removal: Erase, moved: Yes, readers: None, damaged: Skip,
+    flags: [Paged, Unordered]
 }
 
 /// The state of the stored messages of an account.

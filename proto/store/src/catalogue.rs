@@ -185,6 +185,13 @@ pub enum Flag {
     /// As `Access`, but only for removals, because each login can add a value. A repeated write
     /// never undoes a later removal.
     Revocable,
+    /// Messages add to the table, and no delivery waits for that. So a store collects these writes
+    /// for a short time, as it does for archives.
+    Collected,
+    /// The entities of all nodes write fields of one map, and each field belongs to one entity.
+    /// Such a write keeps its order only in that entity's slot, so entities do not wait for each
+    /// other. A query can miss the write until it is confirmed, as it does on another node.
+    Unordered,
 }
 
 /// See [`Table::damaged`].

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 mod batched_reads;
+pub(crate) mod events;
 pub(crate) mod external;
 mod fencing;
 mod idempotence;
@@ -31,6 +32,13 @@ muster_store::table! {
     owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Indexed, Paged];
     _LIST_TERMS: Map<str, ()> = "list-terms", Codec::EMPTY,
     owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Paged];
+    _EVENTS: Map<str, ()> = "test-events", Codec::EMPTY,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip,
+    flags: [Paged, Collected, Unordered];
+    _HEADS: Map<str, ()> = "test-heads", Codec::EMPTY,
+    owner: Account, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Collected];
+    _UNCONFIRMED: Log<()> = "test-unconfirmed", Codec::EMPTY,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Collected];
 }
 
 /// A store under test.
@@ -52,6 +60,7 @@ pub(crate) async fn holds(store: Arc<dyn Storage>) {
 /// Runs all tests, and those of repeated writes.
 pub(crate) async fn backend_holds(store: Arc<dyn Backend>) {
     idempotence::play(&store).await;
+    events::play(&store).await;
     holds(store).await;
 }
 

@@ -1,7 +1,7 @@
 //! The shared store in PostgreSQL 12 or later.
 //!
 //! A group of writes is one statement, and so is a group of queries. A few connections serve the
-//! slots in parallel; each slot always uses the same one. Only messages for archives share one
+//! slots in parallel; each slot always uses the same one. Only the records of messages share one
 //! connection, after they were collected for a short time.
 
 mod citus;

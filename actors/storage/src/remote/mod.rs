@@ -136,7 +136,11 @@ impl RemoteStore {
     /// Passes a batch to the worker of its first slot. If the server cannot write all its slots at
     /// once, the batch is split.
     fn send(&self, batch_id: Option<BatchId>, batch: Arc<Batch>) -> Pending<()> {
-        let touched = slots::of_batch(&batch);
+        let touched = if self.workers.allows_multi_slot {
+            slots::of_batch(&batch)
+        } else {
+            slots::written_by(&batch)
+        };
         let Some(slot) = touched.first().copied() else {
             return Pending::ready(Ok(()));
         };
@@ -150,7 +154,7 @@ impl RemoteStore {
         let (answer, pending) = Pending::channel();
         if self.workers.allows_multi_slot || touched.len() == 1 {
             let is_collected =
-                self.commit_delay.is_some() && batch_id.is_some() && batch.only_archives_messages();
+                self.commit_delay.is_some() && batch_id.is_some() && batch.only_records_messages();
             let worker = if is_collected {
                 self.workers.for_messages(slot)
             } else {

@@ -9,20 +9,30 @@
 //! A refused part has the effect of a crash between the parts: the batch is not confirmed, and the
 //! next owner repeats an accepted write. The epochs never expire. A slot has one for each source
 //! that has written to it, so at most 16,383.
+//!
+//! The unordered parts of several sources reach their slot in any order. So each source counts as
+//! a writer of its own there. Otherwise a part would look like the repetition of a later one.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use muster_cluster::Slot;
+use muster_cluster::{Slot, hash64};
 use tokio::runtime::Handle;
 
 use super::super::budget::Permit;
 use super::super::condition_tokens::locks_of;
 use super::super::pending::AnswerSender;
 use super::super::{Batch, BatchId, FencingToken, Pending, slots};
+use super::access_log::ACCESS_WRITER;
 use super::{RequestBody, WorkerPool};
 
-type Part = (Slot, Batch);
+/// The writes of a batch in one slot.
+struct Part {
+    slot: Slot,
+    batch: Batch,
+    id: Option<BatchId>,
+}
 
 /// Writes the slot of the fence and those with a condition one after the other. If none is stale,
 /// writes all other slots at once.
@@ -35,14 +45,11 @@ pub(super) fn write(
     answer: AnswerSender<()>,
     permit: Permit,
 ) {
-    let mut later = split(batch, touched);
+    let mut later = split(batch, batch_id, touched);
     let now = take_next(&mut later);
 
     // These parts are sent before the task is spawned, so they keep the order of the calls.
-    let sent: Vec<_> = now
-        .into_iter()
-        .map(|part| send(workers, batch_id, part))
-        .collect();
+    let sent: Vec<_> = now.into_iter().map(|part| send(workers, part)).collect();
 
     let workers = workers.clone();
     runtime.spawn(async move {
@@ -55,7 +62,7 @@ pub(super) fn write(
         while outcome.is_ok() && !later.is_empty() {
             let sent: Vec<_> = take_next(&mut later)
                 .into_iter()
-                .map(|part| send(&workers, batch_id, part))
+                .map(|part| send(&workers, part))
                 .collect();
             outcome = join_all(sent)
                 .await
@@ -74,7 +81,7 @@ fn take_next(parts: &mut Vec<Part>) -> Vec<Part> {
 
     if parts
         .first()
-        .is_some_and(|(_, part)| has_own_fence(part) || !locks_of(part).is_empty())
+        .is_some_and(|part| has_own_fence(&part.batch) || !locks_of(&part.batch).is_empty())
     {
         vec![parts.remove(0)]
     } else {
@@ -82,18 +89,16 @@ fn take_next(parts: &mut Vec<Part>) -> Vec<Part> {
     }
 }
 
-fn send(workers: &WorkerPool, batch_id: Option<BatchId>, (slot, part): Part) -> Pending<()> {
+fn send(workers: &WorkerPool, Part { slot, batch, id }: Part) -> Pending<()> {
     let (answer, pending) = Pending::channel();
-    workers.of(slot).send(
-        RequestBody::Write(Arc::new(part), batch_id, answer),
-        slot,
-        None,
-    );
+    workers
+        .of(slot)
+        .send(RequestBody::Write(Arc::new(batch), id, answer), slot, None);
     pending
 }
 
 /// Splits the batch by slots, in the order of `touched`. The slot of the fence comes first.
-fn split(batch: &Batch, touched: &[Slot]) -> Vec<Part> {
+fn split(batch: &Batch, batch_id: Option<BatchId>, touched: &[Slot]) -> Vec<Part> {
     let fence_in = |slot| {
         batch.fence.map(|fence| FencingToken {
             slot,
@@ -101,26 +106,37 @@ fn split(batch: &Batch, touched: &[Slot]) -> Vec<Part> {
             ..fence
         })
     };
-    let mut parts: Vec<Part> = touched
-        .iter()
-        .map(|slot| {
-            (
-                *slot,
-                Batch {
-                    fence: fence_in(*slot),
-                    ..Batch::default()
-                },
-            )
-        })
-        .collect();
+    let ordered = BTreeSet::from_iter(slots::of_batch(batch));
+    let id_in = |slot| match batch_id.zip(batch.fence) {
+        Some((id, fence)) if !ordered.contains(&slot) => Some(of_source(id, fence.slot)),
+        _ => batch_id,
+    };
+    let empty_part = |&slot| Part {
+        slot,
+        batch: Batch {
+            fence: fence_in(slot),
+            ..Batch::default()
+        },
+        id: id_in(slot),
+    };
+    let mut parts = Vec::from_iter(touched.iter().map(empty_part));
 
     for write in &batch.writes {
         let slot = slots::slot(write.key());
-        let (_, part) = parts
+        let part = parts
             .iter_mut()
-            .find(|(of, _)| *of == slot)
+            .find(|part| part.slot == slot)
             .expect("every slot is listed");
-        part.writes.push(write.clone());
+        part.batch.writes.push(write.clone());
     }
     parts
+}
+
+/// The id of an unordered part. The numbers rise within its source.
+fn of_source(id: BatchId, source: Slot) -> BatchId {
+    let name = [&id.writer.to_le_bytes()[..], &source.0.to_le_bytes()].concat();
+    BatchId {
+        writer: hash64(&name).max(ACCESS_WRITER + 1),
+        ..id
+    }
 }

@@ -2,9 +2,10 @@
 //! write succeeds only when the store has confirmed it.
 //!
 //! Each slot has one batch in progress at a time, so a failed batch is repeated before later ones.
-//! Batches that wait behind it are sent together. Messages for archives also wait for the store's
+//! Batches that wait behind it are sent together. The records of messages also wait for the store's
 //! [`Backend::commit_delay`].
 
+mod combined;
 mod delay;
 mod queue;
 mod report;

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::super::pending::{AnswerSender, abandoned};
 use super::super::{Backend, Batch, BatchId, Pending, Retry, budget, slots};
+use super::combined::combined;
 use super::delay::Delay;
 use super::report::OutageReporter;
 
@@ -24,7 +25,11 @@ const STALLED_AFTER: Duration = Duration::from_secs(1);
 /// The pauses before a write is repeated.
 const RETRY: Backoff = Backoff::millis(20, 500);
 /// The maximum number of batches of one slot that are combined into one.
-const COMBINED_BATCHES_MAX: usize = 64;
+const COMBINED_BATCHES_MAX: usize = 256;
+/// No further batch joins a combined one of this size.
+const COMBINED_BYTES_MAX: usize = 4 << 20;
+/// So many waiting batches end the commit delay of their slot.
+const DELAYED_BATCHES_MAX: usize = 64;
 /// Batches with a timeout are combined only if they were queued within this time, because they then
 /// share the timeout of the first.
 const COMBINED_SPAN_MAX: Duration = Duration::from_millis(500);
@@ -94,6 +99,18 @@ impl RequestBody {
         }
     }
 
+    /// The batch of a waiting write that may be combined with others.
+    fn combinable(&self) -> Option<&Batch> {
+        match self {
+            Self::Write {
+                batch,
+                alone: false,
+                ..
+            } => Some(batch),
+            _ => None,
+        }
+    }
+
     fn has_timeout(&self) -> bool {
         self.batch()
             .is_none_or(|batch| batch.retry == Retry::UntilTimeout)
@@ -102,6 +119,9 @@ impl RequestBody {
 
 /// A batch that was sent, perhaps combined with others.
 struct SentBatch {
+    /// The id and the slots that it has had while it waited.
+    id: u64,
+    slots: Vec<Slot>,
     batch: Arc<Batch>,
     answer: AnswerSender<()>,
     bytes: usize,
@@ -304,7 +324,9 @@ impl Queue {
 
             match &entry.body {
                 RequestBody::Query(..) => sent.extend(self.send_query(id, store)),
-                RequestBody::Write { .. } if self.can_wait(id, entry.slots[0]) => {
+                RequestBody::Write { .. }
+                    if entry.slots.len() == 1 && self.can_wait(id, entry.slots[0]) =>
+                {
                     let now = Instant::now();
                     if let Some(delay) = &mut self.delay
                         && delay.add(entry.slots[0], id, now)
@@ -315,7 +337,7 @@ impl Queue {
                     }
                 }
                 RequestBody::Write { .. } => {
-                    self.combine(id);
+                    self.combine(id, store.is_sharded());
                     sent.extend(self.send(id, store));
                 }
                 RequestBody::Started {
@@ -334,18 +356,14 @@ impl Queue {
     /// Whether the first write of this slot can wait for the commit delay. It cannot if any request
     /// of the slot is not a message.
     fn can_wait(&self, id: u64, slot: Slot) -> bool {
-        let is_message = |entry: &Entry| match &entry.body {
-            RequestBody::Write {
-                batch,
-                alone: false,
-                ..
-            } => batch.only_archives_messages(),
-            _ => false,
+        let is_message = |entry: &Entry| {
+            let batch = entry.body.combinable();
+            batch.is_some_and(Batch::only_records_messages)
         };
 
         self.delay.as_ref().is_some_and(|delay| !delay.is_due(id))
             && self.bytes < self.bytes_max / 2
-            && self.slots[&slot].len() < COMBINED_BATCHES_MAX
+            && self.slots[&slot].len() < DELAYED_BATCHES_MAX
             && self.slots[&slot]
                 .iter()
                 .all(|id| self.entries.get(id).is_some_and(is_message))
@@ -371,84 +389,93 @@ impl Queue {
         }
     }
 
-    /// Turns a waiting write into a started one, with a new [`BatchId`]. The writes that follow it
-    /// in its slot join it, as long as they have only that slot, the same fence and no condition.
-    fn combine(&mut self, id: u64) {
-        let Some(entry) = self.entries.get(&id) else {
-            return;
-        };
-
+    /// The ids of a waiting write and of those that can join it. These follow it directly in all
+    /// their slots. They have the same first slot, the same fence and no condition.
+    fn joining(&self, id: u64, is_sharded: bool) -> Vec<u64> {
         let mut ids = vec![id];
-        if let (
-            RequestBody::Write {
-                alone: false,
-                batch,
-                ..
-            },
-            [slot],
-        ) = (&entry.body, &entry.slots[..])
-        {
-            let fence = batch.fence;
-            let until = entry.queued_at + COMBINED_SPAN_MAX;
-            let joins = |id: &&u64| {
-                self.entries.get(id).is_some_and(|next| {
-                    next.slots.len() == 1
-                        && next.body.has_timeout() == entry.body.has_timeout()
-                        && (next.queued_at <= until || !next.body.has_timeout())
-                        && matches!(&next.body, RequestBody::Write { batch, alone: false, .. } if batch.fence == fence)
-                })
-            };
-            ids.extend(
-                self.slots[slot]
-                    .iter()
-                    .skip(1)
-                    .take(COMBINED_BATCHES_MAX - 1)
-                    .take_while(joins),
-            );
-        }
-
-        let Some(first) = self.entries.get(&id) else {
-            return;
+        let first = &self.entries[&id];
+        let queue = &self.slots[&first.slots[0]];
+        let Some(batch) = first.body.combinable().filter(|_| queue.len() > 1) else {
+            return ids;
         };
-        let slots = first.slots.clone();
-        let queued_at = first.queued_at;
+
+        // Several servers write the parts of a batch one after the other. A later batch could then
+        // precede a part of an earlier one, which only the records of messages permit.
+        let is_split = |batch| is_sharded && slots::written_by(batch).len() > 1;
+        let mut has_parts = is_split(batch);
+        let mut has_only_messages = batch.only_records_messages();
+        // For each slot, the number of requests that belong to the combined batch.
+        let mut taken = BTreeMap::from_iter(first.slots.iter().map(|slot| (*slot, 1)));
+        let mut bytes = first.bytes;
+
+        for id in queue.iter().skip(1).take(COMBINED_BATCHES_MAX - 1) {
+            let next = &self.entries[id];
+            let Some(further) = next.body.combinable() else {
+                break;
+            };
+            has_parts |= is_split(further);
+            has_only_messages &= further.only_records_messages();
+
+            let is_next_in = |slot: &Slot| {
+                let at = taken.get(slot);
+                at.is_some_and(|at| self.slots[slot].get(*at) == Some(id))
+            };
+            let joins = further.fence == batch.fence
+                && next.slots[0] == first.slots[0]
+                && next.slots.iter().all(is_next_in)
+                && next.body.has_timeout() == first.body.has_timeout()
+                && (next.queued_at <= first.queued_at + COMBINED_SPAN_MAX
+                    || !next.body.has_timeout())
+                && (has_only_messages || !has_parts)
+                && bytes < COMBINED_BYTES_MAX;
+            if !joins {
+                break;
+            }
+
+            for slot in &next.slots {
+                *taken.entry(*slot).or_default() += 1;
+            }
+            bytes += next.bytes;
+            ids.push(*id);
+        }
+        ids
+    }
+
+    /// Turns a waiting write and those that [join](Self::joining) it into a started one, with a
+    /// new [`BatchId`].
+    fn combine(&mut self, id: u64, is_sharded: bool) {
+        let ids = self.joining(id, is_sharded);
+        let queued_at = self.entries[&id].queued_at;
 
         let mut parts = Vec::with_capacity(ids.len());
         for id in ids {
             if let Some(Entry {
+                slots,
                 bytes,
                 body: RequestBody::Write { batch, answer, .. },
                 ..
             }) = self.entries.remove(&id)
             {
                 self.timed.remove(&id);
+                // A further part is directly behind the first one in each of its slots.
+                for slot in slots.iter().filter(|_| !parts.is_empty()) {
+                    self.slots.get_mut(slot).and_then(|queue| queue.remove(1));
+                }
                 parts.push(SentBatch {
+                    id,
+                    slots,
                     batch,
                     answer,
                     bytes,
                 });
-                if parts.len() > 1 {
-                    // Both batches have a single slot, and the second one is next in its queue.
-                    self.slots
-                        .get_mut(&slots[0])
-                        .and_then(|queue| queue.remove(1));
-                }
             }
         }
 
+        // The started batch has the place of its first part.
+        let slots = std::mem::take(&mut parts[0].slots);
         let batch = match &parts[..] {
             [one] => one.batch.clone(),
-            parts => Arc::new(Batch {
-                fence: parts.first().and_then(|part| part.batch.fence),
-                retry: parts
-                    .first()
-                    .map(|part| part.batch.retry)
-                    .unwrap_or_default(),
-                writes: parts
-                    .iter()
-                    .flat_map(|part| part.batch.writes.clone())
-                    .collect(),
-            }),
+            parts => Arc::new(combined(parts.iter().map(|part| &*part.batch))),
         };
 
         self.batch_number += 1;
@@ -550,42 +577,38 @@ impl Queue {
         let Some(Entry {
             slots,
             queued_at,
-            body: RequestBody::Started { parts, .. },
+            body: RequestBody::Started { mut parts, .. },
             ..
         }) = self.entries.remove(&id)
         else {
             return;
         };
 
-        let queue = self.slots.entry(slots[0]).or_default();
-        queue.pop_front();
-        for (at, part) in parts.into_iter().enumerate() {
-            // The first part keeps the id. The others get new ones.
-            let id = if at == 0 {
-                id
-            } else {
-                self.last_id + at as u64
-            };
-            queue.insert(at, id);
-            self.timed.insert(id);
+        for slot in &slots {
+            self.slots.entry(*slot).or_default().pop_front();
+        }
+        parts[0].slots = slots;
+
+        for part in parts.into_iter().rev() {
+            for slot in &part.slots {
+                self.slots.entry(*slot).or_default().push_front(part.id);
+            }
+            self.timed.insert(part.id);
             let body = RequestBody::Write {
                 batch: part.batch,
                 answer: part.answer,
                 alone: true,
             };
             self.entries.insert(
-                id,
+                part.id,
                 Entry {
-                    slots: slots.clone(),
+                    slots: part.slots,
                     bytes: part.bytes,
                     queued_at,
                     body,
                 },
             );
         }
-
-        // Skip the ids that the parts can have taken.
-        self.last_id += COMBINED_BATCHES_MAX as u64;
         self.ready.push(id);
     }
 

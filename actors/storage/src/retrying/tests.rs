@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use muster_cluster::Epoch;
 use muster_store::{Key, Write, collection};
 
+use super::super::contract::events::{accepted, head, queue, record};
 use super::super::contract::{self, StoreUnderTest, all, document, log};
 use super::super::{BatchId, CommitDelay, Memory, Retry, slots};
 use super::*;
@@ -22,6 +23,9 @@ struct FaultyStore {
     number: AtomicU64,
     held: Mutex<Vec<super::super::pending::AnswerSender<()>>>,
     commit_delay: Option<CommitDelay>,
+    is_sharded: bool,
+    /// The number of writes in each batch that came.
+    sizes: Mutex<Vec<usize>>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -88,6 +92,7 @@ impl Storage for FaultyStore {
 impl Backend for FaultyStore {
     fn write_once(&self, batch_id: BatchId, batch: Arc<Batch>) -> Pending<()> {
         self.calls.fetch_add(1, Ordering::SeqCst);
+        self.sizes.lock().push(batch.writes.len());
         self.number.fetch_max(batch_id.number, Ordering::SeqCst);
         match self.mood() {
             FaultMode::Good => self.memory.write_once(batch_id, batch),
@@ -115,6 +120,10 @@ impl Backend for FaultyStore {
 
     fn commit_delay(&self) -> Option<&CommitDelay> {
         self.commit_delay.as_ref()
+    }
+
+    fn is_sharded(&self) -> bool {
+        self.is_sharded
     }
 }
 
@@ -338,6 +347,131 @@ fn a_batch_of_several_slots_keeps_its_place_in_each() {
             assert_eq!(subject.document(owner).await, Some(vec![value]), "{owner}");
         }
     });
+}
+
+/// Lets the batches wait behind the first one, and then serves all in this mood. Returns their
+/// outcomes, and the numbers of writes in the further batches that the store has got.
+fn behind_first(
+    store: &Arc<FaultyStore>,
+    mood: FaultMode,
+    batches: impl IntoIterator<Item = Batch>,
+) -> (Vec<Result<(), StoreError>>, Vec<usize>) {
+    let subject = RetryingStorage::without_thread(store.clone(), 1 << 24, LONG);
+    store.be(FaultMode::Silent);
+    let written = Vec::from_iter(batches.into_iter().map(|batch| subject.write(batch)));
+
+    let first = store.held.lock().remove(0);
+    store.be(mood);
+    store.sizes.lock().clear();
+    first.send(Ok(()));
+
+    assert_eq!(subject.waiting(), 0);
+    let outcomes = join_all(written).now_or_never().unwrap();
+    (outcomes, store.sizes.lock().clone())
+}
+
+fn puts(owners: &[&str], value: u8) -> Batch {
+    let put = |owner: &&str| Write::Put(document(owner), vec![value]);
+    Batch::unfenced(owners.iter().map(put).collect())
+}
+
+#[test]
+fn the_waiting_events_of_an_account_are_one_batch_with_one_head() {
+    for is_sharded in [false, true] {
+        let store = Arc::new(FaultyStore {
+            is_sharded,
+            ..FaultyStore::default()
+        });
+        let records = (0..=100).map(|number| record("vault", "bot@x", 1, number));
+        let batches = records.flat_map(|record| [record, message("bot@x", 1)]);
+
+        let (outcomes, sizes) = behind_first(&store, FaultMode::Good, batches);
+
+        assert_eq!(outcomes, vec![Ok(()); 202]);
+        assert_eq!(sizes, [101 + 100 + 1]);
+        let head = store.query(Query::Field(head("bot@x"), "vault".to_owned()));
+        assert_eq!(
+            head.now_or_never(),
+            Some(Ok(Reply::Document(Some(vec![100]))))
+        );
+    }
+}
+
+#[test]
+fn accounts_and_the_reader_of_their_queue_do_not_wait_for_each_other() {
+    let store = Arc::new(FaultyStore::default());
+    let subject = RetryingStorage::without_thread(store.clone(), 100_000, LONG);
+    store.be(FaultMode::Silent);
+
+    for account in 0..40 {
+        drop(subject.write(record("vault", &format!("{account}@x"), 1, 1)));
+    }
+
+    assert_eq!(store.calls.load(Ordering::SeqCst), 40);
+    let counted = subject.query(Query::Count(queue("vault")));
+    assert_eq!(counted.now_or_never(), Some(Ok(Reply::Count(0))));
+}
+
+#[test]
+fn batches_of_several_slots_are_combined_if_they_pass_no_other_request() {
+    let both = |value| puts(&["a@x", "b@x"], value);
+    let batches = [
+        both(0),
+        both(1),
+        puts(&["a@x"], 2),
+        both(3),
+        puts(&["b@x"], 4),
+        both(5),
+    ];
+    // A store on several servers is not atomic across slots.
+    for (is_sharded, expected) in [(false, &[5, 1, 2][..]), (true, &[2, 1, 2, 1, 2])] {
+        let store = Arc::new(FaultyStore {
+            is_sharded,
+            ..FaultyStore::default()
+        });
+        let (outcomes, sizes) = behind_first(&store, FaultMode::Good, batches.clone());
+        assert_eq!((outcomes, &sizes[..]), (vec![Ok(()); 6], expected));
+    }
+}
+
+#[test]
+fn a_failed_batch_of_several_slots_fails_alone_and_the_others_keep_their_order() {
+    let store = Arc::new(FaultyStore::default());
+    let batches = [
+        puts(&["a@x", "b@x"], 0),
+        puts(&["a@x", "b@x", "bad@x"], 1),
+        puts(&["a@x"], 2),
+        puts(&["a@x", "b@x"], 3),
+        puts(&["b@x"], 4),
+    ];
+
+    let (outcomes, sizes) = behind_first(&store, FaultMode::Picky, batches);
+
+    let failed = Vec::from_iter(outcomes.iter().map(Result::is_err));
+    assert_eq!(failed, [false, true, false, false, false]);
+    assert_eq!(sizes, [6, 3, 1, 2, 1]);
+    for (owner, value) in [("a@x", 3), ("b@x", 4)] {
+        let stored = store.query(Query::Document(document(owner))).now_or_never();
+        assert_eq!(stored, Some(Ok(Reply::Document(Some(vec![value])))));
+    }
+}
+
+#[test]
+fn an_entry_that_is_removed_while_it_waits_is_never_written() {
+    let store = Arc::new(FaultyStore::default());
+    let log = || Key::new("test-unconfirmed", "remote.lit");
+    let append = |id| Write::Append(log(), id, vec![]);
+    let writes = (0..=10)
+        .map(append)
+        .chain([Write::Trim(log(), 8), append(3)]);
+    let batches = writes.map(|write| accepted("remote.lit", 1, vec![write]));
+
+    let (outcomes, sizes) = behind_first(&store, FaultMode::Good, batches);
+
+    assert_eq!((outcomes, sizes), (vec![Ok(()); 13], vec![4]));
+    let entries = [3, 9, 10].map(|id| (id, vec![]));
+    let stored = store.query(Query::Page(log(), all())).now_or_never();
+    assert_eq!(stored, Some(Ok(Reply::Page(entries.into()))));
 }
 
 #[test]

@@ -41,12 +41,12 @@ pub(super) use scan::scan;
 use worker::Worker;
 
 /// The shortest time from the start of a commit to the start of the next, if only
-/// archived messages wait.
+/// the records of messages wait.
 ///
 /// A commit with `fsync` costs as much CPU time as about ten entries. So a busy node must not
 /// commit as often as its disk allows.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(10);
-/// A batch with this many archived messages does not wait, because a slot has only one
+/// A batch with this many records of messages does not wait, because a slot has only one
 /// batch in progress.
 const BACKLOG_WRITES: usize = 16;
 
@@ -121,13 +121,13 @@ impl Request {
         }
     }
 
-    /// Whether the request only adds a few accepted messages to archives. Their delivery does not
+    /// Whether the request only records a few accepted messages. Their delivery does not
     /// wait for the commit.
     fn can_wait(&self) -> bool {
         let Self::Write { batch, .. } = self else {
             return false;
         };
-        (1..BACKLOG_WRITES).contains(&batch.writes.len()) && batch.only_archives_messages()
+        (1..BACKLOG_WRITES).contains(&batch.writes.len()) && batch.only_records_messages()
     }
 }
 

@@ -313,6 +313,14 @@ fn archived_messages_wait_for_the_next_commit_and_other_requests_start_it() {
             assert_eq!(store.write(batch).await, Ok(()));
             assert_eq!(waiting.await, Ok(()));
         }
+        // Events wait too, also while their sender reads the queue.
+        let record = |account| store.write(contract::events::record("vault", account, 1, 1));
+        let mut records = futures_util::future::join_all(["a@x", "b@x"].map(record));
+        for _ in 0..100 {
+            let counted = store.query(Query::Count(contract::events::queue("vault")));
+            assert_eq!(counted.await, Ok(Reply::Count(0)));
+        }
+        assert!((&mut records).now_or_never().is_none());
         let waiting = store.write(messages(1));
         assert_eq!(
             store.query(Query::Count(archive())).await,

@@ -11,7 +11,7 @@ use tokio_postgres::Client;
 
 use super::start_server;
 use super::{config, connect, number, open, put};
-use crate::contract::{self, StoreUnderTest, document, map};
+use crate::contract::{self, StoreUnderTest, document, events, map};
 use crate::{Batch, BatchId, Config, Retry, RetryingStorage, Storage, slots};
 
 /// Waits until so many connections wait for a lock.
@@ -147,6 +147,33 @@ fn collected_messages_share_a_transaction_and_pass_no_earlier_query() {
             (counted.await, behind_query.await),
             (Ok(Reply::Count(0)), Ok(()))
         );
+    });
+}
+
+#[test]
+fn the_events_of_forty_accounts_in_one_queue_share_a_transaction() {
+    let server = start_server();
+    contract::run(async {
+        let backend = open(&config(&server)).await;
+        let store =
+            RetryingStorage::without_thread(backend.clone(), 1 << 20, Duration::from_secs(60));
+        // On the thread of the store, the delay cannot end between two writes.
+        let write = async move {
+            let accounts = archives(40);
+            let records = (0..10).flat_map(|number| {
+                let record = move |key: &Key| events::record("vault", &key.owner, 1, number);
+                accounts.iter().map(record)
+            });
+            join_all(Vec::from_iter(records.map(|batch| store.write(batch)))).await
+        };
+
+        let written = backend.commit_delay().unwrap().runtime.spawn(write).await;
+
+        assert_eq!(written.unwrap(), vec![Ok(()); 400]);
+        let client = connect(&server).await;
+        let transactions = "SELECT count(DISTINCT xmin::TEXT) FROM fields";
+        assert_eq!(number(&client, transactions).await, 1);
+        assert_eq!(number(&client, "SELECT count(*) FROM fields").await, 440);
     });
 }
 
