@@ -6,7 +6,9 @@ use std::hash::{Hash, Hasher};
 use std::num::NonZeroU16;
 use std::ops::{Deref, Range};
 use std::str::FromStr;
+use std::sync::Arc;
 
+use memchr::memchr;
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -17,14 +19,19 @@ use crate::{domainpart, localpart, resourcepart};
 pub(crate) const PART_BYTES_MAX: usize = 1023;
 
 /// An address: `localpart@domainpart/resourcepart`, of which only the domainpart is always there.
+///
+/// Clones share the text, so they allocate nothing.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Jid {
-    text: Box<str>,
+    text: Arc<str>,
     /// The byte offset of the `@`.
     at: Option<NonZeroU16>,
     /// The byte offset of the `/`.
     slash: Option<NonZeroU16>,
 }
+
+/// The localpart, the domainpart and the resourcepart.
+type Parts<'a> = (Option<&'a str>, &'a str, Option<&'a str>);
 
 /// A prepared part of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -36,11 +43,17 @@ impl Jid {
     /// # Errors
     /// The text is not an address.
     pub fn new(text: &str) -> Result<Self, Error> {
-        let (local, domain, resource) = split(text);
+        let parts @ (local, domain, resource) = split(text);
         let local = local.map(localpart::prepare_foreign).transpose()?;
         let domain = domainpart::prepare(domain)?;
         let resource = resource.map(resourcepart::prepare_foreign).transpose()?;
-        Self::join(local.as_deref(), &domain, resource.as_deref())
+
+        let prepared = (local.as_deref(), &*domain, resource.as_deref());
+        if prepared == parts {
+            Self::of_parts(text, parts)
+        } else {
+            Self::join(prepared)
+        }
     }
 
     /// Checks that this server could issue the address: to an account, a client, a
@@ -77,11 +90,17 @@ impl Jid {
                 .filter(|jid| jid.as_str() == text)
                 .ok_or(Error::Unprepared);
         }
-        let (local, domain, resource) = split(text);
-        Self::join(local, domain, resource)
+        Self::of_parts(text, split(text))
     }
 
-    fn join(local: Option<&str>, domain: &str, resource: Option<&str>) -> Result<Self, Error> {
+    fn join(parts @ (local, domain, resource): Parts<'_>) -> Result<Self, Error> {
+        let [local, at] = local.map_or(["", ""], |local| [local, "@"]);
+        let [slash, resource] = resource.map_or(["", ""], |resource| ["/", resource]);
+        Self::of_parts(&[local, at, domain, slash, resource].concat(), parts)
+    }
+
+    /// `text` consists of these parts and their separators.
+    fn of_parts(text: &str, (local, domain, resource): Parts<'_>) -> Result<Self, Error> {
         let parts = [
             (local, JidPart::Local),
             (Some(domain), JidPart::Domain),
@@ -94,26 +113,12 @@ impl Jid {
                 _ => return Err(Error::Long(kind)),
             }
         }
-        let room = |part: Option<&str>| part.map_or(0, |part| part.len() + 1);
-        let mut text = String::with_capacity(room(local) + domain.len() + room(resource));
-        let here = |text: &String| u16::try_from(text.len()).ok().and_then(NonZeroU16::new);
-        let mut at = None;
-        let mut slash = None;
-        if let Some(local) = local {
-            text.push_str(local);
-            at = here(&text);
-            text.push('@');
-        }
-        text.push_str(domain);
-        if let Some(resource) = resource {
-            slash = here(&text);
-            text.push('/');
-            text.push_str(resource);
-        }
+
+        let offset = |bytes: usize| u16::try_from(bytes).ok().and_then(NonZeroU16::new);
         Ok(Self {
             text: text.into(),
-            at,
-            slash,
+            at: local.and_then(|local| offset(local.len())),
+            slash: resource.and_then(|resource| offset(text.len() - resource.len() - 1)),
         })
     }
 
@@ -155,6 +160,9 @@ impl Jid {
 
     /// The address without its resource.
     pub fn to_bare(&self) -> BareJid {
+        if self.is_bare() {
+            return BareJid(self.clone());
+        }
         BareJid(Self {
             text: self.as_bare_str().into(),
             at: self.at,
@@ -198,13 +206,13 @@ fn index(at: NonZeroU16) -> usize {
 }
 
 /// Splits at the first slash, and then splits the part before it at the `@` (RFC 7622 §3.2).
-fn split(text: &str) -> (Option<&str>, &str, Option<&str>) {
-    let (rest, resource) = match text.split_once('/') {
-        Some((rest, resource)) => (rest, Some(resource)),
+fn split(text: &str) -> Parts<'_> {
+    let (rest, resource) = match memchr(b'/', text.as_bytes()) {
+        Some(slash) => (&text[..slash], Some(&text[slash + 1..])),
         None => (text, None),
     };
-    match rest.split_once('@') {
-        Some((local, domain)) => (Some(local), domain, resource),
+    match memchr(b'@', rest.as_bytes()) {
+        Some(at) => (Some(&rest[..at]), &rest[at + 1..], resource),
         None => (None, rest, resource),
     }
 }
@@ -287,7 +295,7 @@ impl BareJid {
     pub fn of(name: &str, domain: &str) -> Result<Self, Error> {
         let name = localpart::prepare(name)?;
         let domain = domainpart::prepare(domain)?;
-        Jid::join(Some(&name), &domain, None).map(Self)
+        Jid::join((Some(&name), &domain, None)).map(Self)
     }
 
     /// The address of a user whom another system names. `None`: the name is not valid, or
@@ -308,7 +316,7 @@ impl BareJid {
     pub fn with_resource_str(&self, resource: &str) -> Result<FullJid, Error> {
         let resource = resourcepart::opaque(resource)?;
         let local = self.node().map(Part::as_str);
-        Jid::join(local, self.domain().as_str(), Some(&resource)).map(FullJid)
+        Jid::join((local, self.domain().as_str(), Some(&resource))).map(FullJid)
     }
 
     /// The range of the full addresses of this one, in an ordered collection.

@@ -321,3 +321,11 @@ fn the_range_of_an_address_holds_its_resources_only() {
     let held = |text: &&&str| user.resources().contains(&Jid::stored(text).unwrap());
     assert_eq!(all.iter().filter(held).count(), 2);
 }
+
+#[test]
+fn a_clone_shares_the_text() {
+    let address = Jid::new("juliet@capulet.lit").unwrap();
+    for copy in [address.clone(), address.to_bare().into()] {
+        assert!(std::ptr::eq(address.as_str(), copy.as_str()));
+    }
+}
