@@ -99,11 +99,9 @@ pub fn link_context_builder() -> Result<SslContextBuilder, ErrorStack> {
     let mut builder = SslContextBuilder::new(SslMethod::tls())?;
     builder.set_min_proto_version(Some(SslVersion::TLS1_3))?;
     builder.set_verify(SslVerifyMode::PEER | SslVerifyMode::FAIL_IF_NO_PEER_CERT);
+    // A node has few links, and they are busy. So they keep their buffers, unlike clients.
     builder.set_mode(
-        SslMode::AUTO_RETRY
-            | SslMode::ACCEPT_MOVING_WRITE_BUFFER
-            | SslMode::ENABLE_PARTIAL_WRITE
-            | SslMode::RELEASE_BUFFERS,
+        SslMode::AUTO_RETRY | SslMode::ACCEPT_MOVING_WRITE_BUFFER | SslMode::ENABLE_PARTIAL_WRITE,
     );
     // One read takes all received bytes, instead of one read for the head and one for the
     // body of each record.
@@ -116,7 +114,8 @@ pub fn link_context_builder() -> Result<SslContextBuilder, ErrorStack> {
 
 /// Reads a TLS stream, and calls OpenSSL only if it can have data.
 ///
-/// A task polls its reader after each write. OpenSSL would allocate and release a buffer each time.
+/// A task polls its reader after each write. OpenSSL would prepare a read each time, and
+/// allocate a buffer for a client.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TlsReader {
     /// OpenSSL has no complete record, so only new bytes from TCP can complete a read.
