@@ -30,7 +30,7 @@ use crate::gossip::DatagramCipher;
 use crate::health::Advice;
 use crate::link::{self, Event, LinkContext, Receivers, Remote};
 use crate::log_throttle::LogThrottle;
-use crate::map::HashMap;
+use crate::map::{HashMap, IdMap};
 use crate::membership::{DesiredState, Effect, GRACE_MAX, GossipEntry, Input, Membership};
 use crate::shared::Shared;
 use crate::simulation::Environment;
@@ -606,7 +606,7 @@ impl<'a> MembershipDriver<'a> {
         let own_end =
             view.member_of(mine).is_some_and(|m| m.state == State::Down) && !self.membership.left();
 
-        let mut remotes = HashMap::clone(&self.context.remotes.load());
+        let mut remotes = IdMap::clone(&self.context.remotes.load());
         let wanted =
             |m: &Member| m.state != State::Down && m.node != self.context.me.node && !own_end;
         remotes.retain(|incarnation, remote| {

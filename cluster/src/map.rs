@@ -11,6 +11,9 @@ use crate::simulation;
 pub type HashMap<K, V> = std::collections::HashMap<K, V, KeyedHasher>;
 /// As the standard library's.
 pub type HashSet<K> = std::collections::HashSet<K, KeyedHasher>;
+/// A faster map for numbers that only nodes choose, such as incarnations. Its hash has no secret
+/// key, so a client must have no influence on these numbers.
+pub type IdMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::FixedState>;
 
 static KEY: OnceLock<u64> = OnceLock::new();
 

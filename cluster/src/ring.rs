@@ -23,7 +23,7 @@ mod update;
 
 use update::ViewDiff;
 
-use crate::map::HashMap;
+use crate::map::{HashMap, IdMap};
 use crate::{Epoch, Incarnation, Member, NodeId, Role, Slot, State, View, hash64};
 
 const NO_MEMBER: u16 = u16::MAX;
@@ -34,7 +34,7 @@ const DIVISOR_MIN: f64 = 1e-9;
 #[derive(Debug)]
 pub struct RoutingTable {
     view: View,
-    by_incarnation: HashMap<Incarnation, u16>,
+    by_incarnation: IdMap<Incarnation, u16>,
     sessions: Owners,
     rooms: Owners,
 }

@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use muster_cluster::map::HashMap;
+use muster_cluster::map::IdMap;
 use muster_cluster::{Incarnation, Slot};
 use muster_proto::machine::{Connect, SocketCopy, SocketId, ToSocket, UnreplicatedOutput};
 use muster_proto::options::Limits;
@@ -102,9 +102,9 @@ struct OpenSocket {
 /// The connections of one actor thread.
 struct SocketShard {
     executor: Executor,
-    sockets: Mutex<HashMap<u64, OpenSocket>>,
+    sockets: Mutex<IdMap<u64, OpenSocket>>,
     /// It is locked before `sockets`.
-    copies: Mutex<HashMap<u64, Box<KeptCopy>>>,
+    copies: Mutex<IdMap<u64, Box<KeptCopy>>>,
     /// It is locked before all others.
     last_failover: Mutex<Arc<Failover>>,
 }
@@ -128,7 +128,7 @@ impl Drop for CopyGuard {
 }
 
 impl SocketShard {
-    fn sockets(&self) -> MutexGuard<'_, HashMap<u64, OpenSocket>> {
+    fn sockets(&self) -> MutexGuard<'_, IdMap<u64, OpenSocket>> {
         self.sockets.lock()
     }
 }

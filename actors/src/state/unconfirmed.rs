@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use jid::Jid;
 use muster_backoff::Backoff;
-use muster_cluster::map::HashMap;
+use muster_cluster::map::IdMap;
 use muster_cluster::{Incarnation, simulation};
 use muster_proto::machine::{ClusterTime, Input};
 use muster_proto::session::Session;
@@ -44,7 +44,7 @@ const OPEN_SHARDS: usize = 32;
 #[derive(Default)]
 pub struct Deliveries {
     /// Each node has its own lock. A change of the table locks the whole map.
-    pub(crate) unconfirmed: RwLock<HashMap<Incarnation, Mutex<UnconfirmedMessages>>>,
+    pub(crate) unconfirmed: RwLock<IdMap<Incarnation, Mutex<UnconfirmedMessages>>>,
     /// When writes last waited for the store.
     pub(crate) last_outage: Mutex<Option<Instant>>,
     /// For how long receivers on this node recognise a repetition.

@@ -37,7 +37,7 @@ pub(crate) use outbox::Outbox;
 
 use crate::cluster_time::ClusterClock;
 use crate::log_throttle::LogThrottle;
-use crate::map::HashMap;
+use crate::map::IdMap;
 use crate::simulation::Environment;
 use crate::tls::Tls;
 use crate::wire::codec::{self, CodecError};
@@ -46,7 +46,7 @@ use crate::wire::{Control, Refusal};
 use crate::{Epoch, Incarnation, Limits, Peer, clock, metrics};
 
 /// The members with whom this node links, by incarnation.
-pub(crate) type Remotes = ArcSwap<HashMap<Incarnation, Arc<Remote>>>;
+pub(crate) type Remotes = ArcSwap<IdMap<Incarnation, Arc<Remote>>>;
 
 /// Decodes messages and delivers them.
 pub(crate) trait Sink: Send + Sync {
