@@ -393,14 +393,10 @@ impl Class<'_> {
 
     /// Whether a room tells a client about its own occupant (XEP-0045 §7.2.2).
     pub fn is_self_presence(self) -> bool {
-        let is_self =
-            |child: &Element| child.name() == "status" && child.attr("code") == Some("110");
-        self.stanza.facts.contains(Facts::MUC_USER)
+        let stanza = self.stanza;
+        stanza.facts.contains(Facts::MUC_USER)
             && self.contains_text("110")
-            && self
-                .stanza
-                .child("x", ns::MUC_USER)
-                .is_some_and(|x| x.children().any(is_self))
+            && stanza.has_grandchild(("x", ns::MUC_USER), "status", ("code", "110"))
     }
 
     /// Whether the unparsed children contain this text. The search avoids parsing most stanzas.

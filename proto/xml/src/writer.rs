@@ -170,8 +170,19 @@ fn growth(text: &str, escape: impl Fn(u8) -> Option<&'static str>) -> usize {
 
 /// Most text needs no escaping, which one pass confirms.
 fn has_special(text: &str) -> bool {
+    // One table access replaces seven comparisons for each byte.
+    static SPECIAL: [bool; 256] = {
+        let mut table = [false; 256];
+        let mut byte = 0;
+        while byte < table.len() {
+            table[byte] = is_special(byte as u8);
+            byte += 1;
+        }
+        table
+    };
+
     text.bytes()
-        .fold(false, |special, byte| special | is_special(byte))
+        .fold(false, |special, byte| special | SPECIAL[usize::from(byte)])
 }
 
 /// U+FFFD replaces characters that XML cannot contain (XML 1.0 §2.2).
@@ -200,7 +211,7 @@ fn escaped(text: &str, escape: impl Fn(u8) -> Option<&'static str>, out: &mut Ve
 }
 
 /// Whether a byte may need escaping.
-pub(super) fn is_special(byte: u8) -> bool {
+pub(super) const fn is_special(byte: u8) -> bool {
     byte < 0x20 || matches!(byte, b'<' | b'>' | b'&' | b'\'' | b'"' | 0xef)
 }
 
