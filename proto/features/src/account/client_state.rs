@@ -5,6 +5,8 @@
 //! replicated state of the client. A failover can lose the newest available presence of contacts,
 //! which the session then requests again.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
 use minidom::Element;
 use muster_proto::classify::{Urgency, classify};
 use muster_proto::hooks::{
@@ -14,7 +16,7 @@ use muster_proto::machine::SessionId;
 use muster_proto::ns;
 use muster_proto::session::{Change, Resource};
 use muster_proto::stanza::{Facts, Kind, PresenceType, Stanza};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 /// The number of stanzas that are held back for one client. One more stanza causes
 /// the delivery of all.
@@ -22,9 +24,64 @@ const DELAYED_MAX: usize = 256;
 /// The maximum size of the stanzas that are held back for one client, in bytes.
 const DELAYED_BYTES_MAX: usize = 256 * 1024;
 
-/// The stanzas that are held back for an inactive client, oldest first.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Delayed(Vec<Stanza>);
+/// The stanzas that are held back for an inactive client. Only `stanzas` is serialised.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(from = "Vec<Stanza>")]
+struct Delayed {
+    /// Oldest first.
+    stanzas: Vec<Stanza>,
+    /// The [`sender_hash`] of each stanza. A search reads this list instead of all stanzas.
+    senders: Vec<u16>,
+    bytes: usize,
+}
+
+impl Delayed {
+    /// The position of the stanza that a newer one [`replaces`]. There is at most one, because
+    /// that stanza has replaced its own predecessor.
+    fn replaced_by(&self, newer: &Stanza, sender: u16) -> Option<usize> {
+        let mut held = self.senders.iter().zip(&self.stanzas);
+        held.position(|(hash, older)| *hash == sender && replaces(newer, older))
+    }
+
+    /// Whether one more stanza can be held back.
+    fn has_room(&self, stanza: &Stanza) -> bool {
+        let fits =
+            |count, bytes| count < DELAYED_MAX && bytes + stanza.bytes() <= DELAYED_BYTES_MAX;
+        let count = self.stanzas.len();
+        fits(count, self.bytes)
+            || self
+                .replaced_by(stanza, sender_hash(stanza))
+                .is_some_and(|at| fits(count - 1, self.bytes - self.stanzas[at].bytes()))
+    }
+
+    fn push(&mut self, stanza: Stanza) {
+        let sender = sender_hash(&stanza);
+        if let Some(at) = self.replaced_by(&stanza, sender) {
+            self.senders.remove(at);
+            self.bytes -= self.stanzas.remove(at).bytes();
+        }
+
+        self.bytes += stanza.bytes();
+        self.senders.push(sender);
+        self.stanzas.push(stanza);
+    }
+}
+
+impl From<Vec<Stanza>> for Delayed {
+    fn from(stanzas: Vec<Stanza>) -> Self {
+        Self {
+            senders: stanzas.iter().map(sender_hash).collect(),
+            bytes: stanzas.iter().map(Stanza::bytes).sum(),
+            stanzas,
+        }
+    }
+}
+
+impl Serialize for Delayed {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.stanzas.serialize(serializer)
+    }
+}
 
 impl State for Delayed {
     /// One more stanza; `None` removes all.
@@ -32,12 +89,16 @@ impl State for Delayed {
     const NAME: &'static str = "delayed";
 
     fn apply(&mut self, change: Option<Stanza>) {
-        let Some(stanza) = change else {
-            return self.0.clear();
-        };
-        self.0.retain(|older| !replaces(&stanza, older));
-        self.0.push(stanza);
+        match change {
+            Some(stanza) => self.push(stanza),
+            None => *self = Self::default(),
+        }
     }
+}
+
+/// The hash needs no secret key: a collision costs only one comparison of addresses.
+fn sender_hash(stanza: &Stanza) -> u16 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(&stanza.from) as u16
 }
 
 /// Whether a newer presence makes an older one unnecessary. Unavailable presence of an occupant
@@ -108,35 +169,28 @@ pub(crate) fn is_inactive(client: &Resource) -> bool {
     client.features.get::<Inactive>().is_some()
 }
 
-fn delayed<'a>(cx: &'a Cx<'_, '_>, sid: SessionId) -> &'a [Stanza] {
-    let delayed = cx
-        .session
-        .resource(sid)
-        .and_then(|client| client.features.get::<Delayed>());
-    delayed.map_or(&[], |delayed| &delayed.0)
+fn delayed<'a>(cx: &'a Cx<'_, '_>, sid: SessionId) -> Option<&'a Delayed> {
+    cx.session.resource(sid)?.features.get()
 }
 
 /// Whether one more stanza can be held back for a client.
 fn can_delay(cx: &Cx<'_, '_>, sid: SessionId, stanza: &Stanza) -> bool {
-    let staying = delayed(cx, sid)
-        .iter()
-        .filter(|older| !replaces(stanza, older));
-    let (count, bytes) = staying.fold((1, stanza.bytes()), |(count, bytes), it| {
-        (count + 1, bytes + it.bytes())
-    });
-    count <= DELAYED_MAX && bytes <= DELAYED_BYTES_MAX
+    delayed(cx, sid)
+        .unwrap_or(&Delayed::default())
+        .has_room(stanza)
 }
 
 /// Delivers the stanzas that were held back for a client.
 fn flush(cx: &mut Cx<'_, '_>, sid: SessionId) {
-    let delayed = delayed(cx, sid).to_vec();
-    if !delayed.is_empty() {
-        // `Cx::change_client` would copy all held stanzas.
-        cx.commit(Change::ClientFeature(
-            sid,
-            FeatureChange::new::<Delayed>(&None),
-        ));
-    }
+    let Some(delayed) = delayed(cx, sid).map(|it| it.stanzas.clone()) else {
+        return;
+    };
+
+    // `Cx::change_client` would copy all held stanzas.
+    cx.commit(Change::ClientFeature(
+        sid,
+        FeatureChange::new::<Delayed>(&None),
+    ));
     for stanza in delayed {
         cx.session.write_held(sid, stanza, cx.step);
     }
@@ -170,7 +224,27 @@ fn filter(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
 mod tests {
     use muster_proto::session::SmEvent;
 
-    use super::DELAYED_MAX;
+    use super::*;
+
+    #[test]
+    fn a_full_list_has_room_for_a_replacement_and_is_serialised_as_its_stanzas() {
+        let presence = |number: usize| {
+            let from = jid::Jid::new(&format!("romeo@montague.lit/{number}")).unwrap();
+            Stanza::presence(PresenceType::Available).with_from(from)
+        };
+        let mut delayed = Delayed::default();
+        for number in (0..DELAYED_MAX).chain([7]) {
+            assert!(delayed.has_room(&presence(number)));
+            delayed.push(presence(number));
+        }
+        assert!(!delayed.has_room(&presence(DELAYED_MAX)));
+        assert_eq!(delayed.stanzas.len(), DELAYED_MAX);
+        assert_eq!(delayed.stanzas.last(), Some(&presence(7)));
+
+        let json = serde_json::to_string(&delayed.stanzas).unwrap();
+        assert_eq!(serde_json::to_string(&delayed).unwrap(), json);
+        assert_eq!(serde_json::from_str::<Delayed>(&json).unwrap(), delayed);
+    }
 
     #[test]
     fn an_inactive_phone_is_woken_only_for_what_matters() {
