@@ -14,3 +14,4 @@ pub mod million;
 mod nodes;
 pub mod resumptions;
 pub mod site_bench;
+pub mod wide;
