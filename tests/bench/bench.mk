@@ -15,7 +15,7 @@ BENCH_SERVERS := muster-sqlite muster-postgres muster-3-postgres muster-9-postgr
   $(if $(filter ejabberd,$(PEERS)),ejabberd-postgres ejabberd-3-postgres ejabberd ejabberd-mam) $(if $(filter prosody,$(PEERS)),prosody-files prosody prosody-mam)
 
 # The peers are newer than those of the system, so a comparison runs in a Debian root of its own.
-WITH_PEERS = $(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/bench/with-peers $(TOOLS)/peers $(dir $(BENCH) $(or $(MUSTER),$(RELEASE))) --
+WITH_PEERS = $(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/bench/with-peers $(TOOLS)/peers $(dir $(BENCH) $(or $(MUSTER),$(RELEASE)) $(BEFORE)) --
 
 .PHONY: needs-peers
 needs-peers:
@@ -23,10 +23,20 @@ needs-peers:
 
 # CPU quotas need root.
 .PHONY: bench
-bench: $(if $(MUSTER),,build) generator needs-$(if $(PEERS),peers,postgres) ## Measure Muster beside a bare relay and PEERS="ejabberd prosody"; CASES=capacity,chat RUNS=3 TIME=1.2 USERS=200 IDLE=2000 ARCHIVE=100000 HOSTED=100 MUSTER=
+bench: $(if $(MUSTER),,build) generator needs-$(if $(PEERS),peers,postgres) ## Measure Muster beside a bare relay and PEERS="ejabberd prosody"; CASES=capacity,chat RUNS=3 TIME=1.2 USERS=200 CONTACTS=mostly-offline IDLE=2000 ARCHIVE=100000 HOSTED=100 MUSTER=
 	@trap '$(SUDO) chown -f --reference=. var && $(SUDO) chown -fR --reference=. var/bench var/bench-results || true' EXIT; \
 	  $(if $(PEERS),$(WITH_PEERS),$(SUDO)) $(BENCH) compare --muster $(or $(MUSTER),$(RELEASE)) --runs $(RUNS) --seconds $(TIME) --users $(or $(USERS),200) --idle $(IDLE) \
-	  --archive $(ARCHIVE) --domains $(HOSTED) $(if $(CASES),--cases $(CASES)) $(addprefix --servers ,$(BENCH_SERVERS))
+	  --archive $(ARCHIVE) --domains $(HOSTED) $(if $(CONTACTS),--contacts $(CONTACTS)) $(if $(CASES),--cases $(CASES)) $(addprefix --servers ,$(BENCH_SERVERS))
+
+SCALE ?= 1
+SERVERS ?= sqlite postgres cluster redis
+
+# The control group that counts the CPU time needs root.
+.PHONY: bench-wide
+bench-wide: $(if $(MUSTER),,build) generator $(if $(PEERS),needs-peers,needs-postgres needs-redis) ## Time each feature at two sizes, beside PEERS="ejabberd prosody"; FEATURES=room,roster SERVERS=sqlite SCALE=1 RUNS=3 MUSTER= BEFORE=
+	@trap '$(SUDO) chown -f --reference=. var && $(SUDO) chown -fR --reference=. var/bench var/bench-results || true' EXIT; \
+	  $(if $(PEERS),$(WITH_PEERS),$(SUDO)) $(BENCH) wide --muster $(or $(MUSTER),$(RELEASE)) --runs $(RUNS) --scale $(SCALE) \
+	  $(if $(BEFORE),--before $(BEFORE)) $(if $(FEATURES),--features $(FEATURES)) $(addprefix --servers ,$(SERVERS) $(PEERS))
 
 COUNTS_DIR := $(abspath $(TARGET))/counts
 CALLGRIND  := valgrind -q --tool=callgrind --collect-atstart=no --toggle-collect=*::meter::poll_nodes --dump-before=*::meter::dump_profile

@@ -9,12 +9,13 @@ use muster_bench::load::{
     Chat, Failover, Groups, Idle, LoadParameters, LoginStorm, Offline, Pace, Register, Report,
     Rooms,
 };
-use muster_bench::{baseline, compare, million, resumptions, site_bench};
+use muster_bench::{baseline, compare, million, resumptions, site_bench, wide};
 use muster_testbed::client::{
     Accounts, ClientSettings, Engine, Load, Mechanism, PairPlacement, Purpose, Security,
     SourceAddresses, Targets, scram_keys,
 };
 use muster_testbed::measure::{Cores, Processes};
+use muster_testbed::phones::population::Contacts;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// A larger number of clients on one machine is refused.
@@ -109,6 +110,9 @@ enum Command {
         /// The number of accounts
         #[arg(long)]
         clients: usize,
+        /// Also write the offline contacts that `run --phones` needs: two for each of them
+        #[arg(long)]
+        phones: bool,
         #[command(flatten)]
         who: AccountArgs,
         /// Write the password instead of derived keys; this makes the import slow
@@ -138,6 +142,8 @@ enum Command {
     /// Start two sites with a delay between them, and measure latency, throughput and
     /// memory beside their aims
     Sites(site_bench::Options),
+    /// Time each feature at a usual size and at ten times that size, also on other servers
+    Wide(wide::Options),
 }
 
 #[derive(Args)]
@@ -256,6 +262,7 @@ pub(super) fn run() -> anyhow::Result<()> {
         } => measure_failover(&crowd, rate, bytes, victim),
         Command::Accounts {
             clients,
+            phones,
             who,
             passwords,
             file,
@@ -265,7 +272,13 @@ pub(super) fn run() -> anyhow::Result<()> {
             } else {
                 scram_keys(&who.password, SCRAM_ROUNDS)?
             };
-            who.accounts().write(&file, clients, &secret)
+            let contacts = if phones {
+                Contacts::MostlyOffline
+            } else {
+                Contacts::Online
+            };
+            who.accounts()
+                .write(&file, clients * contacts.accounts_per_user(), &secret)
         }
         Command::Floor { address, core } => serve_floor(address, core),
         Command::Run(options) => million::run(&options),
@@ -273,6 +286,7 @@ pub(super) fn run() -> anyhow::Result<()> {
         Command::Compare(options) => compare::run(&options),
         Command::Resumptions(options) => resumptions::run(&options),
         Command::Sites(options) => site_bench::run(&options),
+        Command::Wide(options) => wide::run(&options),
     }
 }
 

@@ -7,7 +7,7 @@ mod case;
 mod charts;
 mod machine;
 mod real_use;
-mod server;
+pub(crate) mod server;
 mod sizing;
 mod table;
 mod workload;
@@ -20,6 +20,7 @@ use anyhow::{Context, bail};
 use clap::Args;
 use muster_testbed::client::{Accounts, RemoteAccounts};
 use muster_testbed::measure::Cores;
+use muster_testbed::phones::population::Contacts;
 use muster_testbed::{Quota, interrupt};
 use serde::Serialize;
 
@@ -60,6 +61,9 @@ pub struct Options {
     /// messages grow with it
     #[arg(long, default_value_t = 200)]
     users: usize,
+    /// The contacts of the users in the cases real-use, sizing and capacity
+    #[arg(long, value_enum, default_value_t = Contacts::MostlyOffline)]
+    contacts: Contacts,
     /// Sessions that are held where memory is measured
     #[arg(long, default_value_t = 2_000)]
     idle: usize,
@@ -97,6 +101,7 @@ struct Results {
     runs: usize,
     seconds: f64,
     users: usize,
+    contacts: Contacts,
     idle_sessions: usize,
     rows: Vec<Row>,
 }
@@ -162,7 +167,12 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         muster,
         domains: options.domains,
         has_all_cores: false,
-        population: Population::new(accounts.clone(), conference(), options.users)?,
+        population: Population::new(
+            accounts.clone(),
+            conference(),
+            options.users,
+            options.contacts,
+        )?,
         accounts,
         accounts_count: accounts_count + READERS,
         history,
@@ -254,6 +264,7 @@ impl RunningServers {
             runs: options.runs,
             seconds: options.seconds,
             users: options.users,
+            contacts: options.contacts,
             idle_sessions: options.idle,
             rows: Vec::new(),
         };
@@ -308,8 +319,12 @@ impl RunningServers {
             } else {
                 options.users
             };
-            self.testbed.population =
-                Population::new(self.testbed.accounts.clone(), conference(), users)?;
+            self.testbed.population = Population::new(
+                self.testbed.accounts.clone(),
+                conference(),
+                users,
+                options.contacts,
+            )?;
             self.testbed.has_all_cores = matches!(case.work, Workload::Sizing);
             self.start(case, kind)?;
         }

@@ -3,7 +3,7 @@
 use super::case::{Metric, metric};
 use super::real_use::{database_ms, kib_per_user, link_kb, of};
 use crate::load::Report;
-use crate::load::sizing::{LOGINS, RESUMPTIONS, STANZAS_PER_HOUR, TALK};
+use crate::load::sizing::{JOURNAL, LOGINS, RESUMPTIONS, STANZAS_PER_HOUR, TALK};
 
 /// The name of the case.
 pub(super) const CASE: &str = "sizing";
@@ -30,11 +30,19 @@ pub(super) const METRICS: &[Metric] = &[
         "node CPU ms per message or presence change",
         node_ms::<TALK>,
     ),
+    metric(
+        "node CPU ms per message or presence change with a journal",
+        node_ms::<JOURNAL>,
+    ),
     metric("node CPU ms per resumption", node_ms::<RESUMPTIONS>),
     metric("node CPU ms per login", node_ms::<LOGINS>),
     metric(
         "database CPU ms per message or presence change",
         database_ms::<TALK>,
+    ),
+    metric(
+        "database CPU ms per message or presence change with a journal",
+        database_ms::<JOURNAL>,
     ),
     metric("database CPU ms per resumption", database_ms::<RESUMPTIONS>),
     metric("database CPU ms per login", database_ms::<LOGINS>),

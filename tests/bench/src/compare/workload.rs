@@ -41,13 +41,14 @@ impl Case {
                 database: server.database_processes(),
                 store: &store,
                 link_bytes: &|| server.link_bytes(),
+                loaded_accounts: &|| server.loaded_accounts(),
             };
             let load = RealUse::new(&testbed.population, server.targets(self.security))?;
             return match self.work {
                 Workload::Capacity => {
                     load.capacity(&meters, &server.pids(), server.kind.is_muster())
                 }
-                Workload::Sizing => load.sizing(&meters),
+                Workload::Sizing => load.sizing(&meters, || server.add_journal(testbed)),
                 _ => load.run(&meters),
             };
         }

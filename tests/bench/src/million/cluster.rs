@@ -142,14 +142,12 @@ impl<'a> Cluster<'a> {
         ensure!(arrived() == 0, "{} were woken without a message", arrived());
         let first = options.first_sleeper();
         let rooms = groups.min(ROOMS_CHECKED_MAX);
-        let guests = options
-            .users
-            .population(first + options.sleepers, MEMBERS)?;
+        let guests = options.users.sleepers(first + options.sleepers)?;
         let mut load = RealUse::with(&guests, Targets::of(&self.nodes.plain), Security::Plain, 1)?;
         for at in 0..rooms {
             let room = options
                 .users
-                .population(first + at * groups / rooms * MEMBERS, MEMBERS)?
+                .sleepers(first + at * groups / rooms * MEMBERS)?
                 .room(0);
             load.play(std::iter::once(phone(0)), |_, _| stanzas::visit(&room))?;
         }
@@ -169,12 +167,13 @@ impl Drop for Cluster<'_> {
     }
 }
 
-/// Returns a backup with the accounts that get sessions, the sleeping accounts, and one guest. A
+/// Returns a backup with the accounts of the load, the sleeping accounts, and one guest. A
 /// separate node creates one group of each through XMPP, and the others are copies.
 fn create_accounts(options: &Options, program: &Path, dir: &Path) -> anyhow::Result<PathBuf> {
     let users = &options.users;
     let first_sleeper = options.first_sleeper();
-    let size = users.accounts_for(users.group_sessions(options.sessions));
+    let sessions = users.group_sessions(options.sessions);
+    let size = users.accounts_for(sessions);
     let guest = first_sleeper + options.sleepers;
     let groups = [
         Group {
@@ -203,10 +202,10 @@ fn create_accounts(options: &Options, program: &Path, dir: &Path) -> anyhow::Res
         Nodes::import(program, dir, &users.accounts(numbers.start), numbers.len())?;
     }
     if users.phones {
-        RealUse::new(&users.population(0, size)?, &node.starttls)?.prepare()?;
+        RealUse::new(&users.population(0, sessions)?, &node.starttls)?.prepare()?;
     }
     if options.sleepers > 0 {
-        let sleepers = users.population(first_sleeper, MEMBERS)?;
+        let sleepers = users.sleepers(first_sleeper)?;
         let service = format!("relay.{}", users.domain);
         let mut load = RealUse::new(&sleepers, &node.starttls)?;
         load.play_on_phones(stanzas::create_rooms)?;

@@ -12,7 +12,7 @@ use muster_testbed::client::{
     Targets,
 };
 use muster_testbed::measure::Processes;
-use muster_testbed::phones::population::GROUP_USERS;
+use muster_testbed::phones::population::{Contacts, GROUP_USERS, MEMBERS};
 use serde::{Deserialize, Serialize};
 
 use crate::load::{FinalFigures, HeldSessions, LoadParameters, Phase, Population, RealUse, Status};
@@ -42,6 +42,9 @@ pub(super) struct Users {
     /// Each user has two sessions, 50 contacts, five rooms and OMEMO keys
     #[arg(long)]
     pub(super) phones: bool,
+    /// The contacts of these users. With offline contacts, each user needs three accounts
+    #[arg(long, value_enum, requires = "phones", default_value_t = Contacts::MostlyOffline)]
+    contacts: Contacts,
     /// An earlier run with the same sessions has created the contacts, rooms and keys
     #[arg(long, requires = "phones", requires = "target")]
     pub(super) prepared: bool,
@@ -76,17 +79,39 @@ impl Users {
         }
     }
 
-    pub(super) fn population(&self, first: usize, users: usize) -> anyhow::Result<Population> {
-        let conference = self
-            .conference
-            .clone()
-            .unwrap_or_else(|| format!("conference.{}", self.domain));
-        Population::new(self.accounts(first), conference, users)
+    /// The users who have this number of sessions, from the account `first` on.
+    pub(super) fn population(&self, first: usize, sessions: usize) -> anyhow::Result<Population> {
+        Population::new(
+            self.accounts(first),
+            self.conference(),
+            sessions / 2,
+            self.contacts,
+        )
     }
 
-    /// The number of accounts that have this number of sessions.
+    /// One group of users with sleeping phones, from the account `first` on.
+    pub(super) fn sleepers(&self, first: usize) -> anyhow::Result<Population> {
+        Population::new(
+            self.accounts(first),
+            self.conference(),
+            MEMBERS,
+            Contacts::Online,
+        )
+    }
+
+    fn conference(&self) -> String {
+        self.conference
+            .clone()
+            .unwrap_or_else(|| format!("conference.{}", self.domain))
+    }
+
+    /// The number of accounts for this number of sessions, with the offline contacts.
     pub(super) fn accounts_for(&self, sessions: usize) -> usize {
-        if self.phones { sessions / 2 } else { sessions }
+        if self.phones {
+            sessions / 2 * self.contacts.accounts_per_user()
+        } else {
+            sessions
+        }
     }
 
     /// The sessions of one group of users, or of one pair. Each generator has a multiple of them.
@@ -165,7 +190,7 @@ impl Generator {
             placement: self.placement,
         };
         if self.users.phones {
-            let population = self.users.population(self.first, self.clients / 2)?;
+            let population = self.users.population(self.first, self.clients)?;
             let load = RealUse::with(&population, targets, self.users.security, self.concurrency)?;
             let (status, last) = load.hold(self.users.prepared, self.rate, Box::new(controller))?;
             return print_report(&GeneratorReport {

@@ -115,7 +115,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// The number of the first account without a session.
+    /// The number of the first account that is no user of the load, and no contact.
     fn first_sleeper(&self) -> usize {
         self.users.accounts_for(self.sessions)
     }
@@ -442,10 +442,10 @@ mod tests {
             .iter()
             .map(|it| (it.first, it.clients, it.rate))
             .collect();
-        assert_eq!(parts, [(0, 800, 20.0), (400, 1200, 30.0)]);
+        assert_eq!(parts, [(0, 800, 20.0), (1200, 1200, 30.0)]);
         assert_eq!(
             (options.parts(9, &[]).len(), options.first_sleeper()),
-            (5, 1000)
+            (5, 3000)
         );
     }
 }

@@ -200,7 +200,8 @@ fn catch_up(archive: &str) -> Action {
     )
 }
 
-/// Publishes OMEMO keys, an avatar, a nickname and bookmarks, and creates the user's own rooms.
+/// Publishes OMEMO keys, an avatar, a nickname and bookmarks, and creates the user's own rooms. An
+/// offline contact has no rooms.
 pub fn first_use(population: &Population, device: ClientId) -> Script {
     let user = device / 2;
     let name = population.account(device).name;
@@ -295,7 +296,7 @@ pub fn subscriptions(population: &Population, device: ClientId, round: usize) ->
         .skip(round % 2)
         .step_by(2)
     {
-        let to = population.accounts.bare(contact);
+        let to = population.address(contact);
         actions.extend(
             kinds
                 .iter()
@@ -328,7 +329,7 @@ pub fn login(population: &Population, device: ClientId) -> Script {
             Some(("<conference", ROOMS)),
         ),
         query(domain, INFO),
-        query(&population.accounts.bare(user), INFO),
+        query(&population.address(user), INFO),
         query(domain, "http://jabber.org/protocol/disco#items"),
         request("get", "", "<blocklist xmlns='urn:xmpp:blocking'/>".into()),
         request("set", "", "<enable xmlns='urn:xmpp:carbons:2'/>".into()),

@@ -11,6 +11,7 @@ use anyhow::{Context, ensure};
 use muster_dev::postgres::Postgres;
 use muster_testbed::interrupt;
 use muster_testbed::measure::Processes;
+use muster_testbed::phones::population::phone;
 use rusqlite::Connection;
 
 use super::super::DOMAIN;
@@ -23,10 +24,10 @@ use crate::load::Population;
 
 /// Debian's tables for SQLite and for PostgreSQL.
 const SQLITE_SCHEMA: &str = "/usr/share/ejabberd/sql/lite.sql";
-const POSTGRES_SCHEMA: &str = "/usr/share/ejabberd/sql/pg.sql";
+pub(crate) const POSTGRES_SCHEMA: &str = "/usr/share/ejabberd/sql/pg.sql";
 /// One scheduler, because a node has at most one core. Idle schedulers sleep at once: by default
 /// they spin, which counts as CPU time.
-const SCHEDULERS: [&str; 8] = [
+pub(crate) const SCHEDULERS: [&str; 8] = [
     "+S",
     "1",
     "+sbwt",
@@ -109,7 +110,7 @@ pub(super) fn start(
 }
 
 /// The command for the node with the directory `node`. All nodes read their cookie from `home`.
-fn command(home: &Path, node: &Path) -> Command {
+pub(crate) fn command(home: &Path, node: &Path) -> Command {
     let mut command = Command::new("erl");
     command
         .args(["+K", "true", "+P", "250000", "-noinput", "-mnesia", "dir"])
@@ -241,13 +242,12 @@ pub(super) fn add_contacts(
     population: &Population,
     directory: &Path,
 ) -> anyhow::Result<()> {
-    let accounts = &population.accounts;
     let file = directory.join("contacts.sql");
     let row = |user, contact| {
         format!(
             "('{}', '{}', '', 'B', false, 'N', '', 'N', '', 'item')",
-            accounts.account(user).name,
-            accounts.bare(contact)
+            population.account(phone(user)).name,
+            population.address(contact)
         )
     };
     let rows_of = |user| {
@@ -256,7 +256,7 @@ pub(super) fn add_contacts(
             .into_iter()
             .map(move |contact| row(user, contact))
     };
-    let rows: Vec<_> = (0..population.users).flat_map(rows_of).collect();
+    let rows: Vec<_> = (0..population.persons()).flat_map(rows_of).collect();
     let columns =
         "username, jid, nick, subscription, approved, ask, askmessage, server, subscribe, type";
     write(

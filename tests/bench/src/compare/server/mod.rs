@@ -3,7 +3,7 @@
 pub(super) mod archives;
 mod baseline;
 mod database;
-mod ejabberd;
+pub(crate) mod ejabberd;
 mod muster;
 mod prosody;
 
@@ -27,9 +27,9 @@ use crate::nodes::Nodes;
 use archives::SeededArchives;
 
 /// The domain of the component that relays messages.
-pub(super) const RELAY: &str = "relay.localhost";
+pub(crate) const RELAY: &str = "relay.localhost";
 /// The secret of the component in the configurations of ejabberd and Prosody.
-const RELAY_SECRET: &str = "relay-secret";
+pub(crate) const RELAY_SECRET: &str = "relay-secret";
 const READY_TIME_MAX: Duration = Duration::from_secs(60);
 const STOP_TIME_MAX: Duration = Duration::from_secs(20);
 
@@ -152,7 +152,7 @@ impl ServerEnvironment {
     /// The number of accounts that a server needs.
     fn accounts_of(&self, kind: Kind) -> usize {
         if kind.is_for_real_use() {
-            self.population.users
+            self.population.persons()
         } else {
             self.accounts_count
         }
@@ -181,7 +181,7 @@ enum ServerHandle {
 }
 
 /// A process that is asked to end when it is dropped.
-struct ChildProcess(Child);
+pub(crate) struct ChildProcess(pub(crate) Child);
 
 impl Drop for ChildProcess {
     fn drop(&mut self) {
@@ -214,10 +214,18 @@ impl Server {
         };
         let mut server = launch(fresh)?;
         if fresh && kind != Kind::Floor {
-            server.fill_accounts(testbed, database.as_ref().filter(|_| for_capacity))?;
+            server.fill_accounts(testbed, database.as_ref(), for_capacity)?;
+            let keeps_offline_accounts = kind.is_muster()
+                && kind.nodes() > 1
+                && testbed.accounts_of(kind) > testbed.population.users
+                && kind.is_for_real_use();
+            if keeps_offline_accounts {
+                server.crash()?;
+            }
+
             // A server that has created all accounts uses more memory than one that only serves
             // them. So it is started twice.
-            if !for_capacity {
+            if !for_capacity || keeps_offline_accounts {
                 drop(server);
                 if !kind.is_for_real_use() {
                     testbed.history.fill(kind, &directory)?;
@@ -250,24 +258,54 @@ impl Server {
 
     /// Creates the accounts that were not imported, and the data of real use.
     ///
-    /// With `capacity_database`, ejabberd gets only contacts and rooms. Its full preparation takes
-    /// a second of CPU time for each user.
+    /// ejabberd gets the contacts through its database, because its own preparation takes a second
+    /// of CPU time for each account. `for_capacity`, it gets no keys and avatars.
     fn fill_accounts(
         &self,
         testbed: &ServerEnvironment,
-        capacity_database: Option<&Postgres>,
+        database: Option<&Postgres>,
+        for_capacity: bool,
     ) -> anyhow::Result<()> {
         if !self.kind.is_muster() {
             self.register(testbed)?;
-            if let Some(database) = capacity_database {
+            if let Some(database) = database {
                 ejabberd::add_contacts(database, &testbed.population, &testbed.directory)?;
-                return RealUse::new(&testbed.population, &self.starttls)?.create_rooms();
+                let mut load = RealUse::new(&testbed.population, &self.starttls)?;
+                return if for_capacity {
+                    load.create_rooms()
+                } else {
+                    load.prepare_without_contacts()
+                };
             }
         }
         if self.kind.is_for_real_use() {
             eprintln!("{}: adding keys, rooms and contacts", self.kind.name());
             RealUse::new(&testbed.population, &self.starttls)?.prepare()?;
         }
+        Ok(())
+    }
+
+    /// Kills the nodes when they have stored everything. A cluster keeps a changed account in
+    /// memory for eleven minutes, and an orderly restart would restore it.
+    fn crash(&self) -> anyhow::Result<()> {
+        self.wait_until_idle()?;
+        for pid in self.pids() {
+            let pid = rustix::process::Pid::from_raw(pid.try_into()?).context("no process")?;
+            rustix::process::kill_process(pid, rustix::process::Signal::KILL)?;
+        }
+        Ok(())
+    }
+
+    /// Adds a journal for all users, which keeps its records in files. The server must be Muster.
+    pub(super) fn add_journal(&self, testbed: &ServerEnvironment) -> anyhow::Result<()> {
+        let directory = testbed.directory.join(self.kind.name());
+        let status = Command::new(&testbed.muster)
+            .args(["webhook", "add", "vault", "files:", "--journal"])
+            .args(["--batch-max", "100", "--addresses", DOMAIN, "--config"])
+            .arg(directory.join("node-0/muster.toml"))
+            .stdout(Stdio::null())
+            .status()?;
+        anyhow::ensure!(status.success(), "`muster webhook add` failed");
         Ok(())
     }
 
@@ -283,9 +321,17 @@ impl Server {
     /// The bytes that its nodes have sent to each other. `None`: the server does not report them.
     pub(super) fn link_bytes(&self) -> Option<f64> {
         // Each byte counts at its sender and at its receiver.
-        let of = |http: &SocketAddr| {
-            Some(Metrics::of(*http).ok()?.sum("muster_link_bytes_total")? / 2.0)
-        };
+        Some(self.metric("muster_link_bytes_total")? / 2.0)
+    }
+
+    /// The accounts that its nodes have in memory. `None`: the server does not report them.
+    pub(super) fn loaded_accounts(&self) -> Option<f64> {
+        self.metric("muster_entities{kind=\"session\"}")
+    }
+
+    /// The sum of a metric over all nodes of Muster.
+    fn metric(&self, name: &str) -> Option<f64> {
+        let of = |http: &SocketAddr| Metrics::of(*http).ok()?.sum(name);
         self.kind
             .is_muster()
             .then(|| self.websockets.iter().map(of).sum())?
@@ -422,7 +468,7 @@ fn end(child: &mut Child) {
 }
 
 /// Starts a program whose output goes to a file.
-fn spawn(mut command: Command, directory: &Path) -> anyhow::Result<ChildProcess> {
+pub(crate) fn spawn(mut command: Command, directory: &Path) -> anyhow::Result<ChildProcess> {
     let log = File::options()
         .create(true)
         .append(true)
@@ -439,7 +485,7 @@ fn spawn(mut command: Command, directory: &Path) -> anyhow::Result<ChildProcess>
 }
 
 /// Free ports of this machine.
-fn free_ports<const N: usize>() -> anyhow::Result<[SocketAddr; N]> {
+pub(crate) fn free_ports<const N: usize>() -> anyhow::Result<[SocketAddr; N]> {
     let mut ports = [SocketAddr::from((Ipv4Addr::LOCALHOST, 0)); N];
     for port in &mut ports {
         *port = muster_dev::free_address()?;
@@ -448,7 +494,7 @@ fn free_ports<const N: usize>() -> anyhow::Result<[SocketAddr; N]> {
 }
 
 /// The first line of a program's version output.
-fn version(program: &str, arguments: &[&str]) -> String {
+pub(crate) fn version(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output();
     let text = output
         .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
@@ -460,7 +506,7 @@ fn version(program: &str, arguments: &[&str]) -> String {
         .to_owned()
 }
 
-fn write(path: &Path, text: &str) -> anyhow::Result<()> {
+pub(crate) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     std::fs::write(path, text).with_context(|| format!("{} cannot be written", path.display()))
 }
 

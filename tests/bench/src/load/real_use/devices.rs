@@ -69,7 +69,7 @@ impl<'a> Devices<'a> {
     pub(super) fn new(population: &'a Population) -> Self {
         Self {
             population,
-            devices: (0..2 * population.users)
+            devices: (0..2 * population.persons())
                 .map(|_| Device::default())
                 .collect(),
             requests: 0,
@@ -261,7 +261,7 @@ impl<'a> Devices<'a> {
         {
             let to = format!(
                 "{}/{}",
-                self.population.accounts.bare(sender),
+                self.population.address(sender),
                 self.population.account(desktop(sender)).resource
             );
             for confirmation in stanzas::confirmations(&to, number) {

@@ -1,10 +1,12 @@
 //! Real use: users with a phone and a desktop, contacts, rooms, OMEMO keys and archives. All
-//! devices log in. Then the users send chat messages and room messages, each at a low rate
-//! and near saturation.
+//! devices log in, and some log in again. Then the users send chat messages and room messages, each
+//! at a low rate and near saturation.
 
 pub mod capacity;
+mod cost;
 mod devices;
 mod ledger;
+mod logins;
 pub mod sizing;
 
 use std::time::Duration;
@@ -37,7 +39,7 @@ const POLL_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// The position of each phase in [`Report::phases`].
 pub mod phase {
-    /// The logins of all devices after a start of the server.
+    /// Logins, while all other devices are online.
     pub const LOGIN: usize = 0;
     /// 40 chat messages a second.
     pub const CHAT_LOW: usize = 1;
@@ -70,6 +72,8 @@ pub struct Meters<'a> {
     pub store: &'a dyn Fn() -> anyhow::Result<StoreUsage>,
     /// Reads the bytes that the nodes have sent to each other, if the server counts them.
     pub link_bytes: &'a dyn Fn() -> Option<f64>,
+    /// Reads the number of accounts in the server's memory, if the server counts them.
+    pub loaded_accounts: &'a dyn Fn() -> Option<f64>,
 }
 
 /// The rule for when the next message is due.
@@ -134,7 +138,7 @@ impl<'a> RealUse<'a> {
             sources: SourceAddresses::PerAccount,
             ..targets
         };
-        let engine = Engine::new(&targets, settings, 2 * population.users)?;
+        let engine = Engine::new(&targets, settings, 2 * population.persons())?;
         Ok(Self {
             engine,
             devices: Devices::new(population),
@@ -145,16 +149,23 @@ impl<'a> RealUse<'a> {
         })
     }
 
-    /// Gives the empty accounts their keys, avatars, rooms and contacts.
+    /// Gives the empty accounts their keys, avatars, rooms and contacts. Only here do the offline
+    /// contacts connect.
     ///
     /// # Errors
     /// The server refuses a request or does not answer.
     pub fn prepare(&mut self) -> anyhow::Result<()> {
-        self.play_on_phones(stanzas::first_use)?;
+        self.play_for_all(stanzas::first_use)?;
         for round in 0..3 {
-            self.play_on_phones(|population, id| stanzas::subscriptions(population, id, round))?;
+            self.play_for_all(|population, id| stanzas::subscriptions(population, id, round))?;
             self.wait_until_quiet()?;
         }
+        self.log_out()
+    }
+
+    /// As [`RealUse::prepare`], for accounts that have their contacts already.
+    pub(crate) fn prepare_without_contacts(&mut self) -> anyhow::Result<()> {
+        self.play_for_all(stanzas::first_use)?;
         self.log_out()
     }
 
@@ -232,16 +243,12 @@ impl<'a> RealUse<'a> {
         let rooms = self.devices.population.rooms.len();
         let before = meters.server.memory();
         self.concurrency = CONCURRENCY;
-        let mut latency_ms = None;
-        let login = self.measure("login", meters, |load| {
-            load.log_in()?;
-            latency_ms = Some(load.devices.script_times.percentiles());
-            Ok(2 * users)
-        })?;
-        let mut phases = vec![Report {
-            latency_ms,
-            ..login
-        }];
+        self.log_in()?;
+        self.play_on_phones(stanzas::wake)?;
+        let mut login = self.measure_logins(meters, true)?;
+        login.server_cpu_us += login.database_cpu_us.unwrap_or_default();
+
+        let mut phases = vec![login];
         let plans: [(_, _, _, SendMessage); 5] = [
             ("chat-low", 3 * users, Schedule::PerSecond(40.0), send_chat),
             (
@@ -415,6 +422,22 @@ impl<'a> RealUse<'a> {
         self.play((0..self.devices.population.users).map(phone), script)
     }
 
+    /// Runs a script on the phones of the users and of their offline contacts.
+    fn play_for_all(
+        &mut self,
+        script: impl Fn(&Population, ClientId) -> Script,
+    ) -> anyhow::Result<()> {
+        self.play((0..self.devices.population.persons()).map(phone), script)
+    }
+
+    /// The clients only answer the server for this time.
+    fn wait(&mut self, time: Duration) -> anyhow::Result<()> {
+        let end = std::time::Instant::now() + time;
+        drive(&mut self.engine, &mut self.devices, |_, _, _| {
+            end.checked_duration_since(std::time::Instant::now())
+        })
+    }
+
     pub(crate) fn wait_until_quiet(&mut self) -> anyhow::Result<()> {
         drive(&mut self.engine, &mut self.devices, |devices, _, quiet| {
             QUIET_TIME
@@ -424,7 +447,7 @@ impl<'a> RealUse<'a> {
     }
 }
 
-/// A random user types, and sends a message to a random contact.
+/// A random user types, and sends a message to a random contact who is online.
 fn send_chat(
     devices: &mut Devices<'_>,
     rng: &mut StdRng,
@@ -434,9 +457,9 @@ fn send_chat(
 ) {
     let population = devices.population;
     let sender = rng.random_range(0..population.users);
-    let contacts = population.contacts(sender);
+    let contacts = population.online_contacts(sender);
     let receiver = contacts[rng.random_range(0..contacts.len())];
-    let to = population.accounts.bare(receiver);
+    let to = population.address(receiver);
     devices.ledger.expect_chat(number, sender, receiver, due_at);
     devices.send(desktop(sender), &stanzas::typing(&to, number), clients);
     devices.send_message(desktop(sender), &stanzas::chat(&to, number), clients);

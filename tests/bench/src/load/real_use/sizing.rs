@@ -4,11 +4,13 @@
 //! accounts are as idle between two stanzas as in real life, and the nodes can combine little work.
 //! A busier cluster needs less time for each unit.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use muster_testbed::measure::SequenceErrors;
 use muster_testbed::phones::population::phone;
 use muster_testbed::phones::stanzas;
 
+use super::cost::Usage;
 use super::{
     Ledger, Meters, POLL_TIME_MAX, RealUse, Report, Schedule, drive, send_any, send_chat,
     send_to_room,
@@ -24,7 +26,9 @@ const IDLE_TIME: Duration = Duration::from_secs(15);
 /// would hide their own.
 const RATE_MIN: f64 = 15.0;
 const TALK_SECONDS: f64 = 20.0;
-/// The measured logins, and the measured resumptions.
+/// The time in which all nodes learn of the journal, and the delayed work of the logins ends.
+const JOURNAL_TIME: Duration = Duration::from_secs(12);
+/// The measured resumptions.
 const CONNECTIONS: usize = 100;
 
 /// The position of the messages and presence changes in [`Report::phases`].
@@ -33,69 +37,50 @@ pub const TALK: usize = 0;
 pub const RESUMPTIONS: usize = 1;
 /// The position of the logins.
 pub const LOGINS: usize = 2;
-
-/// The CPU time of the nodes and of their database, in seconds.
-#[derive(Clone, Copy, Default)]
-struct CpuTime {
-    nodes: f64,
-    database: f64,
-}
-
-impl CpuTime {
-    fn read(meters: &Meters<'_>) -> Self {
-        Self {
-            nodes: meters.server.cpu().as_secs_f64(),
-            database: meters.database.cpu().as_secs_f64(),
-        }
-    }
-}
+/// The position of the messages and presence changes that a journal records.
+pub const JOURNAL: usize = 3;
 
 impl RealUse<'_> {
-    /// Brings all devices online, and measures their stanzas, resumptions and logins. The figures
-    /// omit the work of the idle server, which [`Report::server_cores`] of the whole run shows.
+    /// Brings all devices online, and measures their stanzas, resumptions and logins. Then it calls
+    /// `add_journal`, and measures the stanzas again. The figures omit the work of the idle server,
+    /// which [`Report::server_cores`] of the whole run shows.
     ///
     /// # Errors
-    /// The run was interrupted. Failures of the server are in the report.
-    pub fn sizing(mut self, meters: &Meters<'_>) -> anyhow::Result<Report> {
-        let users = self.devices.population.users;
+    /// The journal cannot be added, or the run was interrupted. Failures of the server are in the
+    /// report.
+    pub fn sizing(
+        mut self,
+        meters: &Meters<'_>,
+        add_journal: impl FnOnce() -> anyhow::Result<()>,
+    ) -> anyhow::Result<Report> {
         let before = meters.server.memory();
         self.log_in()?;
         self.fill_archives()?;
         self.wait(SETTLE_TIME)?;
 
-        let at_rest = self.cost("idle", meters, CpuTime::default(), |load| {
-            load.wait(IDLE_TIME).map(|()| 1)
-        })?;
-        let idle = CpuTime {
-            nodes: at_rest.server_cpu_us / 1e6 / at_rest.seconds,
-            database: at_rest.database_cpu_us.unwrap_or_default() / 1e6 / at_rest.seconds,
-        };
-
-        let rate = (users as f64 * STANZAS_PER_HOUR / 3_600.0).max(RATE_MIN);
-        let count = (rate * TALK_SECONDS).ceil() as usize;
-        self.devices.ledger = Ledger::default();
-        let talk = self.cost("talk", meters, idle, |load| {
-            load.send(count, Schedule::PerSecond(rate), send_any)
-                .map(|()| count)
-        })?;
-        let resumptions = self.cost("resumptions", meters, idle, |load| {
-            load.reconnect(Reconnection::Resume)
-        })?;
-
+        let idle = self.idle_usage(meters, IDLE_TIME)?;
+        let talk = self.cost("talk", meters, idle, Self::talk)?;
+        let resumptions = self.cost("resumptions", meters, idle, Self::resume_in_turn)?;
         // A login reads the same messages again from the archives, so the deliveries
         // are checked before.
-        self.play_on_phones(stanzas::wake)?;
-        self.wait_until_quiet()?;
-        let faults = self.devices.ledger.faults();
-        let logins = self.cost("logins", meters, idle, |load| {
-            load.reconnect(Reconnection::LogIn)
-        })?;
+        let mut faults = self.delivery_faults()?;
+        let logins = self.measure_logins(meters, false)?;
 
-        let report = self.finish("sizing", vec![talk, resumptions, logins], faults, meters);
+        self.play_on_phones(stanzas::wake)?;
+        add_journal()?;
+        self.wait(JOURNAL_TIME)?;
+        let idle_with_journal = self.idle_usage(meters, IDLE_TIME)?;
+        let journal = self.cost("journal", meters, idle_with_journal, Self::talk)?;
+        let later = self.delivery_faults()?;
+        faults.lost += later.lost;
+        faults.doubled += later.doubled;
+        faults.reordered += later.reordered;
+
+        let phases = vec![talk, resumptions, logins, journal];
         Ok(Report {
             before: Some(before),
-            server_cores: idle.nodes,
-            ..report
+            server_cores: idle.nodes / idle.seconds,
+            ..self.finish("sizing", phases, faults, meters)
         })
     }
 
@@ -107,37 +92,37 @@ impl RealUse<'_> {
         self.play_on_phones(stanzas::wake)
     }
 
-    /// The clients only answer the server for this time.
-    fn wait(&mut self, time: Duration) -> anyhow::Result<()> {
-        let end = Instant::now() + time;
-        while Instant::now() < end {
-            self.wait_until_quiet()?;
-        }
-        Ok(())
+    /// The users send the messages and presence changes of the busiest hour. Returns their number.
+    fn talk(&mut self) -> anyhow::Result<usize> {
+        let users = self.devices.population.users;
+        let rate = (users as f64 * STANZAS_PER_HOUR / 3_600.0).max(RATE_MIN);
+        let count = (rate * TALK_SECONDS).ceil() as usize;
+
+        self.devices.ledger = Ledger::default();
+        self.send(count, Schedule::PerSecond(rate), send_any)?;
+        Ok(count)
     }
 
-    /// Devices connect again, one at a time. Returns their number.
-    fn reconnect(&mut self, how: Reconnection) -> anyhow::Result<usize> {
+    /// The faults in the deliveries of the last [`RealUse::talk`].
+    fn delivery_faults(&mut self) -> anyhow::Result<SequenceErrors> {
+        self.play_on_phones(stanzas::wake)?;
+        self.wait_until_quiet()?;
+        Ok(self.devices.ledger.faults())
+    }
+
+    /// Phones resume their sessions one at a time, and get the presence that was held back. Returns
+    /// their number.
+    fn resume_in_turn(&mut self) -> anyhow::Result<usize> {
         let population = self.devices.population;
         let count = CONNECTIONS.min(population.users);
-        let mut numbers = 0..count;
+        let mut phones = (0..count).map(|number| phone(number * population.users / count));
         drive(
             &mut self.engine,
             &mut self.devices,
             |devices, clients, _| {
                 if devices.running == 0 {
-                    let number = numbers.next()?;
-                    let first = phone(number * population.users / count);
-                    match how {
-                        Reconnection::Resume => {
-                            devices.resume(first, stanzas::wake(population, first), clients)
-                        }
-                        Reconnection::LogIn => {
-                            // Phones alternate with desktops.
-                            let device = first + number % 2;
-                            devices.restart(device, stanzas::login(population, device), clients);
-                        }
-                    }
+                    let phone = phones.next()?;
+                    devices.resume(phone, stanzas::wake(population, phone), clients);
                 }
                 Some(POLL_TIME_MAX)
             },
@@ -147,45 +132,19 @@ impl RealUse<'_> {
         Ok(count)
     }
 
-    /// The CPU time for each unit of `work`, which returns their number. `idle` is the CPU time for
-    /// a second without work. Here, [`Report::server_cpu_us`] omits the database.
+    /// The cost of each unit of `work`, which returns their number.
     fn cost(
         &mut self,
         name: &str,
         meters: &Meters<'_>,
-        idle: CpuTime,
-        work: impl FnOnce(&mut Self) -> anyhow::Result<usize>,
+        idle: Usage,
+        work: fn(&mut Self) -> anyhow::Result<usize>,
     ) -> anyhow::Result<Report> {
-        let links_before = (meters.link_bytes)();
-        let started_at = Instant::now();
-        let before = CpuTime::read(meters);
-        let units = work(self)?;
-        self.wait_until_quiet()?;
-        let after = CpuTime::read(meters);
-        let seconds = started_at.elapsed().as_secs_f64();
-
-        let micros = |used: f64, idle: f64| (used - idle * seconds).max(0.0) * 1e6 / units as f64;
-        let link_bytes = (meters.link_bytes)().zip(links_before);
-        Ok(Report {
-            load: name.into(),
-            seconds,
-            units: units as u64,
-            per_second: units as f64 / seconds,
-            server_cpu_us: micros(after.nodes - before.nodes, idle.nodes),
-            database_cpu_us: (!meters.database.is_empty())
-                .then(|| micros(after.database - before.database, idle.database)),
-            link_bytes: link_bytes.map(|(after, before)| (after - before) / units as f64),
-            memory: meters.server.memory(),
-            ..Report::default()
-        })
+        let mut units = 0;
+        let used = self.usage(meters, |load| {
+            units = work(load)?;
+            load.wait_until_quiet()
+        })?;
+        Ok(used.report(name, units, idle, meters))
     }
-}
-
-/// How a device returns after the end of its connection.
-#[derive(Clone, Copy)]
-enum Reconnection {
-    /// A phone resumes its session, and gets the presence that was held back.
-    Resume,
-    /// A device ends its session, and logs in completely.
-    LogIn,
 }
