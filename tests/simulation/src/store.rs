@@ -57,6 +57,10 @@ struct Shared {
     batches: AtomicUsize,
     /// The number of queries that nodes have sent.
     queries: AtomicUsize,
+    /// The answered queries, also those of combined requests.
+    reads: AtomicUsize,
+    /// The documents, fields and entries in their answers.
+    rows: AtomicUsize,
     /// The longest time that a request takes, in milliseconds.
     jitter_max: AtomicU64,
     /// The shortest time from a request to its answer.
@@ -85,6 +89,8 @@ impl Default for Store {
             recorded: Mutex::default(),
             batches: AtomicUsize::new(0),
             queries: AtomicUsize::new(0),
+            reads: AtomicUsize::new(0),
+            rows: AtomicUsize::new(0),
             jitter_max: AtomicU64::new(2),
             latency: Mutex::default(),
         }))
@@ -270,6 +276,27 @@ impl Store {
         self.0.queries.load(Ordering::Relaxed)
     }
 
+    /// The number of answered queries, also those of combined requests.
+    pub fn reads(&self) -> usize {
+        self.0.reads.load(Ordering::Relaxed)
+    }
+
+    /// The number of documents, fields and entries that nodes have read.
+    pub fn rows(&self) -> usize {
+        self.0.rows.load(Ordering::Relaxed)
+    }
+
+    fn count_read(&self, reply: &Reply) {
+        let rows = match reply {
+            Reply::Document(value) => usize::from(value.is_some()),
+            Reply::Map(fields) => fields.len(),
+            Reply::Page(entries) => entries.len(),
+            _ => 0,
+        };
+        self.0.reads.fetch_add(1, Ordering::Relaxed);
+        self.0.rows.fetch_add(rows, Ordering::Relaxed);
+    }
+
     /// Lets all requests take the same time.
     pub fn remove_jitter(&self) {
         self.0.jitter_max.store(0, Ordering::Relaxed);
@@ -379,13 +406,17 @@ impl Store {
                 } else {
                     self.0.memory.query(query).await
                 };
-                answer(reply);
+                answer(reply.inspect(|reply| self.count_read(reply)));
             }
             Job::Queries(queries, answer) => {
                 answer(if is_away {
                     Err(away())
                 } else {
-                    self.0.memory.query_all(queries).await
+                    let replies = self.0.memory.query_all(queries).await;
+                    for reply in replies.iter().flatten() {
+                        self.count_read(reply);
+                    }
+                    replies
                 });
             }
             Job::Write(batch, answer) => answer(match write_error {

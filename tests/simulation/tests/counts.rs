@@ -72,7 +72,7 @@ fn check_rules(measured: &mut BTreeMap<String, Measurement>) {
     for case in cases {
         for (name, count) in measured.remove(&format!("{case}, rules")).unwrap().counts {
             let without = measured[&case].counts[&name];
-            println!("{case:24}{name:14}{without:12}{count:12} with 1,000 rules");
+            println!("{case:40}{name:14}{without:12}{count:12} with 1,000 rules");
             assert!(count <= without + without / 10, "the rules cost too much");
         }
     }
@@ -102,7 +102,7 @@ fn the_work_for_each_operation_matches_the_baseline() {
         serde_json::from_str(&std::fs::read_to_string(BASELINE).unwrap()).unwrap();
     let mut deviations = 0;
     println!(
-        "{:24}{:14}{:>12}{:>12}",
+        "{:40}{:14}{:>12}{:>12}",
         "case", "count", "baseline", "measured"
     );
     for (case, Measurement { counts, idle }) in measured {
@@ -121,7 +121,7 @@ fn the_work_for_each_operation_matches_the_baseline() {
             let is_close = before.is_some_and(|it| it.abs_diff(count) <= allowed(it));
             let before = before.unwrap_or_default();
             let mark = if is_close { "" } else { "  differs" };
-            println!("{case:24}{name:14}{before:12}{count:12}{mark}");
+            println!("{case:40}{name:14}{before:12}{count:12}{mark}");
             deviations += usize::from(!is_close);
         }
     }

@@ -7,23 +7,22 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use muster_testbed::phones::population::phone;
+use muster_testbed::phones::population::{Contacts, phone};
 use muster_testbed::phones::stanzas;
 use tokio::time::sleep;
 
 use super::meter::Meter;
 use super::phones::{Devices, play};
-use super::{Instruments, on_cluster};
+use super::{Instruments, UNLOADED, on_cluster};
 use crate::fault::FaultTargets;
 
 const NODES: usize = 3;
 const USERS: usize = 200;
-/// After this time, an account without clients has left memory together with its idempotency keys.
-const UNLOADED: Duration = Duration::from_secs(720);
 /// After this time, the delayed work of a login has ended.
 const QUIET: Duration = Duration::from_secs(4);
 
-/// Returns the bytes for a `sleeping phone`, and for an `online user` with two devices.
+/// Returns the bytes for a `sleeping phone`, and for an `online user` with two devices. All
+/// contacts of that user are online, which needs the most memory.
 /// `live_bytes` returns the allocated bytes of the process.
 ///
 /// # Panics
@@ -57,7 +56,8 @@ async fn measure_groups(
     add_sleepers(&scene, USERS).await;
     let second = heap();
 
-    let devices = Rc::new(Devices::prepare(scene.clone(), 2 * USERS, USERS).await);
+    let devices =
+        Rc::new(Devices::prepare(scene.clone(), 2 * USERS, USERS, Contacts::Online).await);
     sleep(UNLOADED).await;
     devices.log_in().await;
     sleep(QUIET).await;
@@ -77,7 +77,7 @@ async fn measure_groups(
 /// Each phone of a new group registers for push notifications, joins its rooms
 /// and ends its session.
 async fn add_sleepers(scene: &FaultTargets, first: usize) {
-    let devices = Devices::prepare(scene.clone(), first, USERS).await;
+    let devices = Devices::prepare(scene.clone(), first, USERS, Contacts::Online).await;
     for device in (0..USERS).map(phone) {
         let script = stanzas::register_for_push(&devices.population, device, "mantua.lit");
         play(&devices.connect(device).await, script).await;

@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use metrics_exporter_prometheus::PrometheusHandle;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::fault::FaultTargets;
 use crate::nodes::Nodes;
@@ -20,8 +20,9 @@ use crate::nodes::Nodes;
 /// their replication.
 pub(super) const WINDOW: Duration = Duration::from_secs(6);
 
-/// Numbers by their names: `allocations`, `frames`, `link bytes`, `queries`, `writes` and, under
-/// callgrind, `instructions`.
+/// Numbers by their names: `allocations`, `frames`, `link bytes`, `queries`, `reads`, `rows`,
+/// `writes` and, under callgrind, `instructions`. Only `reads` includes the queries of combined
+/// requests.
 pub type Counts = BTreeMap<String, u64>;
 
 /// The counters that the process provides.
@@ -75,10 +76,27 @@ impl Meter {
         windows: usize,
         operation: impl AsyncFn(usize),
     ) -> Counts {
+        self.median_with_pauses(name, windows, Duration::ZERO, operation)
+            .await
+    }
+
+    /// As [`Meter::median`], with a pause before each window.
+    pub(super) async fn median_with_pauses(
+        &self,
+        name: &str,
+        windows: usize,
+        pause: Duration,
+        operation: impl AsyncFn(usize),
+    ) -> Counts {
         let mut samples: BTreeMap<String, Vec<u64>> = BTreeMap::new();
         let profile = format!("{name}-{}", self.scene.nodes.count());
         self.instructions(&profile);
         for window in 0..windows {
+            if !pause.is_zero() {
+                sleep(pause).await;
+                self.instructions(&profile);
+            }
+
             let before = self.totals();
             let end = Instant::now() + WINDOW;
             operation(window).await;
@@ -114,6 +132,8 @@ impl Meter {
             ("frames", sent("muster_link_messages_total")),
             ("link bytes", sent("muster_link_bytes_total")),
             ("queries", self.scene.store.queries() as u64),
+            ("reads", self.scene.store.reads() as u64),
+            ("rows", self.scene.store.rows() as u64),
             ("writes", self.scene.store.batches() as u64),
         ];
         counts.map(|(name, count)| (name.to_owned(), count)).into()

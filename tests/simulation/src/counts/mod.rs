@@ -4,6 +4,7 @@
 //! Each operation runs alone in a window of virtual time. Its count is the median of several
 //! windows, less the median of idle windows.
 
+mod events;
 pub mod memory;
 mod meter;
 mod phones;
@@ -17,7 +18,7 @@ use std::time::Duration;
 
 use muster_actors::storage;
 use muster_cluster::Limits;
-use muster_testbed::phones::population::MEMBERS;
+use muster_testbed::phones::population::{Contacts, MEMBERS};
 use tokio::time::sleep;
 
 use self::meter::Meter;
@@ -34,6 +35,8 @@ const WINDOWS: usize = 7;
 /// The time in which the work of the preparation ends. It is longer than an idle
 /// entity stays in memory.
 const SETTLE: Duration = Duration::from_secs(30);
+/// After this time, an account without clients has left memory together with its idempotency keys.
+const UNLOADED: Duration = Duration::from_secs(720);
 
 /// The counts of one operation.
 pub struct Measurement {
@@ -57,21 +60,38 @@ pub fn measure(seed: u64, instruments: &Instruments) -> BTreeMap<String, Measure
     };
     // A message costs least on one node, so the rules have their largest share there.
     let with_rules = on_cluster(seed, 1, instruments.clone(), rules::measure);
-    let full_login = on_cluster(seed, 3, instruments.clone(), measure_full_login);
+    let full_logins = [
+        ("3 nodes, full login", Contacts::Online),
+        (
+            "3 nodes, full login, offline contacts",
+            Contacts::MostlyOffline,
+        ),
+    ]
+    .map(|(case, contacts)| {
+        let login = move |scene, meter| measure_full_login(scene, meter, contacts);
+        (
+            case.to_owned(),
+            on_cluster(seed, 3, instruments.clone(), login),
+        )
+    });
 
     let mut all: BTreeMap<_, _> = [(1, "1 node"), (3, "3 nodes")]
         .into_iter()
         .flat_map(cases)
         .collect();
     all.extend(with_rules);
-    all.insert("3 nodes, full login".to_owned(), full_login);
+    all.extend(events::measure(seed, instruments));
+    all.extend(full_logins);
     all
 }
 
-/// A desktop ends its session and logs in again. It has 18 contacts with keys and avatars, five
-/// rooms of 20 users, and six archives.
-async fn measure_full_login(scene: FaultTargets, meter: Meter) -> Measurement {
-    let devices = Rc::new(Devices::prepare(scene, 0, MEMBERS).await);
+/// A desktop ends its session and logs in again. It has five rooms of 20 users, six archives, and
+/// contacts with keys and avatars: 18 online, or 16 online and 34 offline.
+async fn measure_full_login(scene: FaultTargets, meter: Meter, contacts: Contacts) -> Measurement {
+    let devices = Rc::new(Devices::prepare(scene, 0, MEMBERS, contacts).await);
+    if contacts == Contacts::MostlyOffline {
+        sleep(UNLOADED).await;
+    }
     devices.log_in().await;
     devices.fill_archives(WINDOWS).await;
     sleep(2 * SETTLE).await;
@@ -82,7 +102,15 @@ async fn measure_full_login(scene: FaultTargets, meter: Meter) -> Measurement {
         let client = devices.log_in_again(user).await;
         connected.borrow_mut().push(client);
     };
-    let counts = meter.median("full-login", WINDOWS, log_in).await;
+    let counts = match contacts {
+        Contacts::Online => meter.median("full-login", WINDOWS, log_in).await,
+        // The offline accounts leave memory between the logins.
+        Contacts::MostlyOffline => {
+            meter
+                .median_with_pauses("offline-contacts", WINDOWS, SETTLE, log_in)
+                .await
+        }
+    };
     Measurement {
         counts: meter::subtract(&counts, &idle),
         idle,
@@ -137,6 +165,17 @@ fn on_cluster<F: Future + 'static>(
     instruments: Instruments,
     work: impl FnOnce(FaultTargets, Meter) -> F + 'static,
 ) -> F::Output {
+    on_cluster_with(runner::options(), seed, count, instruments, work)
+}
+
+/// As [`on_cluster`], with other options.
+fn on_cluster_with<F: Future + 'static>(
+    options: muster_proto::options::Options,
+    seed: u64,
+    count: usize,
+    instruments: Instruments,
+    work: impl FnOnce(FaultTargets, Meter) -> F + 'static,
+) -> F::Output {
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
     let _installed = metrics::set_default_local_recorder(&recorder);
     let metrics = recorder.handle();
@@ -146,7 +185,7 @@ fn on_cluster<F: Future + 'static>(
         false,
         |clusters, network, history, mut rng| async move {
             let config = NodeConfig {
-                options: runner::options(),
+                options,
                 more_kinds: vec![],
                 limits: Limits::default(),
                 storage: storage::Config::default(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use muster_actors::storage::Batch;
 use muster_testbed::client::{Accounts, ClientId};
-use muster_testbed::phones::population::{Population, ROOMS, desktop, phone};
+use muster_testbed::phones::population::{Contacts, Population, ROOMS, desktop, phone};
 use muster_testbed::phones::stanzas::{self, Action, Script};
 use tokio::time::sleep;
 
@@ -83,25 +83,30 @@ pub(super) struct Devices {
 }
 
 impl Devices {
-    /// Creates `users` accounts from the number `first` on, with their contacts, keys and rooms. No
-    /// client stays connected.
-    pub(super) async fn prepare(scene: FaultTargets, first: usize, users: usize) -> Self {
+    /// Creates the accounts of `users` users from the number `first` on, with their contacts, keys
+    /// and rooms. No client stays connected.
+    pub(super) async fn prepare(
+        scene: FaultTargets,
+        first: usize,
+        users: usize,
+        contacts: Contacts,
+    ) -> Self {
         let accounts = Accounts {
             domain: DOMAIN.into(),
             first,
             ..Accounts::default()
         };
-        let population = Population::new(accounts, format!("conference.{DOMAIN}"), users)
+        let population = Population::new(accounts, format!("conference.{DOMAIN}"), users, contacts)
             .expect("the users fill their rooms");
-        let name = |user: usize| population.accounts.account(user).name;
-        for user in 0..users {
-            let mut writes = vec![runner::account(&population.accounts.bare(user))];
+        let name = |person: usize| population.account(phone(person)).name;
+        for person in 0..population.persons() {
+            let mut writes = vec![runner::account(&population.address(person))];
             let earlier = population
-                .contacts(user)
+                .contacts(person)
                 .into_iter()
-                .filter(|other| *other < user);
+                .filter(|other| *other < person);
             writes.extend(
-                earlier.flat_map(|other| super::users::contacts(&name(user), &name(other))),
+                earlier.flat_map(|other| super::users::contacts(&name(person), &name(other))),
             );
             scene.store.put(Batch::unfenced(writes)).await;
         }
@@ -112,7 +117,7 @@ impl Devices {
             clients,
             logins: Cell::new(0),
         };
-        for device in (0..users).map(phone) {
+        for device in (0..devices.population.persons()).map(phone) {
             play(
                 &devices.connect(device).await,
                 stanzas::first_use(&devices.population, device),
@@ -139,8 +144,8 @@ impl Devices {
             .expect("the device has logged in")
     }
 
-    /// All phones log in, and then all desktops. Each device must get the presence and the
-    /// nickname of each contact.
+    /// All phones log in, and then all desktops. Each device must get the nickname of each
+    /// contact, and the presence of those who are online.
     pub(super) async fn log_in(self: &Rc<Self>) {
         for task in
             [(); CONCURRENCY].map(|()| tokio::task::spawn_local(self.clone().log_in_remaining()))
@@ -150,8 +155,10 @@ impl Devices {
         self.wake_phones().await;
         for device in 0..2 * self.population.users {
             for contact in self.population.contacts(device / 2) {
-                let from = format!("from='{}", self.population.accounts.bare(contact));
-                self.client(device).expect_all(&[&from, "<presence"]).await;
+                let from = format!("from='{}", self.population.address(contact));
+                if contact < self.population.users {
+                    self.client(device).expect_all(&[&from, "<presence"]).await;
+                }
                 self.client(device).expect_all(&[&from, "<nick"]).await;
             }
             self.client(device).take();
@@ -184,13 +191,14 @@ impl Devices {
                 sender.send(&stanzas::groupchat(&population.room(room), number));
             }
             for user in 0..users {
-                sender.send(&stanzas::chat(&population.accounts.bare(user), number));
+                sender.send(&stanzas::chat(&population.address(user), number));
             }
             sleep(DELIVERY_TIME).await;
         }
     }
 
-    /// The desktop of a user ends its session, and logs in again. Returns the new client.
+    /// The desktop of a user ends its session, and logs in again. It must get the keys and the
+    /// avatar of each contact. Returns the new client.
     pub(super) async fn log_in_again(&self, user: usize) -> User {
         let device = desktop(user);
         self.client(device).send("</stream:stream>");
@@ -198,6 +206,13 @@ impl Devices {
 
         let client = self.connect(device).await;
         play(&client, stanzas::login(&self.population, device)).await;
+        for contact in self.population.contacts(user) {
+            let from = format!("from='{}", self.population.address(contact));
+            for item in ["<list", "<metadata"] {
+                client.expect_all(&[&from, item]).await;
+            }
+        }
+
         let results = client
             .take()
             .into_iter()
