@@ -63,8 +63,8 @@ impl BlockingClient {
         let _ = self.stream.shutdown(Shutdown::Both);
     }
 
-    /// Logs in and binds a resource. The error has the server's answer.
-    pub fn log_in(node: SocketAddr, account: &str, password: &str) -> anyhow::Result<Self> {
+    /// Logs in and opens the new stream, on which a client binds a resource or resumes.
+    pub fn authenticate(node: SocketAddr, account: &str, password: &str) -> anyhow::Result<Self> {
         let (user, domain) = account
             .split_once('@')
             .context("an account needs a local part")?;
@@ -82,9 +82,16 @@ impl BlockingClient {
             "the login of {account} got {answer}"
         );
         client.framer = Framer::default();
+        client.send(&header)?;
+        Ok(client)
+    }
+
+    /// Logs in and binds a resource. The error has the server's answer.
+    pub fn log_in(node: SocketAddr, account: &str, password: &str) -> anyhow::Result<Self> {
+        let mut client = Self::authenticate(node, account, password)?;
         let bind =
             "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>probe</resource></bind>";
-        client.send(&format!("{header}<iq type='set' id='bind'>{bind}</iq>"))?;
+        client.send(&format!("<iq type='set' id='bind'>{bind}</iq>"))?;
         let answer = client.expect(|element| element.starts_with("<iq"))?;
         ensure!(
             answer.contains("type='result'"),
