@@ -231,7 +231,10 @@ impl<'a> Devices<'a> {
         let text = String::from_utf8_lossy(stanza);
         let kind = attribute(stanza, "type");
         let is_error = kind.as_deref() == Some("error");
-        if is_error {
+        // Prosody returns the presence that an ended session has not acknowledged.
+        let is_returned =
+            || text.starts_with("<presence") && text.contains("<recipient-unavailable");
+        if is_error && !is_returned() {
             self.fail(&text);
         }
         if text.starts_with("<iq") {
