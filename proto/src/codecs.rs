@@ -55,6 +55,11 @@ pub fn element(
         .ok()
 }
 
+/// As [`element`], for a message that is only examined: see [`Stanza::examine`].
+pub fn examined(table: &Table, owner: impl AsRef<str>, id: u64, xml: &[u8]) -> Option<Stanza> {
+    Stanza::examine(xml).or_else(|| stanza(table, owner, id, xml))
+}
+
 /// As [`element`], for a stanza.
 pub fn stanza(
     table: &Table,

@@ -35,18 +35,20 @@ pub(super) fn search(query: &str) -> Result<Search, StanzaError> {
 ///
 /// Stores keep an index of these texts, so a message must never get more text than before.
 fn text_of(xml: &[u8]) -> String {
-    let is_encrypted =
-        Stanza::parse(xml).is_ok_and(|message| message.facts.contains(Facts::ENCRYPTED));
-    let Some(message) = (!is_encrypted).then(|| crate::xml::parse(xml)).flatten() else {
-        return String::new();
-    };
-    let bodies = message
-        .children()
-        .filter(|child| child.is("body", ns::CLIENT));
-    bodies
-        .map(|body| body.text().to_lowercase())
-        .collect::<Vec<_>>()
-        .join("\n")
+    match Stanza::bodies(xml).or_else(|| bodies_in_tree(xml)) {
+        Some((facts, bodies)) if !facts.contains(Facts::ENCRYPTED) => {
+            bodies.join("\n").to_lowercase()
+        }
+        _ => String::new(),
+    }
+}
+
+/// As [`Stanza::bodies`], for an unusual message.
+fn bodies_in_tree(xml: &[u8]) -> Option<(Facts, Vec<String>)> {
+    let message = crate::xml::parse(xml)?;
+    let facts = Stanza::from_element(&message).map_or(Facts::empty(), |it| it.facts);
+    let bodies = message.children().filter(|it| it.is("body", ns::CLIENT));
+    Some((facts, bodies.map(|body| body.text()).collect()))
 }
 
 #[cfg(test)]

@@ -34,8 +34,13 @@ pub(crate) fn of_entry(owner: &str, xml: &[u8]) -> u32 {
 pub fn attribute<'a>(xml: &'a [u8], name: &str) -> Option<Cow<'a, str>> {
     let head = &xml[..xml.iter().position(|byte| *byte == b'>')?];
     let head = std::str::from_utf8(head).ok()?;
-    let (_, rest) = head.split_once(&format!(" {name}='"))?;
-    let (value, _) = rest.split_once('\'')?;
+    let ends_with_name = |part: &str| {
+        let before = part.strip_suffix('=').and_then(|it| it.strip_suffix(name));
+        before.is_some_and(|it| it.ends_with(' '))
+    };
+    let mut parts = head.split('\'');
+    parts.find(|part| ends_with_name(part))?;
+    let value = parts.next().filter(|_| parts.next().is_some())?;
     if !value.contains('&') {
         return Some(value.into());
     }

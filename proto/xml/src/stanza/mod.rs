@@ -8,6 +8,7 @@ pub mod error;
 mod facts;
 mod internal;
 mod search;
+mod stored;
 mod trace;
 mod untrusted;
 
