@@ -57,6 +57,7 @@ fn of_account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError>
 
     check(iq, &cx.session.address, cx.step)?;
     cx.session.erase_waiting(cx.step);
+    inbox::on_erasure(cx);
     cx.step.persist(erasure_writes(&cx.session.address));
 
     let iq = iq.clone();

@@ -7,7 +7,7 @@ use minidom::Element;
 use muster_proto::archive::conversation;
 use muster_proto::classify::{Content, classify};
 use muster_proto::ns;
-use muster_proto::stanza::Stanza;
+use muster_proto::stanza::{Facts, Stanza};
 use serde::{Deserialize, Serialize};
 
 use crate::room::retraction::{retracted_id, versions};
@@ -53,18 +53,23 @@ pub(super) enum UpdateKind {
 }
 
 impl UpdateKind {
-    /// The meaning of a message, given in both forms. `None`: it changes no conversation.
-    pub fn of(message: &Stanza, element: &Element) -> Option<Self> {
+    /// The meaning of a message. `None`: it changes no conversation. A usual text needs no tree.
+    pub fn of(message: &Stanza) -> Option<Self> {
         if let Some(id) = retracted_id(message) {
             return Some(Self::Retraction(hash(&id)));
         }
-        let name = hash(message.id.as_deref().unwrap_or_default());
-        match (classify(message).content, versions::corrected(element)) {
-            (Content::Error, _) => None,
-            (Content::Text, Some(original)) => Some(Self::Correction(name, hash(original))),
-            (Content::Text | Content::Call | Content::Invitation, _) => Some(Self::Message(name)),
-            _ if element.has_child("retracted", ns::RETRACT) => Some(Self::Tombstone),
-            _ => displayed_id(element).map(|id| Self::Displayed(hash(id))),
+
+        let name = || hash(message.id.as_deref().unwrap_or_default());
+        let tree_with = |facts| message.facts.contains(facts).then(|| message.to_element());
+        let corrected = || versions::corrected(&tree_with(Facts::AMENDMENT)?).map(hash);
+        match classify(message).content {
+            Content::Error => None,
+            Content::Text if let Some(original) = corrected() => {
+                Some(Self::Correction(name(), original))
+            }
+            Content::Text | Content::Call | Content::Invitation => Some(Self::Message(name())),
+            _ if message.child("retracted", ns::RETRACT).is_some() => Some(Self::Tombstone),
+            _ => displayed_id(&tree_with(Facts::MARKER)?).map(|id| Self::Displayed(hash(id))),
         }
     }
 }

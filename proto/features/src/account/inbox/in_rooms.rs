@@ -1,6 +1,7 @@
 //! A room counts the unread messages of a user from the end of its archive. All users share one
 //! summary of that end.
 
+use std::borrow::Cow;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -155,20 +156,38 @@ fn needed(updates: &[Update]) -> Option<usize> {
 /// Retractions and markers are left out, because the archive has tombstones and the
 /// account has the position.
 fn update_of(room: &Room, id: u64, xml: &[u8]) -> Option<Update> {
-    let element = codecs::element(&HISTORY, &room.address, id, xml)?;
-    let kind = UpdateKind::of(&Stanza::from_element(&element).ok()?, &element)?;
-    let item = element
-        .get_child("x", ns::MUC_USER)
-        .and_then(|x| x.get_child("item", ns::MUC_USER));
-    let author = hash(
-        item.and_then(|item| item.attr("jid")?.split('/').next())
-            .unwrap_or_default(),
-    );
-    (!matches!(kind, UpdateKind::Retraction(_) | UpdateKind::Displayed(_))).then_some(Update {
+    let message = codecs::examined(&HISTORY, &room.address, id, xml)?;
+    let kind = UpdateKind::of(&message)
+        .filter(|kind| !matches!(kind, UpdateKind::Retraction(_) | UpdateKind::Displayed(_)))?;
+    let author = author_of(&message).unwrap_or_default();
+    Some(Update {
         id,
-        author,
+        author: hash(author.split('/').next().unwrap_or_default()),
         kind,
     })
+}
+
+/// The real author of an archived message. The room's own spelling needs no tree.
+fn author_of(message: &Stanza) -> Option<Cow<'_, str>> {
+    const BEFORE_ITEM: &[u8] = b"<x xmlns='http://jabber.org/protocol/muc#user'><item";
+
+    let mut items = message.tags("item");
+    let item = items.next()?;
+    let is_usual = message.inner[..message.inner.len() - item.len()].ends_with(BEFORE_ITEM);
+    if is_usual
+        && items.next().is_none()
+        && let Some(author) = archive::attribute(item, "jid")
+    {
+        return Some(author);
+    }
+
+    let x = message.child("x", ns::MUC_USER)?;
+    Some(
+        x.get_child("item", ns::MUC_USER)?
+            .attr("jid")?
+            .to_owned()
+            .into(),
+    )
 }
 
 fn answer(iq: Stanza, room: &mut Room, step: &mut Step<'_, Room>) {

@@ -1,9 +1,9 @@
 //! The stored index of an account's chats. It derives from the archive, and a refresh reads only
 //! the entries after its cursor.
 //!
-//! One batch stores the changed chats together with the cursor and the totals. So each message
-//! counts once, also after a failover. A read position that the archive does not show waits in
-//! [`PENDING`] for the next refresh.
+//! A refresh collects the updates of many reads. One batch then stores the changed chats together
+//! with the cursor and the totals. So each message counts once, also after a failover. A read
+//! position that the archive does not show waits in [`PENDING`] for the next refresh.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Formatter};
@@ -13,7 +13,7 @@ use jid::{BareJid, Jid};
 use muster_proto::archive::ARCHIVE;
 use muster_proto::codecs;
 use muster_proto::hooks::Cx;
-use muster_proto::stanza::{Condition, ErrorType, Stanza, StanzaError};
+use muster_proto::stanza::{Condition, ErrorType, StanzaError};
 use muster_proto::store::{FieldRange, Page, Select, Write, table};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -44,11 +44,18 @@ table! {
 pub(super) const ALL: &str = "a";
 pub(super) const UNREAD: &str = "u";
 /// The number of entries in one read.
-const BATCH: usize = 128;
-/// The batches of a refresh for a request, and of any other. An entity cannot move meanwhile. The
-/// next refresh continues.
-pub(super) const REQUEST_BATCHES_MAX: u32 = 200;
+const BATCH: usize = 256;
+/// The batches that a refresh reads or writes for a request, and for any other reason. An entity
+/// cannot move meanwhile. The next refresh continues.
+pub(super) const REQUEST_BATCHES_MAX: u32 = 512;
 pub(super) const BACKGROUND_BATCHES_MAX: u32 = 8;
+/// A refresh stores its updates when it has this number, or when their peers take this size.
+const UPDATES_MAX: usize = 131_072;
+const PEERS_BYTES_MAX: usize = 512 * 1024;
+/// The size of a peer without its address.
+const PEER_BYTES: usize = 32;
+/// With more unread messages the stored chats are large, so a refresh changes few at a time.
+const UNREAD_IN_MEMORY_MAX: u64 = 1_000_000;
 /// The number of callers that can wait for the next refresh. Further ones get an error.
 const WAITING_MAX: usize = 256;
 /// An account keeps the newest read positions of rooms up to this size, which suffices for
@@ -120,6 +127,20 @@ pub(crate) fn erasure_writes(account: &BareJid) -> [Write; 4] {
     ]
 }
 
+/// The number of erasures of the archive. The updates that a refresh has collected end with them.
+#[derive(Clone, Debug, Default)]
+struct Erasures(u64);
+
+fn erasures(cx: &Cx<'_, '_>) -> u64 {
+    let erasures = cx.session.transient_ref().get::<Erasures>();
+    erasures.map_or(0, |it| it.0)
+}
+
+/// Ends a running refresh, because the account erases its archive.
+pub(crate) fn on_erasure(cx: &mut Cx<'_, '_>) {
+    cx.session.transient().value::<Erasures>().0 += 1;
+}
+
 /// The write that gives the next refresh an update by the user.
 pub(super) fn pending_write(account: &BareJid, peer: Jid, id: u64, kind: UpdateKind) -> Write {
     let name = format!("{id} {kind:?} {peer}");
@@ -181,6 +202,31 @@ pub(super) fn refresh(
     }
 }
 
+/// The updates that are not stored yet.
+#[derive(Default)]
+struct Updates {
+    by_peer: BTreeMap<String, Vec<Update>>,
+    count: usize,
+    peers_bytes: usize,
+}
+
+impl Updates {
+    fn push(&mut self, peer: &str, update: Update) {
+        self.count += 1;
+        if let Some(updates) = self.by_peer.get_mut(peer) {
+            return updates.push(update);
+        }
+        self.peers_bytes += peer.len() + PEER_BYTES;
+        self.by_peer.insert(peer.to_owned(), vec![update]);
+    }
+
+    fn is_full(&self, totals: &Totals) -> bool {
+        self.count >= UPDATES_MAX
+            || self.peers_bytes >= PEERS_BYTES_MAX
+            || self.by_peer.len() >= BATCH && totals.unread_messages > UNREAD_IN_MEMORY_MAX
+    }
+}
+
 #[derive(Default)]
 struct Refresh {
     callers: Vec<Caller>,
@@ -190,6 +236,9 @@ struct Refresh {
     pending: Vec<(String, (Jid, Update))>,
     /// The id of the last entry that this refresh reads.
     end: u64,
+    updates: Updates,
+    /// The value of [`Erasures`] at the start.
+    erasures: u64,
 }
 
 type Next = fn(Refresh, &mut Cx<'_, '_>);
@@ -202,6 +251,7 @@ impl Refresh {
         let refresh = Self {
             callers,
             batches_left,
+            erasures: erasures(cx),
             ..Self::default()
         };
         *cx.session.transient().value() = Waiting(Arc::downgrade(&refresh.waiting));
@@ -261,11 +311,20 @@ impl Refresh {
             |mut refresh, entries, cx| {
                 refresh.snapshot.totals.cursor =
                     entries.get(BATCH - 1).map_or(refresh.end, |(id, _)| *id);
-                let updates = entries
+                for (peer, update) in entries
                     .iter()
                     .filter_map(|(id, xml)| update_of(cx, *id, xml))
-                    .collect();
-                refresh.apply(updates, vec![], cx, Self::read_archive);
+                {
+                    refresh.updates.push(peer.as_str(), update);
+                }
+
+                let totals = &refresh.snapshot.totals;
+                let is_last = totals.cursor >= refresh.end || refresh.batches_left == 1;
+                if is_last || refresh.updates.is_full(totals) {
+                    return refresh.apply(vec![], cx, Self::read_archive);
+                }
+                refresh.batches_left -= 1;
+                refresh.read_archive(cx);
             },
         );
     }
@@ -276,7 +335,6 @@ impl Refresh {
             cx,
             |mut refresh, rooms, cx| {
                 let mut rooms = rooms.unwrap_or_default();
-                let mut updates = vec![];
                 let mut writes = vec![];
                 for (name, (peer, update)) in std::mem::take(&mut refresh.pending) {
                     writes.push(PENDING.remove(&cx.session.address, &name));
@@ -284,10 +342,10 @@ impl Refresh {
                         let position = rooms.entry(peer.into_bare()).or_default();
                         *position = update.id.max(*position);
                     } else {
-                        updates.push((peer.to_string(), update));
+                        refresh.updates.push(peer.as_str(), update);
                     }
                 }
-                if updates.len() < writes.len() {
+                if refresh.updates.count < writes.len() {
                     let mut sorted = Vec::from_iter(rooms);
                     sorted.sort_by_key(|(_, id)| *id);
                     let mut bytes = 0;
@@ -302,9 +360,7 @@ impl Refresh {
                 if writes.is_empty() {
                     refresh.remove_expired(1, cx)
                 } else {
-                    refresh.apply(updates, writes, cx, |refresh, cx| {
-                        refresh.remove_expired(1, cx)
-                    })
+                    refresh.apply(writes, cx, |refresh, cx| refresh.remove_expired(1, cx))
                 }
             },
         );
@@ -329,76 +385,78 @@ impl Refresh {
             refresh.read(
                 ORDER.names(&cx.session.address, range),
                 cx,
-                move |refresh, names, cx| {
-                    let mut updates = vec![];
+                move |mut refresh, names, cx| {
                     let mut writes = vec![];
                     for name in &names {
                         let key = name.strip_prefix(ALL).and_then(split_key);
                         if let Some((id, peer)) =
                             key.filter(|(id, _)| oldest.entries == 0 || *id < oldest.first)
                         {
-                            updates.push((
-                                peer.to_owned(),
+                            refresh.updates.push(
+                                peer,
                                 Update {
                                     id,
                                     author: 0,
                                     kind: UpdateKind::Expired,
                                 },
-                            ));
+                            );
                             writes.push(ORDER.remove(&cx.session.address, name));
                         }
                     }
-                    if updates.is_empty() {
+                    if writes.is_empty() {
                         refresh.finish(Ok(()), cx)
                     } else {
-                        refresh.apply(updates, writes, cx, |refresh, cx| {
-                            refresh.remove_expired(BATCH, cx)
-                        })
+                        refresh.apply(writes, cx, |refresh, cx| refresh.remove_expired(BATCH, cx))
                     }
                 },
             );
         });
     }
 
-    /// Applies updates to the chats with these peers, and stores the result in one
-    /// batch with `writes`.
-    fn apply(
-        self,
-        updates: Vec<(String, Update)>,
+    /// Applies the collected updates to their chats, and stores the result in one batch with
+    /// `writes`.
+    fn apply(self, writes: Vec<Write>, cx: &mut Cx<'_, '_>, next: Next) {
+        if self.updates.by_peer.len() <= BATCH {
+            return self.read_chats(writes, cx, next);
+        }
+
+        // The first build of an index need not look for each of its many chats.
+        let count = CHATS.count(&cx.session.address);
+        self.read(count, cx, move |refresh, count, cx| match count {
+            0 => refresh.write_chats(BTreeMap::new(), writes, cx, next),
+            _ => refresh.read_chats(writes, cx, next),
+        });
+    }
+
+    fn read_chats(self, writes: Vec<Write>, cx: &mut Cx<'_, '_>, next: Next) {
+        let chats = CHATS.get_many(&cx.session.address, self.updates.by_peer.keys());
+        self.read(chats, cx, move |refresh, chats, cx| {
+            refresh.write_chats(BTreeMap::from_iter(chats), writes, cx, next);
+        });
+    }
+
+    fn write_chats(
+        mut self,
+        mut stored: BTreeMap<String, Chat>,
         mut writes: Vec<Write>,
         cx: &mut Cx<'_, '_>,
         next: Next,
     ) {
-        let mut by_peer = BTreeMap::<_, Vec<_>>::new();
-        for (peer, update) in updates {
-            by_peer.entry(peer).or_default().push(update);
+        let totals = &mut self.snapshot.totals;
+        // A batch of the former owner has reached the store after this refresh has read the totals.
+        let is_newer =
+            |chat: &Chat| chat.generation == totals.generation && chat.version > totals.version;
+        if stored.values().any(is_newer) {
+            return self.finish(Err(discard(cx)), cx);
         }
-        self.read(
-            CHATS.get_many(&cx.session.address, by_peer.keys()),
-            cx,
-            move |mut refresh, chats, cx| {
-                let totals = &mut refresh.snapshot.totals;
-                let mut chats = BTreeMap::from_iter(chats);
-                // A batch of the former owner has reached the store after this refresh
-                // has read the totals.
-                if chats.values().any(|chat| {
-                    chat.generation == totals.generation && chat.version > totals.version
-                }) {
-                    return refresh.finish(Err(discard(cx)), cx);
-                }
-                totals.version += 1;
-                for (peer, updates) in by_peer {
-                    writes.extend(update_chat(
-                        &cx.session.address,
-                        &peer,
-                        chats.remove(&peer),
-                        updates,
-                        totals,
-                    ));
-                }
-                refresh.write(writes, cx, next);
-            },
-        );
+
+        totals.version += 1;
+        let account = &cx.session.address;
+        for (peer, updates) in std::mem::take(&mut self.updates).by_peer {
+            let chat = stored.remove(&peer);
+            writes.extend(update_chat(account, &peer, chat, updates, totals));
+        }
+        self.write(writes, cx, next);
     }
 
     fn read<T: 'static>(
@@ -431,7 +489,9 @@ impl Refresh {
         match reply {
             _ if !cx.session.exists => self.finish(Err(Condition::ItemNotFound.into()), cx),
             Err(error) => self.finish(Err(error), cx),
-            Ok(_) if self.batches_left == 0 => self.finish(Err(busy()), cx),
+            Ok(_) if self.batches_left == 0 || self.erasures != erasures(cx) => {
+                self.finish(Err(busy()), cx)
+            }
             Ok(value) => then(self, value, cx),
         }
     }
@@ -447,19 +507,12 @@ impl Refresh {
 }
 
 /// The peer and the meaning of an entry of the account's archive.
-fn update_of(cx: &Cx<'_, '_>, id: u64, xml: &[u8]) -> Option<(String, Update)> {
-    let element = codecs::element(&ARCHIVE, &cx.session.address, id, xml)?;
-    let message = Stanza::from_element(&element).ok()?;
+fn update_of(cx: &Cx<'_, '_>, id: u64, xml: &[u8]) -> Option<(Jid, Update)> {
+    let message = codecs::examined(&ARCHIVE, &cx.session.address, id, xml)?;
+    let kind = UpdateKind::of(&message)?;
     let peer = peer_of(cx, &message).filter(|peer| !is_room(peer, cx.step))?;
     let author = hash(message.from.as_ref()?.as_bare_str());
-    Some((
-        peer.to_string(),
-        Update {
-            id,
-            author,
-            kind: UpdateKind::of(&message, &element)?,
-        },
-    ))
+    Some((peer, Update { id, author, kind }))
 }
 
 /// Applies updates to one chat and to the totals. Returns the writes of the chat and of its

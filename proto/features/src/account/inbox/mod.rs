@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 
 use conversation::UpdateKind;
 use index::BACKGROUND_BATCHES_MAX;
-pub(super) use index::erasure_writes;
+pub(super) use index::{erasure_writes, on_erasure};
 pub(super) use notices::on_member_copy;
 pub(super) use rooms::{has_cached_count, on_room_message};
 

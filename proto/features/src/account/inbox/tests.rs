@@ -543,3 +543,105 @@ fn a_sleeping_account_gets_the_message_that_outdates_its_cached_count() {
     it.post(it.romeo, &body(1));
     assert!(is_ignored(&it));
 }
+
+impl Fixture {
+    /// Gives Juliet an archive without an index. Its peers take turns.
+    fn with_archive(messages: u64, peers: u64) -> Self {
+        let mut it = Self::new();
+        let entry = |id| {
+            let head = format!("to='{JULIET}' from='u{}@verona.lit/r'", id % peers);
+            let xml = format!(
+                "<message xmlns='jabber:client' {head}>{}</message>",
+                body(id)
+            );
+            ARCHIVE.raw().append(JULIET, id, &xml.into_bytes())
+        };
+        it.world
+            .store
+            .persist(&Vec::from_iter((1..=messages).map(entry)));
+        it.reload();
+        it
+    }
+
+    fn reload(&mut self) {
+        self.world.closes(self.juliet);
+        self.world.lose_silently(&|it| it.as_str() == JULIET);
+        self.juliet = self.world.bind("juliet@capulet.lit/desk");
+    }
+
+    /// The totals of the list, the records that it has read, and the batches that it has written.
+    fn totals_with_cost(&mut self) -> (String, u64, usize) {
+        self.world.store.take_cost();
+        let batches = self.world.store.batches;
+        let (totals, _) = self.page("", "<max>0</max>");
+        let records = self.world.store.take_cost().records;
+        (totals, records, self.world.store.batches - batches)
+    }
+}
+
+#[test]
+fn the_first_list_reads_each_message_once_and_writes_its_index_once() {
+    let [small, large] = [3_000, 30_000].map(|messages| {
+        let peers = messages / 10;
+        let (totals, records, batches) = Fixture::with_archive(messages, peers).totals_with_cost();
+        assert_eq!(totals, format!("{peers}/{peers}/{messages}"));
+        (records - messages, batches)
+    });
+    assert_eq!(small, large);
+    assert!(large.0 < 20 && large.1 <= 3, "{large:?}");
+}
+
+#[test]
+fn a_new_owner_continues_an_index_that_is_partly_built() {
+    let mut it = Fixture::with_archive(5_000, 500);
+    assert_eq!(it.badge(), None, "a notification reads only a part");
+    it.reload();
+
+    let (totals, records, batches) = it.totals_with_cost();
+    assert_eq!(totals, "500/500/5000");
+    assert!(records < 4_500 && batches <= 2, "{records} {batches}");
+}
+
+#[test]
+fn a_refresh_stores_its_updates_when_their_peers_fill_the_memory() {
+    let (totals, _, batches) = Fixture::with_archive(12_000, 12_000).totals_with_cost();
+    assert_eq!(totals, "12000/12000/12000");
+    assert_eq!(
+        batches,
+        Fixture::with_archive(1, 1).totals_with_cost().2 + 1
+    );
+}
+
+#[test]
+fn a_refresh_stores_nothing_after_an_erasure() {
+    let mut it = Fixture::with_archive(600, 3);
+    it.expect("u0:200:600 u2:200:599 u1:200:598 3/3/600");
+
+    it.world.store_waits();
+    it.receive(ROMEO, "m", &body("x"));
+    let request = format!("<iq type='get' id='i'><inbox xmlns='{}'/></iq>", ns::INBOX);
+    it.world.says(it.juliet, &request);
+    let erase = muster_proto::xml::el("erase", ns::INSPECTION);
+    let erase = Stanza::iq(muster_proto::stanza::IqType::Set, "e", Some(&erase));
+    let [node, account] = ["capulet.lit/node", JULIET].map(|it| Jid::new(it).unwrap());
+    it.world
+        .arrives_stanza(erase.with_from(node).with_to(account));
+    it.world.store_answers();
+
+    it.expect("0/0/0");
+}
+
+#[test]
+fn the_count_of_a_room_reads_only_the_end_of_its_archive() {
+    let [small, large] = [500, 5_000].map(|messages| {
+        let mut it = Fixture::with_hall(0);
+        let last = it.post(it.romeo, &body("x"));
+        let log = muster_proto::archive::HISTORY.raw();
+        let (_, xml) = it.world.store.select(log.page(HALL, only(last))).remove(0);
+        let older = (1..messages).map(|id| log.append(HALL, id, &xml));
+        it.world.store.persist(&Vec::from_iter(older));
+        it.totals_with_cost()
+    });
+    assert_eq!(small, large);
+    assert!(large.0 == "1/1/100" && large.1 < 150, "{large:?}");
+}
