@@ -165,7 +165,10 @@ pub(super) fn lookups<'a>(
     let last = page.before.unwrap_or(u64::MAX).min(*indexed.end());
     let mut periods = first >> PERIOD_BITS..=last >> PERIOD_BITS;
     let newest = page.newest;
-    let mut count = 1;
+    // A lookup reads all matches of its periods, also those outside the page.
+    let is_outside = page.after >= Some(*indexed.end())
+        || page.before.is_some_and(|before| before <= *indexed.start());
+    let mut count = usize::from(!is_outside);
 
     std::iter::from_fn(move || {
         let next = std::iter::from_fn(|| {
@@ -210,6 +213,28 @@ mod tests {
             Vec::from_iter(grams("lark ok мир 東京 aä")),
             ["lar", "ark", "ми", "ир", "東", "京", "aä"]
         );
+    }
+
+    #[test]
+    fn a_page_outside_the_index_needs_no_lookup() {
+        let operators = Operators { and: "&", or: "|" };
+        let count = |after, before| {
+            let page = Page {
+                after,
+                before,
+                ..Page::default()
+            };
+            lookups(
+                &archive("a@x"),
+                &page,
+                &search("lark"),
+                &(10..=20),
+                operators,
+            )
+            .count()
+        };
+        assert_eq!([count(Some(19), None), count(Some(20), None)], [1, 0]);
+        assert_eq!([count(None, Some(11)), count(None, Some(10))], [1, 0]);
     }
 
     #[test]

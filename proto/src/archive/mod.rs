@@ -13,6 +13,7 @@ mod hold;
 pub mod imported;
 mod metadata;
 mod owners;
+mod plan;
 mod remains;
 mod retention;
 mod search;

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use jid::Jid;
 use minidom::Element;
 
+use super::plan::Plan;
 use super::with::{is_author, is_with};
 use super::{
     Archiving, HISTORY, conversation, full_text, imported, is_ahead, is_possible_id, time_of,
@@ -35,6 +36,8 @@ const CHUNK: usize = 256;
 const FIRST_CHUNK: usize = 32;
 /// A search reads fewer messages at once if they are large, in bytes.
 const CHUNK_BYTES: usize = 1024 * 1024;
+/// The maximum number of entries that the store counts in one query.
+const COUNTED_MAX: usize = 5_000;
 /// A search that has read more entries or bytes is long.
 const SHORT_ENTRIES_MAX: usize = 4_096;
 const SHORT_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -79,6 +82,7 @@ pub struct ArchiveQuery {
     chunk: usize,
     /// The number of entries and bytes that were read.
     read: (usize, usize),
+    plan: Plan,
     /// [`LongSearch`] has a weak reference to this value, and so notices the end of the search.
     running: Arc<()>,
     found: Vec<(u64, Vec<u8>)>,
@@ -174,6 +178,7 @@ impl ArchiveQuery {
             is_sparse: false,
             chunk: FIRST_CHUNK,
             read: (0, 0),
+            plan: Plan::new(false),
             running: Arc::default(),
             found: vec![],
             count: 0,
@@ -185,6 +190,7 @@ impl ArchiveQuery {
             search.page(set)?;
         }
         search.is_sparse = search.words.is_some() || search.with.is_some() && search.is_of_room();
+        search.plan = Plan::new(search.chat().is_some());
         Ok(search)
     }
 
@@ -358,12 +364,12 @@ impl ArchiveQuery {
             if !self.ids.is_empty() {
                 return self.finish_by_ids(machine, step);
             }
-            let is_filtered =
-                self.has_content_filter() || self.after.is_some() || self.before.is_some();
-            return if self.max == 0 && !is_filtered {
-                self.count_all(machine, step)
-            } else {
+            return if self.max > 0 || self.has_content_filter() {
                 self.read(machine, step)
+            } else if self.after.is_some() || self.before.is_some() {
+                self.count_range(machine, step)
+            } else {
+                self.count_all(machine, step)
             };
         };
         // Entries that the query names by id must exist (§4.1.3, §4.3.2).
@@ -395,7 +401,7 @@ impl ArchiveQuery {
         found.retain(|(id, xml)| {
             let is_within = self.after.is_none_or(|after| *id > after)
                 && self.before.is_none_or(|before| *id < before);
-            is_within && self.matches(*id, xml, machine, step)
+            is_within && self.is_in_chat(xml) && self.matches(*id, xml, machine, step)
         });
         if self.max == 0 {
             return step.route(self.count_result(found.len() as u64));
@@ -416,7 +422,19 @@ impl ArchiveQuery {
 
     /// Whether entries have to be examined one by one.
     fn has_content_filter(&self) -> bool {
-        self.with.is_some() || self.words.is_some() || self.dates.is_some()
+        self.with.is_some()
+            || self.words.is_some()
+            || self.dates.is_some()
+            || self.sender_id.is_some()
+    }
+
+    /// The other party, if the query is limited to one chat of an account.
+    fn chat(&self) -> Option<&Jid> {
+        self.with.as_ref().filter(|_| !self.is_of_room())
+    }
+
+    fn is_in_chat(&self, xml: &[u8]) -> bool {
+        self.chat().is_none_or(|with| is_with(xml, with, &self.key))
     }
 
     /// The archived message as the requester may see it.
@@ -432,11 +450,11 @@ impl ArchiveQuery {
         Some(message)
     }
 
-    /// In a room, a real address matches only the messages whose author the
-    /// requester may see (§4.1.1).
+    /// Applies all filters except [`Self::is_in_chat`]. In a room, a real address matches only the
+    /// messages whose author the requester may see (§4.1.1).
     fn matches(&self, id: u64, xml: &[u8], machine: &impl Archiving, env: &Env<'_>) -> bool {
         let is_with = |with: &Jid| {
-            if self.is_of_room() && with.to_bare().as_str() != &*self.key.owner {
+            if with.as_bare_str() != &*self.key.owner {
                 self.visible(id, xml, machine, env)
                     .is_some_and(|message| is_author(&message, with))
             } else {
@@ -454,7 +472,7 @@ impl ArchiveQuery {
         self.sender_id
             .as_ref()
             .is_none_or(|id| conversation::attribute(xml, "id").is_some_and(|it| it == *id))
-            && self.with.as_ref().is_none_or(is_with)
+            && (!self.is_of_room() || self.with.as_ref().is_none_or(is_with))
             && self
                 .words
                 .as_ref()
@@ -477,6 +495,37 @@ impl ArchiveQuery {
         );
     }
 
+    /// Lets the store count the entries between the bounds.
+    fn count_range<M: Archiving>(mut self, machine: &mut M, step: &mut Step<'_, M>) {
+        let size = M::log().size(&self.key.owner, self.next_page(COUNTED_MAX, false));
+        machine.read(size, step, move |machine, reply, step| {
+            let size = match reply {
+                Ok(size) => size,
+                Err(error) => return step.refuse(&self.iq, store_error(&error)),
+            };
+            self.record_read(size.entries as usize, 0, machine, step);
+            self.count += size.entries;
+            self.after = Some(size.last);
+
+            if size.entries < COUNTED_MAX as u64 {
+                step.route(self.count_result(self.count))
+            } else if self.may_continue(machine, step) {
+                self.count_range(machine, step)
+            } else {
+                step.refuse(&self.iq, still_running())
+            }
+        });
+    }
+
+    fn next_page(&self, limit: usize, newest: bool) -> Page {
+        Page {
+            after: self.after,
+            before: self.before,
+            limit,
+            newest,
+        }
+    }
+
     fn count_result(&self, count: u64) -> Stanza {
         let set = el("set", ns::RSM).child(el("count", ns::RSM).text_of(count.to_string()));
         self.iq.result(Some(&el("fin", ns::MAM).child(set)))
@@ -491,22 +540,15 @@ impl ArchiveQuery {
         } else {
             self.max + 1 - self.found.len()
         };
-        let page = Page {
-            after: self.after,
-            before: self.before,
-            limit,
-            newest: self.backwards,
-        };
+        let page = self.next_page(limit, self.backwards);
         let log = M::log();
         let owner = &self.key.owner;
-        let query = match (&self.words, &self.with) {
+        let query = match (&self.words, self.chat()) {
             // Without the setting the store has no index, so a search of the API reads all entries.
-            (Some(words), _) if step.options.archive_search => {
+            (Some(words), _) if step.options.archive_search && self.plan.uses_index() => {
                 log.search(owner, page, words.clone())
             }
-            (_, Some(with)) if !self.is_of_room() => {
-                log.tagged(owner, page, conversation::with(with.to_bare().as_str()))
-            }
+            (_, Some(with)) => log.tagged(owner, page, conversation::with(with.as_bare_str())),
             _ => log.page(owner, page),
         };
         machine.read(query, step, move |machine, reply, step| {
@@ -515,24 +557,27 @@ impl ArchiveQuery {
                 Err(error) => return step.refuse(&self.iq, store_error(&error)),
             };
             let bytes = entries.iter().map(|(_, xml)| xml.len()).sum::<usize>();
-            if !step.options.is_node_request(&self.iq) {
-                machine.charge_reading(self.iq.from.as_ref(), bytes, step);
-            }
-            self.record_read(entries.len(), bytes);
-            let is_last = entries.len() < limit;
+            let read = entries.len();
+            self.record_read(read, bytes, machine, step);
             if self.backwards {
                 entries.reverse();
             }
+
+            let mut in_chat = 0;
+            let mut matches = 0;
             for (id, xml) in entries {
                 if self.backwards {
                     self.before = Some(id)
                 } else {
                     self.after = Some(id)
                 }
-                if !self.matches(id, &xml, machine, step) {
+                let is_in_chat = self.is_in_chat(&xml);
+                in_chat += usize::from(is_in_chat);
+                if !is_in_chat || !self.matches(id, &xml, machine, step) {
                     self.is_sparse = true;
                     continue;
                 }
+                matches += 1;
                 if self.max == 0 {
                     self.count += 1;
                     continue;
@@ -542,19 +587,13 @@ impl ArchiveQuery {
                 }
                 self.found.push((id, xml));
             }
-            match is_last || self.ends_search_for_id() {
+            self.plan.record(read, in_chat, matches);
+
+            match read < limit || self.ends_search_for_id() {
                 true if self.max == 0 => step.route(self.count_result(self.count)),
                 true => self.finish(true, machine, step),
                 false if self.may_continue(machine, step) => self.read(machine, step),
-                false => {
-                    let text = "Your previous search is still running. Please wait until it ends.";
-                    step.refuse(
-                        &self.iq,
-                        Condition::ResourceConstraint
-                            .text(text)
-                            .of_type(ErrorType::Wait),
-                    );
-                }
+                false => step.refuse(&self.iq, still_running()),
             }
         });
     }
@@ -566,8 +605,17 @@ impl ArchiveQuery {
                 || !self.found.is_empty() && self.read.0 >= SHORT_ENTRIES_MAX)
     }
 
-    /// The next read is larger if these entries were small.
-    fn record_read(&mut self, entries: usize, bytes: usize) {
+    /// Charges a read. The next read is larger if these entries were small.
+    fn record_read(
+        &mut self,
+        entries: usize,
+        bytes: usize,
+        machine: &mut impl Archiving,
+        env: &Env<'_>,
+    ) {
+        if !env.options.is_node_request(&self.iq) {
+            machine.charge_reading(self.iq.from.as_ref(), bytes, env);
+        }
         self.read = (self.read.0 + entries, self.read.1 + bytes);
         let fitting = CHUNK_BYTES * entries / bytes.max(1);
         self.chunk = (self.chunk * 2).min(fitting).clamp(FIRST_CHUNK / 2, CHUNK);
@@ -695,6 +743,12 @@ pub fn result(archive: &str, id: u64, mut message: Option<Element>) -> Element {
     el("result", ns::MAM)
         .with("id", id.to_string())
         .child(forwarded)
+}
+
+fn still_running() -> StanzaError {
+    Condition::ResourceConstraint
+        .text("Your previous search is still running. Please wait until it ends.")
+        .of_type(ErrorType::Wait)
 }
 
 fn unknown_id(id: &str) -> StanzaError {

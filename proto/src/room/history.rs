@@ -265,6 +265,12 @@ impl Room {
             Query::Page(_, page) | Query::Search(_, page, _) => {
                 Reply::Page(self.history.page(page))
             }
+            Query::Size(_, page) => {
+                let entries = self.history.page(page).into_iter();
+                Reply::Size(crate::store::Size::of(
+                    entries.map(|(id, xml)| (id, xml.len())),
+                ))
+            }
             Query::Fields(..) => Reply::Map(vec![]),
             _ => Reply::Count(self.history.messages.len() as u64),
         })

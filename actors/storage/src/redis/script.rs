@@ -97,13 +97,13 @@ return 1";
 /// first eight bytes of a member are its id. Ids are returned as text, because they have more
 /// digits than Lua's numbers show.
 const SIZE: &str = "
-local found = redis.call(ARGV[1], KEYS[1], ARGV[2], ARGV[3], 'WITHSCORES', 'LIMIT', 0, ARGV[4])
+local found = redis.call(ARGV[1], KEYS[1], ARGV[2], ARGV[3], 'LIMIT', 0, ARGV[4])
 if #found == 0 then return {0, 0, '0', '0'} end
 local bytes = 0
-for at = 1, #found, 2 do bytes = bytes + #found[at] - 8 end
-local first, last = found[2], found[#found]
+for at = 1, #found do bytes = bytes + #found[at] - 8 end
+local first, last = redis.call('ZSCORE', KEYS[1], found[1]), redis.call('ZSCORE', KEYS[1], found[#found])
 if tonumber(first) > tonumber(last) then first, last = last, first end
-return {#found / 2, bytes, string.format('%.0f', first), string.format('%.0f', last)}";
+return {#found, bytes, string.format('%.0f', first), string.format('%.0f', last)}";
 
 /// A page of the names of the hash `KEYS[1]`, from the sorted set `KEYS[2]`. `ARGV` has the command
 /// that reads the page and its arguments. Returns all names if the sizes differ, which a batch that

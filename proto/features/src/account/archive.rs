@@ -334,6 +334,8 @@ fn set_preferences(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaE
 }
 
 #[cfg(test)]
+mod cost_tests;
+#[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod waiting_tests;

@@ -4,7 +4,7 @@ use super::*;
 use crate::testing::{Client, World};
 
 /// Asks for a page and yields ids and bodies, and the last answer.
-fn page(
+pub(super) fn page(
     world: &mut World,
     client: Client,
     to: &str,
@@ -41,7 +41,7 @@ fn page(
     (heard.into_iter().map(read).collect(), last)
 }
 
-fn filter(fields: &[(&str, &str)]) -> String {
+pub(super) fn filter(fields: &[(&str, &str)]) -> String {
     let fields: String = fields
         .iter()
         .map(|(var, value)| format!("<field var='{var}'><value>{value}</value></field>"))
@@ -49,11 +49,11 @@ fn filter(fields: &[(&str, &str)]) -> String {
     format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>")
 }
 
-fn set(content: &str) -> String {
+pub(super) fn set(content: &str) -> String {
     format!("<set xmlns='http://jabber.org/protocol/rsm'>{content}</set>")
 }
 
-fn bodies(found: &[(String, String)]) -> Vec<&str> {
+pub(super) fn bodies(found: &[(String, String)]) -> Vec<&str> {
     found.iter().map(|(_, body)| body.as_str()).collect()
 }
 
