@@ -204,7 +204,7 @@ pub(super) struct Source {
     /// Its variables and its loop over `i`. `$statement` stands for the execution of call `i`,
     /// and `$durable` for [`DURABLE_COMMIT`].
     pub(super) body: &'static str,
-    /// The text before each statement.
+    /// The text before each statement that does not begin with `DECLARE`.
     pub(super) prefix: &'static str,
     /// The statements. `$log` is the table and the condition for the log of the call. `$archive` is
     /// the same for archives only.
@@ -222,7 +222,9 @@ impl Source {
 
         let mut cases = "CASE _statement[i]".to_owned();
         for (number, text) in self.statements.iter().enumerate() {
-            let code = format!("{}{};", self.prefix, text.replace("$archive", ARCHIVE));
+            let is_block = text.starts_with("DECLARE");
+            let prefix = if is_block { "" } else { self.prefix };
+            let code = format!("{prefix}{};", text.replace("$archive", ARCHIVE));
             let code = branch(&code, "$run", "_joined[i] = 0", [RUN_OF_ONE, RUN]);
             let code = branch(&code, "$log", &is_archive, [ARCHIVE, "entries WHERE $key"])
                 .replace("$key", KEY);

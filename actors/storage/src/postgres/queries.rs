@@ -45,31 +45,57 @@ macro_rules! page {
     };
 }
 
-/// The entries with a tag between the bounds of a page.
+/// The entries with a tag in the periods between the bounds of a page.
 macro_rules! conversation {
     () => {
-        "$archive AND tag = _tag[i] AND id > _id[i] AND id < _before[i]
-        AND (id >> 28)::INT BETWEEN _id[i] >> 28 AND _before[i] >> 28"
+        "$archive AND tag = _tag[i] AND (id >> 28)::INT BETWEEN _id[i] >> 28 AND _before[i] >> 28"
     };
 }
 
-/// A page of the entries with a tag. The index of tags orders only periods. So the statement finds
-/// the last period of the page, and sorts the entries up to its end. `ORDER BY period` keeps the
+/// A page of the entries with a tag. The index of tags orders only periods. So the block finds the
+/// last period of the page, and sorts the entries up to its end. `ORDER BY period` keeps the
 /// planner from the primary key, which would read all entries.
+///
+/// The first period can have entries outside the page, so the sample has 16 more. If one period
+/// fills the sample, each page would sort that whole burst. The block then tries the primary key.
 macro_rules! tagged {
-    ($order:literal, $up_to_last:literal) => {
+    ($order:literal, $last:literal, $up_to:literal, $from_burst:literal) => {
         concat!(
-            "NULL::BYTEA, id, value FROM (SELECT id, value, (id >> 28)::INT AS period FROM ",
-            conversation!(),
-            " AND (id >> 28)::INT ",
-            $up_to_last,
-            " FROM (SELECT (id >> 28)::INT AS period FROM ",
+            "DECLARE wanted BIGINT := least(_limit[i], 1 << 30);
+                is_burst BOOLEAN; is_sample_short BOOLEAN; last_period BIGINT; BEGIN
+            SELECT count(*) = wanted + 16 AND min(period) = max(period),
+                count(*) FILTER (WHERE id <= _id[i] OR id >= _before[i]) > 16, ",
+            $last,
+            " INTO is_burst, is_sample_short, last_period FROM (SELECT id, (id >> 28)::INT AS period FROM ",
             conversation!(),
             " ORDER BY period ",
             $order,
-            " LIMIT _limit[i]) AS periods) ORDER BY period) AS page ORDER BY id ",
+            " LIMIT wanted + 16) AS sample;
+            IF is_burst THEN
+                RETURN QUERY SELECT _request[i], NULL::BYTEA, id, value FROM (SELECT id, value, count(*) OVER () AS total
+                FROM (SELECT id, value FROM (SELECT id, tag, value FROM $archive AND id > _id[i] AND id < _before[i] AND ",
+            $from_burst,
+            " ORDER BY id ",
             $order,
-            " LIMIT _limit[i]"
+            " LIMIT 64 * wanted) AS near WHERE tag = _tag[i] LIMIT wanted) AS page) AS counted WHERE total = wanted;
+                is_burst := FOUND;
+            END IF;
+            IF NOT is_burst THEN
+                IF is_sample_short THEN SELECT ",
+            $last,
+            " INTO last_period FROM (SELECT (id >> 28)::INT AS period FROM ",
+            conversation!(),
+            " AND id > _id[i] AND id < _before[i] ORDER BY period ",
+            $order,
+            " LIMIT wanted) AS periods; END IF;
+                RETURN QUERY SELECT _request[i], NULL::BYTEA, id, value FROM (SELECT id, value, (id >> 28)::INT AS period FROM ",
+            conversation!(),
+            " AND id > _id[i] AND id < _before[i] AND (id >> 28)::INT ",
+            $up_to,
+            " last_period ORDER BY period) AS page ORDER BY id ",
+            $order,
+            " LIMIT wanted;
+            END IF; END"
         )
     };
 }
@@ -105,7 +131,23 @@ macro_rules! names {
     };
 }
 
+/// One statement for `_limit[i]` calls with different keys. `OFFSET 0` keeps one lookup for each.
+macro_rules! for_each_key {
+    ($rows:literal) => {
+        concat!(
+            "DECLARE last_call INT := i + _limit[i] - 1; BEGIN
+            RETURN QUERY SELECT _request[k], of_key.* FROM generate_series(i, last_call) AS k, LATERAL (SELECT ",
+            $rows,
+            " slot = _slot[k] AND owner = _owner[k] AND collection = _collection[k] OFFSET 0) AS of_key;
+            i := last_call; END"
+        )
+    };
+}
+
 statements! {
+    Documents = for_each_key!("NULL::BYTEA AS field, NULL::BIGINT, value FROM documents WHERE");
+    Fields = for_each_key!("field, NULL::BIGINT, value FROM fields WHERE field = _field[k] AND");
+    Maps = for_each_key!("field, NULL::BIGINT, value FROM fields WHERE");
     Document = "NULL::BYTEA, NULL::BIGINT, value FROM documents WHERE $key";
     Field = "field, NULL::BIGINT, value FROM fields WHERE $key AND field = _field[i]";
     LongField = concat!("field, NULL::BIGINT, value FROM fields WHERE $key AND field IN (_field[i], ", digest!(), ")");
@@ -115,8 +157,8 @@ statements! {
     Count = "NULL::BYTEA, (SELECT count(*) FROM fields WHERE $key) + (SELECT count(*) FROM $log), NULL::BYTEA";
     Names = names!("field > _field[i]", "ASC");
     NamesBackwards = names!("field < coalesce(nullif(_field[i], ''::BYTEA), decode('ff', 'hex'))", "DESC");
-    NewestTagged = tagged!("DESC", ">= (SELECT min(period)");
-    OldestTagged = tagged!("ASC", "<= (SELECT max(period)");
+    NewestTagged = tagged!("DESC", "min(period)", ">=", "id < (last_period + 1) << 28");
+    OldestTagged = tagged!("ASC", "max(period)", "<=", "id >= last_period << 28");
     SizeOfNewest = size!("DESC");
     SizeOfOldest = size!("ASC");
     Mark = "NULL::BYTEA, number, NULL::BYTEA FROM marks WHERE slot = _slot[i] AND writer = _id[i]";
@@ -135,11 +177,36 @@ pub(super) async fn read(
         }
     }
 
+    // With Citus, the keys of a statement would lie in different shards.
+    if session.placement.is_none() {
+        join_lookups(&mut calls);
+    }
+
     let mut found: Vec<_> = queries.iter().map(|_| Vec::new()).collect();
     for row in execute(session, &calls).await? {
         found[row.get::<_, i32>(0).unsigned_abs() as usize].push(row);
     }
     Ok(found)
+}
+
+/// Lets many lookups of one kind share a statement, whose start costs more than a lookup. All
+/// calls see one snapshot, so their order does not matter.
+fn join_lookups(calls: &mut Vec<Call<'_>>) {
+    const LOOKUPS_MIN: usize = 4;
+
+    for (one, many) in [
+        (Sql::Document, Sql::Documents),
+        (Sql::Field, Sql::Fields),
+        (Sql::Map, Sql::Maps),
+    ] {
+        let is_lookup = |call: &Call<'_>| call.statement == one as usize;
+        if calls.iter().filter(|call| is_lookup(call)).count() >= LOOKUPS_MIN {
+            let mut lookups: Vec<_> = calls.extract_if(.., |call| is_lookup(call)).collect();
+            lookups[0].statement = many as usize;
+            lookups[0].limit = signed(lookups.len());
+            calls.append(&mut lookups);
+        }
+    }
 }
 
 /// The numbers of these marks. A missing mark has 0.

@@ -257,3 +257,112 @@ fn the_contract_refuses_a_database_that_is_in_use() {
         assert!(external::open_if_unused(&config).await.is_err());
     });
 }
+
+/// Writes an archive with these ids and peers, and returns its entries.
+async fn write_chats(
+    store: &StoreUnderTest,
+    chats: impl Iterator<Item = (u64, u64)>,
+) -> Vec<(u64, Vec<u8>)> {
+    let entries = Vec::from_iter(chats.map(|(id, peer)| (id, chat_message(peer))));
+    let append = |(id, xml): &(u64, Vec<u8>)| Write::Append(archive(), *id, xml.clone());
+    store
+        .write(Vec::from_iter(entries.iter().map(append)))
+        .await;
+    entries
+}
+
+fn chat_message(peer: u64) -> Vec<u8> {
+    format!("<message from='u{peer}@x'/>").into_bytes()
+}
+
+/// All pages of the chat with this peer, oldest first.
+async fn read_chat(store: &StoreUnderTest, peer: u64, mut page: Page) -> Vec<(u64, Vec<u8>)> {
+    let tag = archive().tag(&chat_message(peer)).unwrap();
+    let mut all = vec![];
+    loop {
+        let query = Query::Tagged(archive(), page.clone(), tag);
+        let Ok(Reply::Page(entries)) = store.0.query(query).await else {
+            panic!("not a page")
+        };
+        assert!(entries.len() <= page.limit);
+        let is_last = entries.len() < page.limit;
+        let at = if page.newest {
+            page.before = entries.first().map(|(id, _)| *id);
+            0
+        } else {
+            page.after = entries.last().map(|(id, _)| *id);
+            all.len()
+        };
+        all.splice(at..at, entries);
+        if is_last {
+            return all;
+        }
+    }
+}
+
+#[test]
+fn the_pages_of_a_chat_are_complete_with_bursts_and_pauses() {
+    let server = start_server();
+    contract::run(async {
+        let store = StoreUnderTest(open(&config(&server)).await);
+        // Each burst has 3,000 messages. Peer 1 has too few of them for the primary key.
+        let id = |n: u64| YEAR_2020 + n + (n.clamp(3_000, 3_400) << 25);
+        let peer = |n: u64| {
+            if n.is_multiple_of(80) {
+                1
+            } else {
+                2 + n % 20 / 19
+            }
+        };
+        let entries = write_chats(&store, (0..6_400).map(|n| (id(n), peer(n)))).await;
+
+        for (peer, limit) in [(1, 5), (1, 30), (2, 300), (3, 20), (4, 1)] {
+            let chat = entries.iter().filter(|(_, xml)| *xml == chat_message(peer));
+            let expected = Vec::from_iter(chat.cloned());
+            for newest in [false, true] {
+                let page = Page {
+                    limit,
+                    newest,
+                    ..Page::default()
+                };
+                assert!(
+                    read_chat(&store, peer, page).await == expected,
+                    "{peer} {limit} {newest}"
+                );
+            }
+        }
+    });
+}
+
+#[test]
+fn the_pages_of_a_burst_read_a_linear_number_of_blocks() {
+    let server = start_server();
+    contract::run(async {
+        let store = StoreUnderTest(open(&config(&server)).await);
+        let client = connect(&server).await;
+        client
+            .batch_execute("CREATE EXTENSION pg_stat_statements")
+            .await
+            .unwrap();
+        let blocks =
+            "SELECT sum(shared_blks_hit + shared_blks_read)::BIGINT FROM pg_stat_statements
+            WHERE query LIKE '%muster\\_read%' AND query NOT LIKE '%CREATE%'";
+
+        let mut costs = vec![];
+        for size in [2_000, 20_000] {
+            write_chats(&store, (0..size).map(|n| (YEAR_2020 + n, 1))).await;
+            client
+                .batch_execute("SELECT pg_stat_statements_reset()")
+                .await
+                .unwrap();
+            let page = Page {
+                limit: 100,
+                ..Page::default()
+            };
+            assert_eq!(read_chat(&store, 1, page).await.len() as u64, size);
+            costs.push(number(&client, blocks).await);
+        }
+        println!("{costs:?}");
+        assert!(costs[1] < 12 * costs[0], "{costs:?}");
+    });
+}
