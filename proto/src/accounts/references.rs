@@ -28,6 +28,8 @@ table! {
 
 /// The roster of the holder has the account.
 pub(crate) const CONTACT: &str = "contact";
+/// The account that is being removed knows the holder, so the holder can have a right for it.
+pub(crate) const POSSIBLE: &str = "possible";
 /// A temporary room has an affiliation of the account.
 pub(crate) const AFFILIATION: &str = "affiliation";
 

@@ -41,8 +41,6 @@ table! {
 
 /// How often a holder is notified before the removal is left to [`resume`].
 const ATTEMPTS_MAX: usize = 4;
-/// The reason of the references that the removal adds for contacts.
-const POSSIBLE_REFERENCE: &str = "possible";
 /// Ends the record of a removal at another site. This site only removes the rights of that account.
 const ELSEWHERE: &str = "\nelsewhere";
 
@@ -462,7 +460,7 @@ async fn preparation_writes(
         .iter()
         .filter_map(|holder| BareJid::stored(holder).ok());
     writes.extend(
-        holders.map(|holder| references::write(address, &holder, POSSIBLE_REFERENCE, true)),
+        holders.map(|holder| references::write(address, &holder, references::POSSIBLE, true)),
     );
     Ok(writes)
 }

@@ -17,6 +17,7 @@ use crate::hooks::{Cx, Event, FeatureChange, State, States};
 use crate::machine::{Machine, SessionId, SocketId, Step, ToSocket};
 use crate::pubsub::{self, Nodes};
 use crate::sasl::Credentials;
+use crate::site::Location;
 use crate::stanza::{PresenceType, Stanza};
 use crate::stream::error::{StreamCondition, StreamError};
 
@@ -180,11 +181,16 @@ impl Session {
     /// Another account was removed. Its roster item goes too, because groups and
     /// pre-approvals are rights.
     pub(super) fn forget_account(&mut self, account: &BareJid, step: &mut Step<'_, Self>) {
-        // The removed account loses its rights at this account's publish-subscribe nodes. The
-        // confirmation tells the removal that this account is done.
+        // The removed account loses its rights at this account's publish-subscribe nodes.
         pubsub::forget(&mut Cx::of_account(self, step), account);
-        self.persist_contact(account.clone(), None, None, step);
-        step.persist(vec![references::confirmation(account, &self.address)]);
+        self.announce_cancellations(account, step);
+
+        // The confirmation tells the removal that this account is done. It can share the batch,
+        // because each store writes this account's own slot first.
+        let removal = self.change_contact(account, &self.contact(account), &(None, None), step);
+        let mut writes = removal.unwrap_or_default();
+        writes.push(references::confirmation(account, &self.address));
+        step.persist(writes);
     }
 
     /// An administrator ends the session of one client (XEP-0133 §4.5).
@@ -202,8 +208,8 @@ impl Session {
         self.notify_features(None, &Event::Evicted(Some(name)), step);
     }
 
-    /// The account was deleted (XEP-0077 §3.2): contacts and clients are told, and all
-    /// its data is removed.
+    /// The account was deleted (XEP-0077 §3.2): its clients are told, and all its data is removed.
+    /// Contacts at this site learn it from [`Session::forget_account`], and the others now.
     pub(super) fn remove(&mut self, step: &mut Step<'_, Self>) {
         self.notify_features(None, &Event::Revoked(&Revocation::default()), step);
 
@@ -217,7 +223,18 @@ impl Session {
         }
 
         let mut cancellations = vec![];
+        let mut holders = vec![];
         for (contact, item) in self.roster.personal_items() {
+            // The order to forget this account also ends these subscriptions, in the same write.
+            // The reference ensures that order, even if the contact's own one is not stored yet.
+            let is_here = references::is_local(contact, step.options)
+                && step.options.location(contact) == Location::Here;
+            if is_here && !item.ask && *contact != self.address {
+                let reason = references::POSSIBLE;
+                holders.push(references::write(&self.address, contact, reason, true));
+                continue;
+            }
+
             if item.to || item.ask {
                 cancellations.push((PresenceType::Unsubscribe, contact.clone()));
             }
@@ -260,6 +277,7 @@ impl Session {
             ));
         }
 
+        writes.extend(holders);
         writes.push(references::confirmation(&self.address, &self.address));
         step.persist(writes);
         // This change resets the state in memory to that of an account that does not exist.

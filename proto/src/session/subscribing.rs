@@ -232,6 +232,25 @@ impl Session {
         self.persist_contact(contact, item, request.cloned(), step);
     }
 
+    /// Tells the clients that the subscriptions with a removed account have ended, unless the user
+    /// blocks that account. The caller changes the roster.
+    pub(super) fn announce_cancellations(&mut self, contact: &BareJid, step: &mut Step<'_, Self>) {
+        if step.features.hides_presence(self, contact) {
+            return;
+        }
+
+        let state = self.subscription_state(contact);
+        for (verb, kind) in [
+            (Verb::Unsubscribe, PresenceType::Unsubscribe),
+            (Verb::Unsubscribed, PresenceType::Unsubscribed),
+        ] {
+            if state.receives(verb).is_forwarded {
+                let stanza = Stanza::presence(kind).with_from(contact.clone());
+                self.deliver_subscription(verb, &stanza.with_to(self.address.clone()), step);
+            }
+        }
+    }
+
     /// Removes a request that waits for the user's answer. The contact is not told.
     pub fn discard_request(&mut self, contact: BareJid, step: &mut Step<'_, Self>) {
         let item = self.roster.personal(&contact).cloned();

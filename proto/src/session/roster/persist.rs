@@ -74,7 +74,7 @@ impl Session {
 
     /// Applies a change and returns its writes, if it has any. Each change is pushed at once, so
     /// that clients see all states in order (RFC 6121 §2.1.6).
-    fn change_contact(
+    pub(in crate::session) fn change_contact(
         &mut self,
         contact: &BareJid,
         old: &StoredContact,
