@@ -16,6 +16,7 @@ mod head;
 pub mod limits;
 pub mod ns;
 pub mod reader;
+mod rewrite;
 mod serialized;
 mod skip;
 pub mod stanza;
@@ -27,6 +28,7 @@ pub mod writer;
 use minidom::rxml::{Namespace, NcName};
 
 pub use minidom::Element;
+pub use rewrite::rewrite;
 pub use serialized::Serialized;
 pub use tree::parse;
 
