@@ -8,7 +8,7 @@ use jid::BareJid;
 use minidom::Element;
 
 use crate::hooks::States;
-use crate::machine::Timestamp;
+use crate::machine::{Timestamp, answers};
 use crate::ns;
 use crate::profile::{PRIVATE, VCARD};
 use crate::pubsub::{Node, Nodes, PUBSUB, Subscription, content_field, parse_payload};
@@ -16,9 +16,9 @@ use crate::sasl::{Credentials, Hash};
 use crate::session::offline::OFFLINE;
 use crate::session::roster;
 use crate::session::roster::{REQUESTS, ROSTER};
-use crate::store::{Store, StoreError};
-use crate::xml::{Build, el, writer};
-use crate::{archive, codecs};
+use crate::store::{Query, Reply, StoreError};
+use crate::xml::{Build, el, rewrite, writer};
+use crate::{archive, codecs, datetime};
 
 /// The stored data of an account, except its keys and its messages.
 pub struct Stored {
@@ -37,22 +37,33 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// Reads the data.
+    /// The queries for the data. They belong to one slot, so they can be one request.
+    pub fn queries(account: &BareJid) -> Vec<Query> {
+        vec![
+            ROSTER.all(account).query,
+            PRIVATE.raw().all(account).query,
+            VCARD.get(account).query,
+            States::select(account).query,
+            REQUESTS.raw().all(account).query,
+            PUBSUB.raw().all(account).query,
+        ]
+    }
+
+    /// Reads the replies to [`Stored::queries`].
     ///
     /// # Errors
-    /// The store failed, or the state of a feature is damaged.
-    pub async fn read(
-        store: &(impl Store + ?Sized),
-        account: &BareJid,
-    ) -> Result<Self, StoreError> {
+    /// The replies do not fit, or the state of a feature is damaged.
+    pub fn decode(account: &BareJid, replies: Vec<Reply>) -> Result<Self, StoreError> {
+        let [roster, private, vcard, states, requests, payloads] = answers(replies)?;
+
         Ok(Self {
             account: account.clone(),
-            roster: ROSTER.all(account).read(store).await?,
-            private: PRIVATE.raw().all(account).read(store).await?,
-            vcard: VCARD.get(account).read(store).await?,
-            states: States::select(account).read(store).await?,
-            requests: REQUESTS.raw().all(account).read(store).await?,
-            payloads: PUBSUB.raw().all(account).read(store).await?,
+            roster: ROSTER.decode(account.as_str(), roster)?,
+            private: private.into_map()?,
+            vcard: VCARD.decode(account.as_str(), vcard)?,
+            states: (States::select(account).decode)(states)?,
+            requests: REQUESTS.raw().decode(account.as_str(), requests)?,
+            payloads: payloads.into_map()?,
         })
     }
 }
@@ -149,9 +160,10 @@ pub fn contents(stored: Stored, nodes: &PersonalNodes, more: Option<Element>) ->
     let requests = requests
         .iter()
         .filter_map(|(jid, xml)| codecs::element(&REQUESTS, account, jid, xml));
-    let parts = vec![el("query", ns::ROSTER).children_of(contacts)];
-    let parts = parts.into_iter().chain(requests);
-    let mut out: Vec<u8> = parts.flat_map(|part| line(&part, ns::PIE)).collect();
+    let mut out = vec![];
+    writer::list(&el("query", ns::ROSTER), ns::PIE, contacts, &mut out);
+    out.push(b'\n');
+    out.extend(requests.flat_map(|request| line(&request, ns::PIE)));
     // An empty element ends the import of ejabberd.
     if !private.is_empty() {
         let private = private
@@ -172,6 +184,12 @@ pub fn contents(stored: Stored, nodes: &PersonalNodes, more: Option<Element>) ->
 
 /// A waiting message.
 pub fn waiting(account: &BareJid, id: u64, xml: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(xml.len() + 1);
+    if rewrite_message(xml, ns::PIE, &mut out) {
+        out.push(b'\n');
+        return out;
+    }
+
     let message = codecs::element(&OFFLINE, account, id, xml).map(crate::author::removed_from);
     message
         .map(|message| line(&message, ns::PIE))
@@ -180,12 +198,38 @@ pub fn waiting(account: &BareJid, id: u64, xml: &[u8]) -> Vec<u8> {
 
 /// A message of the archive.
 pub fn archived(account: &BareJid, id: u64, xml: &[u8]) -> Vec<u8> {
+    const TAGS_BYTES: usize = 256;
+    let mut out = Vec::with_capacity(xml.len() + TAGS_BYTES);
+    out.extend_from_slice(b"<result xmlns='urn:xmpp:mam:2'");
+    writer::attribute("id", &id.to_string(), &mut out);
+    out.extend_from_slice(b"><forwarded xmlns='urn:xmpp:forward:0'>");
+    datetime::write_delay(archive::time_of(id), &mut out);
+
+    // An imported message can carry its time.
+    if !contains(xml, "stamp") && rewrite_message(xml, ns::FORWARD, &mut out) {
+        out.extend_from_slice(b"</forwarded></result>\n");
+        return out;
+    }
+    archived_from_tree(account, id, xml)
+}
+
+fn archived_from_tree(account: &BareJid, id: u64, xml: &[u8]) -> Vec<u8> {
     let message =
         codecs::element(&archive::ARCHIVE, account, id, xml).map(crate::author::removed_from);
     line(
         &archive::result(account.as_str(), id, message),
         "urn:xmpp:pie:0#mam",
     )
+}
+
+/// Writes a message without its tree, which costs most. Returns `false` if it needs the tree, as
+/// for the removal of an author.
+fn rewrite_message(xml: &[u8], inherited: &str, out: &mut Vec<u8>) -> bool {
+    !contains(xml, "<author") && rewrite(xml, inherited, out)
+}
+
+fn contains(xml: &[u8], text: &str) -> bool {
+    memchr::memmem::find(xml, text.as_bytes()).is_some()
 }
 
 fn line(element: &Element, inherited: &str) -> Vec<u8> {
@@ -305,4 +349,30 @@ fn settings(name: &str, node: &Node) -> impl Iterator<Item = Element> + use<> {
     parts
         .into_iter()
         .filter(|part| part.children().next().is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archived_message_has_the_same_bytes_with_and_without_its_tree() {
+        let account = BareJid::new("juliet@capulet.lit").unwrap();
+        let stanza_id = format!("<stanza-id xmlns='{}' id='old' by='{account}'", ns::SID);
+        for child in [
+            String::new(),
+            format!("{stanza_id}/>"),
+            format!("{stanza_id} stamp='2020-01-01T00:00:00Z'/>"),
+            format!("<author xmlns='{}' jid='a@b'/>", ns::AUTHOR),
+            format!("<p:author xmlns:p='{}' jid='a@b'/>", ns::AUTHOR),
+            "<damaged>".to_owned(),
+        ] {
+            let xml = format!(
+                "<message xmlns='jabber:client' to='a@b' id='1'><body>Ay me!</body>{child}</message>"
+            );
+            let [fast, slow] = [archived, archived_from_tree]
+                .map(|write| String::from_utf8(write(&account, 1 << 50, xml.as_bytes())));
+            assert_eq!(fast, slow);
+        }
+    }
 }

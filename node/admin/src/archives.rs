@@ -11,7 +11,7 @@ use muster_actors::{
 };
 use muster_cluster::{ProcessLock, admission};
 use muster_features::account::export::{Receiver, contents};
-use muster_proto::accounts::{AccountEnvironment, AccountError};
+use muster_proto::accounts::{AccountEnvironment, AccountError, stored};
 use muster_proto::archive::{ARCHIVE, ARCHIVE_SIZE, HISTORY};
 use muster_proto::domains::Domains;
 use muster_proto::groups::{self, Affected};
@@ -21,6 +21,7 @@ use muster_proto::maintenance::Mark;
 use muster_proto::options::{HostKind, Options};
 use muster_proto::pubsub::{PUBSUB, PUBSUB_USAGE};
 use muster_proto::room::{PERSISTENT_ROOMS, ROOMS};
+use muster_proto::sasl::Credentials;
 use muster_proto::sasl::tokens::TOKENS;
 use muster_proto::session::offline::OFFLINE;
 use muster_proto::session::roster::{self, Item, ROSTER};
@@ -36,6 +37,8 @@ const PAGE: usize = 500;
 /// A page of an export ends at this number of messages of one log, or at this size.
 const EXPORT_PAGE: usize = 100;
 const EXPORT_PAGE_BYTES: usize = 1024 * 1024;
+/// The number of messages of each log that are read together with their account.
+const FIRST_PAGE: usize = 64;
 /// The number of messages in one size query.
 const SIZE_PAGE: usize = 4_096;
 
@@ -83,6 +86,15 @@ pub struct ArchiveSize {
     pub stored: Size,
     /// The number of messages that were removed because of the limits of the configuration.
     pub removed: u64,
+}
+
+/// The data of an account for XEP-0227, with the [`FIRST_PAGE`] of each log.
+pub(super) struct User {
+    /// `None`: the store has no such account.
+    pub(super) credentials: Option<Credentials>,
+    pub(super) stored: export::Stored,
+    waiting: Vec<(u64, Vec<u8>)>,
+    archived: Vec<(u64, Vec<u8>)>,
 }
 
 /// The archives of some domains.
@@ -314,19 +326,47 @@ impl Archives {
         let account = self.account(address).await?;
         let [begin, end] = export::host(account.domain().as_str());
         out.write_all(&[export::DOCUMENT[0], &begin].concat())?;
-        self.export_user(&account, &[], Receiver::User, out).await?;
+        let user = self.read_user(&account).await?;
+        self.export_user(user, &[], Receiver::User, out).await?;
         Ok(out.write_all(&[&end, export::DOCUMENT[1]].concat())?)
+    }
+
+    /// Reads an account in one request.
+    pub(super) async fn read_user(&self, account: &BareJid) -> Result<User, StoreError> {
+        let first_page = |log: &'static Table| {
+            let page = Page {
+                limit: FIRST_PAGE,
+                ..Page::default()
+            };
+            log.log().page(account, page).query
+        };
+        let mut queries = export::Stored::queries(account);
+        queries.extend([OFFLINE.table, ARCHIVE.table].map(first_page));
+        queries.push(stored::look_up(account));
+
+        let mut replies = self.storage.query_all(queries).await?;
+        let mut last = || {
+            let missing = || StoreError::Failed("a reply is missing".into());
+            replies.pop().ok_or_else(missing)
+        };
+        Ok(User {
+            credentials: stored::account(account, &last()?),
+            archived: last()?.into_page()?,
+            waiting: last()?.into_page()?,
+            stored: export::Stored::decode(account, replies)?,
+        })
     }
 
     /// Writes the element of XEP-0227 for one account. `keys` are the elements of its password.
     pub(super) async fn export_user(
         &self,
-        account: &BareJid,
+        user: User,
         keys: &[u8],
         receiver: Receiver,
         out: &mut dyn Write,
     ) -> Result<(), ArchiveError> {
-        let mut stored = export::Stored::read(&*self.providers, account).await?;
+        let mut stored = user.stored;
+        let account = &stored.account.clone();
         // Another server would keep shared contacts as personal ones for ever.
         if matches!(receiver, Receiver::User) {
             stored.roster = self
@@ -344,14 +384,14 @@ impl Archives {
         )?;
         let [begin, end] = export::WAITING;
         out.write_all(begin)?;
-        self.for_each_entry(OFFLINE.table, account, |id, xml| {
+        self.for_each_entry(OFFLINE.table, account, user.waiting, |id, xml| {
             Ok(out.write_all(&export::waiting(account, id, xml))?)
         })
         .await?;
         out.write_all(end)?;
         let [begin, end] = export::ARCHIVE;
         out.write_all(begin)?;
-        self.for_each_entry(ARCHIVE.table, account, |id, xml| {
+        self.for_each_entry(ARCHIVE.table, account, user.archived, |id, xml| {
             Ok(out.write_all(&export::archived(account, id, xml))?)
         })
         .await?;
@@ -382,26 +422,28 @@ impl Archives {
         ))
     }
 
-    /// Calls a function for each entry of a log, oldest first.
+    /// Calls a function for each entry of a log, oldest first. `entries` is its [`FIRST_PAGE`].
     async fn for_each_entry(
         &self,
         log: &'static Table,
         account: &BareJid,
+        mut entries: Vec<(u64, Vec<u8>)>,
         mut take: impl FnMut(u64, &[u8]) -> Result<(), ArchiveError>,
     ) -> Result<(), ArchiveError> {
-        let mut after = None;
+        let mut limit = FIRST_PAGE;
         loop {
+            entries.iter().try_for_each(|(id, xml)| take(*id, xml))?;
+            let Some((last, _)) = entries.get(limit - 1) else {
+                return Ok(());
+            };
+
+            limit = PAGE;
             let page = Page {
-                after,
-                limit: PAGE,
+                after: Some(*last),
+                limit,
                 ..Page::default()
             };
-            let entries = log.log().page(account, page).read(&*self.storage).await?;
-            entries.iter().try_for_each(|(id, xml)| take(*id, xml))?;
-            match entries.last() {
-                Some((last, _)) if entries.len() == PAGE => after = Some(*last),
-                _ => return Ok(()),
-            }
+            entries = log.log().page(account, page).read(&*self.storage).await?;
         }
     }
 

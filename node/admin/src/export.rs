@@ -5,16 +5,23 @@ use std::fs::OpenOptions;
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::pin::pin;
 
-use jid::BareJid;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use muster_features::account::export::Receiver;
+use muster_proto::accounts::stored::ACCOUNTS;
 use muster_proto::export::{self, DOCUMENT, KeyEncoding};
 use muster_proto::sasl::{Credentials, ITERATIONS, Keys};
+use muster_proto::store::{FieldRange, StoreError};
 
-use super::archives::{ArchiveError, Archives};
+use super::archives::{ArchiveError, Archives, User};
 
 /// The configuration of `prosody-migrator` in an exported directory.
 pub const MIGRATOR_FILE: &str = "migrator.cfg.lua";
+/// The number of addresses in one read of a domain's list.
+const NAMES_PAGE: usize = 4_096;
+/// The number of accounts that are in memory, because their reads share round trips.
+const READ_AHEAD: usize = 32;
 /// The number of accounts that a [`Sample`] names.
 const NAMES_MAX: usize = 10;
 
@@ -61,8 +68,8 @@ pub struct Export<'a> {
     pub encoding: KeyEncoding,
     /// The accounts that were exported so far.
     pub report: Report,
-    /// Is called after each account.
-    pub on_account: &'a dyn Fn(),
+    /// Gets the number of exported accounts, and the number of all.
+    pub on_progress: &'a dyn Fn(u64, u64),
 }
 
 impl Export<'_> {
@@ -71,14 +78,14 @@ impl Export<'_> {
     /// # Errors
     /// The store has failed, or `out` cannot be written.
     pub async fn write_document(&mut self, out: &mut dyn Write) -> Result<(), ArchiveError> {
+        let total = self.total().await?;
         out.write_all(DOCUMENT[0])?;
         for domain in self.domains {
             let [begin, end] = export::host(domain);
             out.write_all(&begin)?;
-            for name in self.archives.providers.all(domain).await? {
-                if let Some((account, credentials)) = self.account(&name).await? {
-                    self.write_user(&account, &credentials, out).await?;
-                }
+            let mut users = pin!(users(self.archives, domain));
+            while let Some((user, credentials)) = users.try_next().await? {
+                self.write_user(user, &credentials, total, out).await?;
             }
             out.write_all(&end)?;
         }
@@ -99,23 +106,24 @@ impl Export<'_> {
                 .open(directory.join(name))
                 .map(BufWriter::new)
         };
+        let total = self.total().await?;
         for domain in self.domains {
             let [begin, end] = export::host(domain);
             let begin = [DOCUMENT[0], &begin].concat();
             let end = [&end, DOCUMENT[1]].concat();
-            for name in self.archives.providers.all(domain).await? {
-                let Some((account, credentials)) = self.account(&name).await? else {
-                    continue;
-                };
+            let mut users = pin!(users(self.archives, domain));
+            while let Some((user, credentials)) = users.try_next().await? {
+                let account = &user.stored.account;
                 let mut file = match create(&format!("{account}.xml")) {
                     Err(error) if error.kind() == io::ErrorKind::InvalidFilename => {
-                        self.report.skipped.add(&name);
+                        self.report.skipped.add(account.as_str());
                         continue;
                     }
                     file => file?,
                 };
                 file.write_all(&begin)?;
-                self.write_user(&account, &credentials, &mut file).await?;
+                self.write_user(user, &credentials, total, &mut file)
+                    .await?;
                 file.write_all(&end).and_then(|()| file.flush())?;
             }
         }
@@ -136,23 +144,24 @@ impl Export<'_> {
             .and_then(|()| file.flush())?)
     }
 
-    /// `None`: the account was removed during the export.
-    async fn account(&self, name: &str) -> Result<Option<(BareJid, Credentials)>, ArchiveError> {
-        let account = BareJid::stored(name).map_err(|_| ArchiveError::Address(name.to_owned()))?;
-        Ok(self
-            .archives
-            .providers
-            .exists(&account)
-            .await?
-            .map(|credentials| (account, credentials)))
+    /// The number of accounts in all domains.
+    async fn total(&self) -> Result<u64, StoreError> {
+        let mut total = 0;
+        for domain in self.domains {
+            let count = ACCOUNTS.count(domain);
+            total += count.read(&*self.archives.storage).await?;
+        }
+        Ok(total)
     }
 
     async fn write_user(
         &mut self,
-        account: &BareJid,
+        user: User,
         credentials: &Credentials,
+        total: u64,
         out: &mut dyn Write,
     ) -> Result<(), ArchiveError> {
+        let account = &user.stored.account;
         let domain = self.archives.domains.find(account.domain().as_str());
         let is_disabled =
             credentials.disabled || domain.is_some_and(|(it, _)| it.unavailability().is_some());
@@ -172,12 +181,34 @@ impl Export<'_> {
             self.encoding,
         );
         self.archives
-            .export_user(account, &keys, Receiver::Server, out)
+            .export_user(user, &keys, Receiver::Server, out)
             .await?;
         self.report.accounts += 1;
-        (self.on_account)();
+        (self.on_progress)(self.report.accounts, total);
         Ok(())
     }
+}
+
+/// The accounts of a domain in their order, except those that are removed during the export.
+fn users<'a>(
+    archives: &'a Archives,
+    domain: &'a str,
+) -> impl Stream<Item = Result<(User, Credentials), StoreError>> + 'a {
+    let first = FieldRange {
+        limit: NAMES_PAGE,
+        ..FieldRange::default()
+    };
+    let pages = stream::try_unfold(first, move |mut range| async move {
+        let page = archives.providers.next_page(domain, &mut range).await?;
+        let accounts = page.map(|page| stream::iter(page).map(Ok::<_, StoreError>));
+        Ok::<_, StoreError>(accounts.map(|accounts| (accounts, range)))
+    });
+
+    pages
+        .try_flatten()
+        .map_ok(move |account| async move { archives.read_user(&account).await })
+        .try_buffered(READ_AHEAD)
+        .try_filter_map(|mut user| async move { Ok(user.credentials.take().map(|it| (user, it))) })
 }
 
 /// Random keys, which no password matches. Other servers do not create an account without keys, so

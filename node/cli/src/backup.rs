@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use data_encoding::HEXLOWER;
-use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::HumanBytes;
 use jid::BareJid;
 use muster_actors::storage::restore_marker::RestoreMarker;
 use muster_actors::storage::{self, Kind};
@@ -21,6 +21,7 @@ use muster_proto::room::ROOM;
 use super::import::parse_address;
 use super::owner::{as_owner, drop_privileges};
 use super::paced_output::paced;
+use super::progress::{CountedFile, Progress};
 use super::user::record_change;
 use super::{ConfigFile, Failure, block_on, output, restore_selection, to_failure};
 use muster_admin::backup::selective::{Selection, VerifiedBackup};
@@ -275,7 +276,8 @@ fn write_backup(
         as_owner(config, || {
             // The backup needs the limits of uploads, the legal holds and the journals.
             let config = super::settings::with_stored(config);
-            let output = progress("written", None).wrap_write(paced(output, &config));
+            let _progress = Progress::start("writing");
+            let output = CountedFile::new(paced(output, &config), "writing", 0);
             let created = block_on(backup::create(&config, options.files(), output))?;
             created.map_err(|error| to_failure(format!("the backup has failed: {error}")))
         })
@@ -433,8 +435,9 @@ pub(super) fn restore(options: &Restore) -> Result<(), Failure> {
             .metadata()
             .ok()
             .filter(|found| found.is_file())
-            .map(|found| found.len());
-        let summary = backup::verify(progress("verified", bytes).wrap_read(file));
+            .map_or(0, |found| found.len());
+        let _progress = Progress::start("verifying");
+        let summary = backup::verify(CountedFile::new(file, "verifying", bytes));
         summary.map_err(|error| to_failure(format!("{name} is refused: {error}")))
     };
     let file = if path == Path::new("-") {
@@ -464,7 +467,8 @@ pub(super) fn restore(options: &Restore) -> Result<(), Failure> {
         let mut copy = tempfile::tempfile_in(&config.node.data)
             .or_else(|_| tempfile::tempfile())
             .map_err(unreadable)?;
-        io::copy(&mut file, &mut copy)
+        let _progress = Progress::start("receiving");
+        io::copy(&mut CountedFile::new(&file, "receiving", 0), &mut copy)
             .and_then(|_| copy.rewind())
             .map_err(unreadable)?;
         file = copy;
@@ -516,7 +520,8 @@ fn restore_all(
         let restored = async {
             let subject = format!("{name}, created {}", summary.header.created);
             record_change(config, &*storage, "restore", &subject).await?;
-            let input = progress("restored", Some(bytes)).wrap_read(&file);
+            let _progress = Progress::start("restoring");
+            let input = CountedFile::new(&file, "restoring", bytes);
             let secret = backup::restore(config, &*storage, summary, choices, input).await;
             let secret = secret.map_err(to_failure)?;
             let marker = RestoreMarker::load(&*storage).await.map_err(to_failure)?;
@@ -539,22 +544,6 @@ fn restore_all(
         say!("{name} is restored. Start the nodes now.")
     }
     Ok(())
-}
-
-/// A progress bar on a terminal, and nothing elsewhere.
-fn progress(verb: &'static str, bytes: Option<u64>) -> ProgressBar {
-    let (bar, template) = match bytes {
-        Some(bytes) => (
-            ProgressBar::new(bytes),
-            "{bytes} of {total_bytes} {msg} {wide_bar} {eta}",
-        ),
-        None => (ProgressBar::no_length(), "{bytes} {msg} in {elapsed}"),
-    };
-    let style =
-        ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
-    bar.with_style(style)
-        .with_message(verb)
-        .with_finish(ProgressFinish::AndClear)
 }
 
 fn print_json(

@@ -59,6 +59,7 @@ fn renew(node: &Remote, domain: Option<String>, force: bool) -> Result<(), Failu
     )?;
     let accepted: AcceptedRenewal =
         serde_json::from_value(accepted.into_result()?).map_err(to_failure)?;
+    let _progress = super::progress::Progress::start("renewing");
     let deadline = Instant::now() + RENEWAL_TIME_MAX;
     while Instant::now() < deadline {
         let mut certificates = list(node)?;

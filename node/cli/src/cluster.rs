@@ -2,6 +2,7 @@
 //! members, and rotation.
 
 use std::path::Path;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use muster_cluster::{Load, admission};
@@ -12,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::first_node::{self, LinkOptions};
 use super::output::{self, elements, text};
+use super::progress::{Amount, Progress};
 use super::remote::Remote;
 use super::serve::is_store_missing;
 use super::user::change_store;
@@ -128,13 +130,24 @@ pub(super) fn run_node(NodeCommand::Drain { node, file }: NodeCommand) -> Result
             "drained: the node is empty and can be stopped",
         ),
     };
-    output::print(
-        &Remote::must_find(&file)?
-            .post(&path, &Value::Null)?
-            .into_result()?,
-        || say!("{line}"),
-    );
+    let remote = Remote::must_find(&file)?;
+    let observer = Remote::must_find(&file)?.with_timeout(Duration::from_secs(1));
+
+    let progress = Progress::polling("draining", move || slots_left(&observer));
+    let result = remote.post(&path, &Value::Null)?.into_result()?;
+    drop(progress);
+
+    output::print(&result, || say!("{line}"));
     Ok(())
+}
+
+/// The account slots that a node still owns.
+fn slots_left(node: &Remote) -> Option<Amount> {
+    let cluster = node.get("/cluster").ok()?.into_result().ok()?;
+    let mut nodes = elements(&cluster["nodes"]).iter();
+    let own = nodes.find(|node| node["name"] == cluster["seen_by"])?;
+
+    Some(Amount::count(own["slots"].as_u64()?, "slots left"))
 }
 
 fn print_status(status: &Value, file: &ConfigFile) {

@@ -12,6 +12,7 @@ use muster_proto::uri::encode;
 use serde_json::{Map, Value, json};
 
 use super::arguments::number;
+use super::progress::{self, Amount, Progress};
 use super::remote::{Remote, Response};
 use super::user::change_users;
 use super::{ConfigFile, Failure, output, to_failure};
@@ -56,7 +57,13 @@ pub(super) enum Command {
     Resume(Named),
     /// Erase a domain with all its accounts, rooms and files. This cannot be undone, so a
     /// script needs --yes
-    Remove(Named),
+    Remove {
+        #[command(flatten)]
+        domain: Named,
+        /// Wait until the data is erased, and show the progress
+        #[arg(long)]
+        wait: bool,
+    },
 }
 
 #[derive(Args)]
@@ -109,7 +116,6 @@ pub(super) struct Settings {
 }
 
 pub(super) fn run(command: Command) -> Result<(), Failure> {
-    let path = |name: &str| format!("/domains/{}", encode(name));
     let act = |domain: &Named, action: &str, state, reason: Option<SuspensionReason>| {
         let config = domain.file.load()?;
         let name = normal_name(&domain.name).map_err(to_failure)?;
@@ -167,20 +173,52 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             act(&domain, "resume", DomainState::Active, None)?;
             output::done(&format!("{} is active.", domain.name));
         }
-        Command::Remove(Named { name, file }) => {
-            let node = Remote::must_find(&file)?;
-            node.get(&path(&name))?.into_result()?;
-            if !output::options().yes {
-                confirm(&name)?;
-            }
-            node.delete(&format!("{}?confirm={}", path(&name), encode(&name)))?
-                .into_result()?;
-            output::done(&format!(
-                "{name} is closed, and its data is being erased. `muster domain list` shows it until that is done."
-            ));
-        }
+        Command::Remove { domain, wait } => remove(&domain, wait)?,
     }
     Ok(())
+}
+
+fn path(name: &str) -> String {
+    format!("/domains/{}", encode(name))
+}
+
+fn remove(Named { name, file }: &Named, waits: bool) -> Result<(), Failure> {
+    let node = Remote::must_find(file)?;
+    node.get(&path(name))?.into_result()?;
+    if !output::options().yes {
+        confirm(name)?;
+    }
+    node.delete(&format!("{}?confirm={}", path(name), encode(name)))?
+        .into_result()?;
+
+    if waits {
+        await_erasure(&node, name)?;
+        output::done(&format!("{name} is erased."));
+    } else {
+        output::done(&format!(
+            "{name} is closed, and its data is being erased. `muster domain list` shows it until that is done."
+        ));
+    }
+    Ok(())
+}
+
+fn await_erasure(node: &Remote, name: &str) -> Result<(), Failure> {
+    let _progress = Progress::start("erasing");
+    loop {
+        let domain = match node.get(&path(name))? {
+            Response::Error(404, _) => return Ok(()),
+            response => response.into_result()?,
+        };
+        // The name can have a new holder by now.
+        if domain["state"] != "removing" {
+            return Ok(());
+        }
+
+        let used = |kind: &str| domain[kind]["used"].as_u64().unwrap_or(0);
+        let left = used("accounts") + used("rooms");
+        progress::set("erasing", Amount::count(left, "accounts and rooms left"));
+        std::thread::sleep(Duration::from_millis(500));
+    }
 }
 
 fn add(names: &[&str], settings: &Settings) -> Result<(), Failure> {

@@ -6,12 +6,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use indicatif::{ProgressBar, ProgressFinish};
 use muster_actors::AccountProviders;
 use muster_proto::export::KeyEncoding;
 
 use super::backup::{parent, require_store, uncreatable, write_atomically};
 use super::owner::as_owner;
+use super::progress::{self, Amount, Progress};
 use super::user::open_store;
 use super::{ConfigFile, Failure, block_on, output, to_failure};
 use muster_admin::archives::{ArchiveError, Archives};
@@ -84,11 +84,9 @@ pub(super) fn run(options: &Export) -> Result<(), Failure> {
         &domains.join(" "),
     ))?
     .map_err(to_failure)?;
-    let progress = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
-    let on_account = || {
-        progress.inc(1);
-        progress.set_message(format!("{} accounts", progress.position()));
-    };
+    let progress = Progress::start("exporting");
+    let unit = "accounts";
+    let on_progress = |done, total| progress::set("exporting", Amount::Count { done, total, unit });
     let encoding = if options.ejabberd {
         KeyEncoding::Twice
     } else {
@@ -99,7 +97,7 @@ pub(super) fn run(options: &Export) -> Result<(), Failure> {
         domains: &domains,
         encoding,
         report: Report::default(),
-        on_account: &on_account,
+        on_progress: &on_progress,
     };
     let failed = |error: ArchiveError| to_failure(format!("the export has failed: {error}"));
     let mut document = |out: &mut dyn io::Write| {
@@ -124,7 +122,7 @@ pub(super) fn run(options: &Export) -> Result<(), Failure> {
             path.display()
         )
     };
-    progress.finish_and_clear();
+    drop(progress);
     block_on(archives.storage.close())?;
     match describe(&export.report) {
         text if is_output => eprint!("{text}"),

@@ -1,5 +1,4 @@
-//! `muster import` and `muster user mechanisms`: their options, the progress bar, and what they
-//! tell the operator.
+//! `muster import` and `muster user mechanisms`: their options, and what they tell the operator.
 
 use std::fs::OpenOptions;
 use std::io::{self, BufWriter, Write};
@@ -8,11 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use indicatif::{ProgressBar, ProgressStyle};
 use jid::BareJid;
 use muster_actors::storage::{self, Storage};
 use muster_cluster::ProcessLock;
-use muster_import::{Progress, Source};
+use muster_import::Source;
 use muster_import_writer::mechanisms::{self, KeyCounts};
 use muster_import_writer::parts::{self, Chunk};
 use muster_import_writer::report::Report;
@@ -27,6 +25,7 @@ use serde_json::json;
 use tokio::sync::mpsc::{self, Receiver};
 
 use super::owner::drop_privileges;
+use super::progress::{self, Amount, Progress};
 use super::serve::is_store_missing;
 use super::user::{change_store, open_store, record_change, with_users};
 use super::{ConfigFile, EXIT_CONFIG, EXIT_UNAVAILABLE, Failure, block_on, output, to_failure};
@@ -162,6 +161,10 @@ impl Installation for ConfiguredServer<'_> {
         Ok(muster_proto::secret::derive(&secret.login_key, "import"))
     }
 
+    fn show_progress(&self, step: &'static str, done: u64, total: u64) {
+        progress::set(step, Amount::Share { done, total });
+    }
+
     fn file_writer(&self) -> Result<FileWriter, String> {
         if let Some(error) = &self.files_error {
             return Err(error.clone());
@@ -187,28 +190,19 @@ pub(super) fn run(options: &Import) -> Result<(), Failure> {
     if let Some(domain) = &options.cancel {
         return cancel(&config, domain);
     }
-    let style = ProgressStyle::with_template("{msg:9} {wide_bar} {percent:>3} %, {elapsed} so far")
-        .map_err(to_failure)?;
-    // The bar is hidden unless standard error is a terminal.
-    let bar = ProgressBar::new(1)
-        .with_style(style)
-        .with_finish(indicatif::ProgressFinish::AndClear);
+    let progress = Progress::start("reading");
     // The thread keeps the rights of root. The files of the old server often
     // belong to another user.
-    let (source, chunks) = start_reading(options, bar.clone())?;
+    let (source, chunks) = start_reading(options)?;
     let chosen = options.report.as_deref().map(create_report).transpose()?;
     drop_privileges(&config)?;
     let config = super::settings::with_stored(&config);
-    bar.suspend(|| {
-        say!(
-            "{} {source}",
-            if options.dry_run {
-                "Dry run with"
-            } else {
-                "Importing"
-            }
-        )
-    });
+    let action = if options.dry_run {
+        "Dry run with"
+    } else {
+        "Importing"
+    };
+    say!("{action} {source}");
     let path = options
         .report
         .clone()
@@ -218,7 +212,7 @@ pub(super) fn run(options: &Import) -> Result<(), Failure> {
         (None, Some(path)) => std::fs::create_dir_all(&config.node.data)
             .map_err(to_failure)
             .and_then(|()| create_report(path))?,
-        (None, None) => Box::new(BufWriter::new(AboveBar(bar.clone()))),
+        (None, None) => Box::new(BufWriter::new(AboveProgress)),
     });
     let format = source.split(" at ").next().unwrap_or_default().to_owned();
     let settings = Settings {
@@ -233,25 +227,17 @@ pub(super) fn run(options: &Import) -> Result<(), Failure> {
         if !options.dry_run {
             record_change(&config, &*storage, "import", &source).await?;
         }
-        let progress = |progress| show(&bar, "importing", progress);
         let files = file_store::verify(&config, &*storage).await;
         let server = ConfiguredServer {
             files_error: files.err().map(|error| error.to_string()),
             ..ConfiguredServer::new(&config)
         };
-        let outcome = muster_import_writer::run(
-            &server,
-            settings,
-            storage.clone(),
-            chunks,
-            &report,
-            progress,
-        )
-        .await;
+        let outcome =
+            muster_import_writer::run(&server, settings, storage.clone(), chunks, &report).await;
         storage.close().await;
         outcome.map_err(Failure::from)
     })??;
-    bar.finish_and_clear();
+    drop(progress);
     conclude(options, report, path.as_deref())
 }
 
@@ -276,7 +262,6 @@ fn cancel(config: &Config, domain: &BareJid) -> Result<(), Failure> {
 /// Opens the source on a new thread, which then reads it. Returns the description of the source.
 fn start_reading(
     options: &Import,
-    bar: ProgressBar,
 ) -> Result<(String, Receiver<Result<Chunk, ImportError>>), Failure> {
     let location = options.source.clone().unwrap_or_default();
     let domain = options.domain.clone();
@@ -296,7 +281,10 @@ fn start_reading(
             Err(error) => return drop(opened.send(Err(ImportError::from(error)))),
         };
         drop(opened.send(Ok(source.to_string())));
-        match source.read(&mut |progress| show(&bar, "reading", progress)) {
+        let mut show = |muster_import::Progress { done, total }| {
+            progress::set("reading", Amount::Share { done, total });
+        };
+        match source.read(&mut show) {
             Ok(records) => parts::send_all(records, &sender),
             Err(error) => drop(sender.blocking_send(Err(error.into()))),
         }
@@ -323,18 +311,12 @@ async fn open(config: &Config, is_dry_run: bool) -> Result<Arc<dyn Storage>, Fai
         .map_err(|failure| Failure::Exit(EXIT_UNAVAILABLE, failure.to_string()))
 }
 
-fn show(bar: &ProgressBar, step: &'static str, Progress { done, total }: Progress) {
-    bar.set_message(step);
-    bar.set_length(total);
-    bar.set_position(done);
-}
+/// The text of the command, written while the progress is hidden.
+struct AboveProgress;
 
-/// The text of the command, written while the progress bar is hidden.
-struct AboveBar(ProgressBar);
-
-impl Write for AboveBar {
+impl Write for AboveProgress {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.suspend(|| output::text_stream().write(bytes))
+        progress::suspend(|| output::text_stream().write(bytes))
     }
 
     fn flush(&mut self) -> io::Result<()> {

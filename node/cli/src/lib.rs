@@ -12,7 +12,9 @@
 /// of other programs.
 macro_rules! say {
     ($($words:tt)*) => {{
-        let _ = writeln!($crate::output::text_stream(), "{}", muster_runtime::escape::lines(&format!($($words)*)));
+        let line = format!($($words)*);
+        let line = muster_runtime::escape::lines(&line);
+        let _ = $crate::progress::suspend(|| writeln!($crate::output::text_stream(), "{line}"));
     }};
 }
 
@@ -41,6 +43,7 @@ mod output;
 mod owner;
 mod paced_output;
 mod password;
+mod progress;
 mod remote;
 mod restore_selection;
 mod room;

@@ -6,6 +6,7 @@ use clap::{ArgGroup, Args};
 use muster_proto::uri;
 use serde::Deserialize;
 
+use super::progress::{self, Amount, Progress};
 use super::remote::Remote;
 use super::{ConfigFile, Failure, output, to_failure};
 use muster_admin::account_list::{self, Entry};
@@ -87,7 +88,11 @@ impl Link {
             ))?;
         }
         let mut report = LinkReport::default();
+        let progress = Progress::start("linking");
+        let (total, unit) = (entries.len() as u64, "accounts");
         let sent = entries.chunks(ACCOUNTS_MAX).try_for_each(|some| {
+            let done = report.accounts.len() as u64;
+            progress::set("linking", Amount::Count { done, total, unit });
             let request = LinkRequest {
                 source,
                 accounts: some.to_vec(),
@@ -101,6 +106,7 @@ impl Link {
             report.failed += part.failed;
             Ok(())
         });
+        drop(progress);
         output::print(&report, || self.print(&report));
         let skipped = report
             .accounts

@@ -45,11 +45,8 @@ pub(super) fn text_stream() -> Box<dyn Write> {
 /// Prints the result of a command: as JSON with `--json`, and otherwise with the function.
 pub(super) fn print(result: &impl Serialize, print_text: impl FnOnce()) {
     if options().json {
-        drop(writeln!(
-            io::stdout(),
-            "{}",
-            escape::lines(&format!("{:#}", json!(result)))
-        ))
+        let text = format!("{:#}", json!(result));
+        super::progress::suspend(|| _ = writeln!(io::stdout(), "{}", escape::lines(&text)))
     } else {
         print_text()
     }

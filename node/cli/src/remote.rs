@@ -219,6 +219,7 @@ impl Remote {
         path: &str,
         content: Option<(&str, &str)>,
     ) -> Result<Response, Failure> {
+        let _progress = super::progress::Progress::start("waiting for the node");
         let request = http1::Request::builder()
             .method(method)
             .uri(format!("{}{path}", self.base));

@@ -281,7 +281,7 @@ impl AccountEnvironment for AccountService {
             let count = self
                 .providers
                 .count(address.domain().as_str(), Selection::All);
-            within_quota(self, address, count, apply).await?;
+            within_quota(self, address.domain().as_str(), 1, count, apply).await?;
             // A snapshot from the last stop can belong to an earlier account of this name.
             if !self.has_cluster() {
                 crate::state::stops::discard_snapshot(self.providers.storage(), address).await?;

@@ -3,6 +3,8 @@
 //!
 //! A restore uses ordinary writes. A marker in the store keeps nodes out until the last one.
 
+#[cfg(test)]
+mod cost_tests;
 mod create;
 pub mod files;
 mod format;

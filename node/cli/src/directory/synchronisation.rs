@@ -99,6 +99,7 @@ pub(super) fn confirm(domains: &Domains, id: Option<u32>) -> Result<(), Failure>
 
 /// Requests a pass and waits for its end. The request is repeated if another node takes over.
 fn run_pass(node: &Remote, domain: &str, is_full: bool) -> Result<DirectoryStatus, Failure> {
+    let _progress = crate::progress::Progress::start("synchronising");
     for _ in 0..ATTEMPTS_MAX {
         let accepted: AcceptedPass = match node.post(
             &format!("{}/sync", path(domain)),

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::owner::as_owner;
+use super::progress::{self, Amount, Progress};
 use super::{ConfigFile, Failure, block_on, output, to_failure};
 
 /// The time that a write and the difference of two clocks can take, in milliseconds.
@@ -208,7 +209,11 @@ impl Journal {
             self.verifier.start_after(address, head);
         }
         let mut first = u64::MAX;
+        let _progress = Progress::start("verifying");
+        let mut count = 0;
         records::read(input, &self.config, |record| {
+            count += 1;
+            progress::set("verifying", Amount::count(count, "records"));
             first = first.min(record["at"].as_u64().unwrap_or(u64::MAX));
             visit(&record);
             self.verifier.add(record);

@@ -7,6 +7,7 @@ use clap::Args;
 use muster_proto::uri;
 use serde_json::{Value, json};
 
+use crate::progress::{self, Amount, Progress};
 use crate::remote::Remote;
 use crate::{ConfigFile, Failure, output, to_failure};
 
@@ -73,7 +74,10 @@ pub(super) fn run(arguments: MoveArguments) -> Result<(), Failure> {
     .into_result()?;
     let mut shown = String::new();
     let mut answered_at = Instant::now();
+    let _progress = Progress::start("moving");
     loop {
+        let copied = status["copied"].as_u64().unwrap_or(0);
+        progress::set("moving", Amount::count(copied, "records"));
         let line = describe(&address, &status);
         if line != shown {
             say!("{line}");

@@ -80,7 +80,7 @@ async fn cancel_job(target: &Target<'_>, domain: &str) -> Result<Cancelled> {
 
         cancelled.erased += new.len() as u64;
         cancelled.kept += (page.len() - new.len()) as u64;
-        target.set_progress(cancelled.erased + cancelled.kept, total);
+        target.set_progress("cancelling", cancelled.erased + cancelled.kept, total);
     }
 
     target.finish_domain(domain, |_| true).await?;

@@ -64,6 +64,8 @@ impl Import<'_> {
             {
                 try_join_all(std::mem::take(&mut batch)).await?;
                 self.target.flush().await?;
+                self.target
+                    .show_progress("adding contacts", index as u64 + 1, open.len() as u64);
                 bytes = 0;
             }
         }

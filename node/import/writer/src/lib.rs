@@ -134,6 +134,8 @@ pub trait Installation {
     fn digest_secret(&self, is_dry_run: bool) -> std::result::Result<[u8; 32], String>;
     /// Opens the store of uploaded files.
     fn file_writer(&self) -> std::result::Result<FileWriter, String>;
+    /// Shows the operator how far a step is. Both numbers have the same unit.
+    fn show_progress(&self, step: &'static str, done: u64, total: u64);
 }
 
 /// The known facts about an account, a room or a node of the source.
@@ -192,7 +194,7 @@ struct Import<'a> {
     secret: [u8; 32],
 }
 
-/// Imports the chunks of a source. Calls `progress` after each chunk.
+/// Imports the chunks of a source.
 ///
 /// # Errors
 /// See [`ImportError`].
@@ -202,7 +204,6 @@ pub async fn run(
     storage: Arc<dyn Storage>,
     chunks: Receiver<Result<Chunk>>,
     report: &Report,
-    progress: impl Fn(Progress),
 ) -> Result {
     let target = Target::open(installation, storage, JobKind::Import, settings.is_dry_run).await?;
     let secret = installation
@@ -231,22 +232,16 @@ pub async fn run(
         upload_bytes: RefCell::default(),
         secret,
     };
-    import.target.run(import.work(chunks, progress)).await
+    import.target.run(import.work(chunks)).await
 }
 
 impl Import<'_> {
-    async fn work(
-        &self,
-        mut chunks: Receiver<Result<Chunk>>,
-        progress: impl Fn(Progress),
-    ) -> Result {
+    async fn work(&self, mut chunks: Receiver<Result<Chunk>>) -> Result {
         let mut archives = messages::Archives::default();
         let mut has_begun = false;
         let mut held = Some(quota::HeldChunks::default());
-        let progress = |position: Progress| {
-            self.target.set_progress(position.done, position.total);
-            progress(position);
-        };
+        let progress =
+            |Progress { done, total }| self.target.set_progress("importing", done, total);
         loop {
             let ended = || ImportError::File("the thread that reads the source has ended".into());
             let Chunk {

@@ -512,7 +512,7 @@ fn the_export_of_a_suspended_domain_has_no_password() {
             domains: &[VERONA.to_owned()],
             encoding: muster_proto::export::KeyEncoding::Standard,
             report: Default::default(),
-            on_account: &|| {},
+            on_progress: &|_, _| {},
         };
         let mut document = vec![];
         let runtime = actix_rt::Runtime::new().unwrap();

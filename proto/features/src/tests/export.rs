@@ -3,18 +3,16 @@
 use muster_proto::export::*;
 use muster_proto::machine::Timestamp;
 use muster_proto::store::Page;
-use muster_proto::testing::{ReadOnly, accounts::finish};
 use muster_proto::{BareJid, archive, ns, xml};
 
 use crate::account::export::{Receiver, contents};
 use crate::testing::World;
 
 fn stored(world: &World, account: &str) -> Stored {
-    finish(Stored::read(
-        &ReadOnly(&world.store),
-        &account.parse().unwrap(),
-    ))
-    .unwrap()
+    let account = account.parse().unwrap();
+    let queries = Stored::queries(&account);
+    let replies = queries.iter().map(|it| world.store.query(it).unwrap());
+    Stored::decode(&account, replies.collect()).unwrap()
 }
 
 #[test]

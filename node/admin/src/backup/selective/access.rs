@@ -5,8 +5,8 @@ use jid::BareJid;
 use muster_proto::accounts::records::TOTP;
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::accounts::{self, FormerAccount};
-use muster_proto::sasl::Credentials;
 use muster_proto::sasl::tokens::TOKENS;
+use muster_proto::sasl::{Credentials, Keys};
 
 use super::Restore;
 use super::plan::Plan;
@@ -128,19 +128,14 @@ impl Restore<'_> {
         Ok(Access { credentials, totp })
     }
 
-    /// These credentials with a random password. The derivation is slow, so a dry run omits it.
+    /// These credentials with the keys of no password.
     fn with_unknown_password(&self, credentials: Credentials) -> Result<Credentials, BackupError> {
-        if self.is_dry_run {
-            return Ok(credentials);
-        }
         let password = data_encoding::HEXLOWER.encode(&rand::random::<[u8; 32]>());
-        let Credentials {
-            sha1,
-            sha256,
-            sha512,
-            ..
-        } = Credentials::derive(&password, rand::random(), self.config.auth.iterations)
-            .map_err(refused)?;
+        // Nobody knows this password, so a slow derivation would protect nothing.
+        let random = Credentials::derive(&password, rand::random(), 1).map_err(refused)?;
+        let iterations = self.config.auth.iterations;
+        let [sha1, sha256, sha512] = [random.sha1, random.sha256, random.sha512]
+            .map(|keys| keys.map(|keys| Keys { iterations, ..keys }));
 
         Ok(Credentials {
             sha1,

@@ -4,15 +4,11 @@
 //! node. That record comes last. So the next run begins an interrupted address again.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use jid::BareJid;
 use muster_proto::accounts::files::UPLOADS;
-use muster_proto::accounts::records::TOTP;
 use muster_proto::accounts::restored_contacts::{RestoredContact, awaiting_contact};
-use muster_proto::accounts::{
-    AccountEnvironment, AccountError, Change, ORDERS, PendingOrder, mirror, references,
-};
+use muster_proto::accounts::{ORDERS, PendingOrder, references};
 use muster_proto::archive::{ARCHIVE, DAY, HISTORY, Remains, id_of_copy};
 use muster_proto::hooks::{FEATURES, State, States};
 use muster_proto::options::HostKind;
@@ -27,20 +23,14 @@ use muster_proto::stanza::Stanza;
 use muster_proto::store::catalogue::{self, Shape, Table};
 use muster_proto::store::{Page, Write};
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep};
 
+use super::creation::NewAccount;
 use super::holders::decode_states;
 use super::plan::Plan;
 use super::rights::{Description, Rights, account_of_field};
 use super::saved::Row;
 use super::{Restore, tables};
 use crate::backup::{BackupError, refused};
-
-/// The time for which the creation of an account waits for a lock. The lock of a dead process
-/// expires within a minute.
-const LOCK_WAIT_MAX: Duration = Duration::from_secs(120);
-/// The pause between two attempts of that creation.
-const LOCK_PAUSE: Duration = Duration::from_millis(100);
 
 /// The reason of the references that last while an address is written.
 const PROVISIONAL: &str = "restore";
@@ -51,7 +41,8 @@ const DEVICE_NODES: [&str; 2] = ["urn:xmpp:omemo:", "eu.siacs.conversations.axol
 /// The restore of one address.
 pub(super) struct AddressRestore<'a> {
     pub(super) restore: &'a Restore<'a>,
-    pub(super) plan: &'a mut Plan,
+    /// The records, the rights and the notes of this address.
+    pub(super) plan: Plan,
     pub(super) address: &'a BareJid,
     pub(super) kind: HostKind,
     /// The name has no holder. Otherwise the saved holder still exists, and gets no rights.
@@ -69,8 +60,10 @@ fn decode_fields<V: DeserializeOwned>(rows: Vec<Row>) -> Vec<(BareJid, V)> {
     rows.into_iter().filter_map(decode).collect()
 }
 
-impl AddressRestore<'_> {
-    pub(super) async fn run(mut self) -> Result<(), BackupError> {
+impl<'a> AddressRestore<'a> {
+    /// Writes all records except the credentials and the listings. Returns the account that the
+    /// caller must create.
+    pub(super) async fn write_records(&mut self) -> Result<Option<NewAccount<'a>>, BackupError> {
         let restore = self.restore;
         let address = self.address;
         self.erase_outdated().await?;
@@ -91,7 +84,7 @@ impl AddressRestore<'_> {
         let mut names = rights.names();
         names.extend(left_out.iter().filter_map(|it| it.holder.clone()));
         names.retain(|name| {
-            name != address && restore.is_local(name) && !restore.returning.contains(name)
+            name != address && restore.is_local(name) && !restore.returning.contains_key(name)
         });
         let provisional = |exists| {
             names
@@ -107,7 +100,7 @@ impl AddressRestore<'_> {
         }
         self.report(left_out, &gone, false);
         if self.kind == HostKind::Users {
-            restore.leave_out_logins(address, self.plan).await?;
+            restore.leave_out_logins(address, &mut self.plan).await?;
         }
 
         for table in catalogue::all()
@@ -138,9 +131,10 @@ impl AddressRestore<'_> {
             self.write_counted(ROOM.table, vec![room.write(address)])
                 .await?;
         } else if self.kind == HostKind::Users && self.is_new {
-            self.create_account().await?;
+            let access = restore.access(address, &mut self.plan).await?;
+            return Ok(Some(NewAccount { address, access }));
         }
-        self.write_listings().await
+        Ok(None)
     }
 
     /// Erases the data that nodes derive from the rest, or all that an interrupted run has left
@@ -199,7 +193,7 @@ impl AddressRestore<'_> {
 
         // An account that returns gets into this roster by a node, which ends no session.
         let mut roster = decode_fields(saved.all(owner, ROSTER.table)?);
-        roster.retain(|(contact, _)| self.is_new || !self.restore.returning.contains(contact));
+        roster.retain(|(contact, _)| self.is_new || !self.restore.returning.contains_key(contact));
 
         let room = saved.document(owner, ROOM.table)?;
         let room = room.filter(|_| self.is_new && self.kind == HostKind::Rooms);
@@ -402,7 +396,7 @@ impl AddressRestore<'_> {
         let restore = self.restore;
         let address = self.address;
         // Two accounts that return together get the items of the same moment, so these agree.
-        let returns_too = |contact: &BareJid| restore.returning.contains(contact);
+        let returns_too = |contact: &BareJid| restore.returning.contains_key(contact);
         let record = |receiver: &BareJid, item: Item| {
             let receiver_generation = restore.holders.generation(receiver);
             let contact = RestoredContact {
@@ -569,40 +563,6 @@ impl AddressRestore<'_> {
         self.write(writes).await
     }
 
-    async fn create_account(&mut self) -> Result<(), BackupError> {
-        let restore = self.restore;
-        let address = self.address;
-        let access = restore.access(address, self.plan).await?;
-        if restore.is_dry_run {
-            return Ok(());
-        }
-
-        let mut related = Vec::from_iter(access.totp.map(|sealed| TOTP.put(address, &sealed)));
-        related.extend(mirror::change_notice(
-            address,
-            access.credentials.external.as_ref(),
-        ));
-
-        let began = Instant::now();
-        loop {
-            let creation = Change::Mirror(&access.credentials, None);
-            match restore
-                .target
-                .host
-                .change(address, creation, related.clone())
-                .await
-            {
-                Ok(()) => return Ok(()),
-                // A killed run can have left the lock of the domain's quota. Each attempt waits
-                // some seconds for it.
-                Err(AccountError::Busy) if began.elapsed() < LOCK_WAIT_MAX => {
-                    sleep(LOCK_PAUSE).await
-                }
-                Err(error) => return Err(refused(format!("{address} cannot be created: {error}"))),
-            }
-        }
-    }
-
     /// The entry of the stored room in the list of rooms. The saved entry can be more open.
     async fn room_listing(&self) -> Result<Write, BackupError> {
         let target = self.restore.target;
@@ -619,7 +579,7 @@ impl AddressRestore<'_> {
     }
 
     /// Adds the address to the lists of its domain or its service.
-    async fn write_listings(&mut self) -> Result<(), BackupError> {
+    pub(super) async fn write_listings(&mut self) -> Result<(), BackupError> {
         let restore = self.restore;
         let address = self.address;
 

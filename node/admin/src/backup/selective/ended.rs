@@ -4,6 +4,7 @@
 //! only the record has cannot return, so the address is closed to strangers in its place.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use jid::BareJid;
 use muster_proto::archive::Remains;
@@ -17,6 +18,7 @@ use muster_proto::room::{AFFILIATIONS, KEY_STATE};
 use muster_proto::session::Item;
 use muster_proto::store::Write;
 use serde_json::json;
+use tokio::sync::OnceCell;
 
 use super::Restore;
 use super::address::AddressRestore;
@@ -28,6 +30,9 @@ const NO_RECORD: &str = "Muster has no record of its rights at the removal, so i
 
 /// The settings by which a banned user could enter a room.
 const ADMITTING: [&str; 2] = ["membersonly", "allowinvites"];
+
+/// A removal that is read at its first use.
+pub(super) type SharedRemoval = OnceCell<Rc<Removal>>;
 
 /// The record of one removal, with its key. Without a record, no right is confirmed.
 pub(super) struct Removal(Identity, Option<EndedRights>);
@@ -258,16 +263,19 @@ impl AddressRestore<'_> {
     async fn removal_of_returning(
         &self,
         account: &BareJid,
-    ) -> Result<Option<Removal>, BackupError> {
-        let target = self.restore.target;
-        if !self.restore.returning.contains(account) {
-            let mark = target.read(Mark::select(account)).await?;
-            if !mark.is_some_and(|mark| mark.is_new) {
-                return Ok(None);
-            }
+    ) -> Result<Option<Rc<Removal>>, BackupError> {
+        let restore = self.restore;
+        let read = async || restore.removal(self.identity(account)).await.map(Rc::new);
+        if let Some(shared) = restore.returning.get(account) {
+            return Ok(Some(shared.get_or_try_init(read).await?.clone()));
         }
 
-        Ok(Some(self.restore.removal(self.identity(account)).await?))
+        let mark = restore.target.read(Mark::select(account)).await?;
+        if mark.is_some_and(|mark| mark.is_new) {
+            read().await.map(Some)
+        } else {
+            Ok(None)
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::accounts::{REMOVALS, references};
@@ -17,6 +18,9 @@ use super::Restore;
 use super::saved::Row;
 use super::tables;
 use crate::backup::BackupError;
+
+/// The number of contacts or members of one address that are read at once.
+const NAMES_AT_ONCE: usize = 16;
 
 const NEW_HOLDER: &str =
     "The name has a new holder. To restore the earlier one, remove the new one first.";
@@ -235,14 +239,16 @@ impl Restore<'_> {
     ) -> Result<BTreeSet<BareJid>, BackupError> {
         let doubtful: Vec<_> = names
             .iter()
-            .filter(|it| self.is_local(it) && !self.returning.contains(*it))
+            .filter(|it| self.is_local(it) && !self.returning.contains_key(*it))
             .collect();
         let mut gone = BTreeSet::new();
 
-        for name in doubtful {
-            let present = self.target.account(name).await?;
-            if !present.is_some_and(|present| self.is_saved_holder(name, &present)) {
-                gone.insert(name.clone());
+        for some in doubtful.chunks(NAMES_AT_ONCE) {
+            let found = try_join_all(some.iter().map(|name| self.target.account(name))).await?;
+            for (&name, present) in some.iter().zip(found) {
+                if !present.is_some_and(|present| self.is_saved_holder(name, &present)) {
+                    gone.insert(name.clone());
+                }
             }
         }
         Ok(gone)

@@ -6,11 +6,14 @@
 //! [maintenance](muster_proto::maintenance), checks their holders again, and writes what is
 //! missing. Nothing present is replaced, so the same command continues an interrupted restore.
 //!
+//! Many addresses are written at once, and share their commits. Each keeps the order of its writes.
+//!
 //! An address, a group or a domain that still exists gets only content: see `rights`. A removed
 //! one gets only the rights that it still had at its removal: see `ended`.
 
 mod access;
 mod address;
+mod creation;
 mod domain;
 mod ended;
 mod ended_domain;
@@ -25,6 +28,7 @@ mod uploads;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_actors::storage::Storage;
 use muster_config::Config;
@@ -39,6 +43,7 @@ use muster_proto::store::Write;
 use muster_runtime::audit_log;
 
 use self::address::AddressRestore;
+use self::ended::SharedRemoval;
 use self::holders::Holder;
 pub use self::plan::{AddressCounts, Note, Plan, Right};
 pub use self::saved::VerifiedBackup;
@@ -48,6 +53,9 @@ use super::{BackupError, refused};
 
 /// The number of existing addresses that are out of service at the same time.
 const INTERRUPTED_MAX: usize = 16;
+/// The number of addresses that are read or written at once. Each has its rights and one batch of
+/// rows in memory.
+const AT_ONCE: usize = 128;
 
 /// The choices of the operator.
 pub struct Selection {
@@ -82,6 +90,7 @@ pub async fn restore(
     )
     .await?;
 
+    target.show_progress("reading the backup", 0, 0);
     let holders = SavedHolders::read(&backup, &selection.names)?;
     let scope = Scope::of(&selection.names, &holders, config, &*storage).await?;
     let saved = SavedRecords::read(&backup, &scope, &config.node.data)?;
@@ -94,7 +103,7 @@ pub async fn restore(
         scope,
         holders,
         saved,
-        returning: BTreeSet::new(),
+        returning: BTreeMap::new(),
         is_dry_run: true,
     };
 
@@ -125,8 +134,8 @@ struct Restore<'a> {
     scope: Scope,
     holders: SavedHolders,
     saved: SavedRecords,
-    /// The chosen addresses whose names are free.
-    returning: BTreeSet<BareJid>,
+    /// The chosen addresses whose names are free. The contacts of an account share its removal.
+    returning: BTreeMap<BareJid, SharedRemoval>,
     /// The present run writes nothing.
     is_dry_run: bool,
 }
@@ -138,6 +147,8 @@ struct Candidate {
     holder: Holder,
     /// This run creates the address, or an interrupted run has.
     is_returning: bool,
+    /// An interrupted run has left it in maintenance.
+    is_marked: bool,
 }
 
 /// The result of the run without writes.
@@ -149,18 +160,22 @@ struct Survey {
     incomplete: BTreeSet<BareJid>,
 }
 
+/// Divides candidates into groups of one kind. So all accounts exist before a room or a node that
+/// gives them a right.
+fn groups<'a>(
+    candidates: &'a [&'a Candidate],
+    size_max: usize,
+) -> impl Iterator<Item = &'a [&'a Candidate]> {
+    let kinds = candidates.chunk_by(|one, other| one.kind == other.kind);
+    kinds.flat_map(move |kind| kind.chunks(size_max))
+}
+
 impl Restore<'_> {
     async fn survey(&mut self) -> Result<Survey, BackupError> {
         let mut candidates = vec![];
-        for (address, kind) in self.addresses() {
-            let holder = self.holder(&address, kind).await?;
-            let mark = self.target.read(Mark::select(&address)).await?;
-            candidates.push(Candidate {
-                holder,
-                is_returning: holder == Holder::None || mark.is_some_and(|mark| mark.is_new),
-                address,
-                kind,
-            });
+        for some in self.addresses().chunks(AT_ONCE) {
+            let found = some.iter().map(|(it, kind)| self.candidate(it, *kind));
+            candidates.extend(try_join_all(found).await?);
         }
         self.check_named(&candidates)?;
         self.check_quotas(&candidates).await?;
@@ -169,24 +184,40 @@ impl Restore<'_> {
         let mut plan = Plan::default();
         let mut incomplete = BTreeSet::new();
         self.domains(&mut plan).await?;
-        for candidate in &candidates {
-            let has_changes = self.address(candidate, &mut plan).await?;
-            if candidate.holder == Holder::Same
-                && (has_changes
-                    || self
-                        .target
-                        .read(Mark::select(&candidate.address))
-                        .await?
-                        .is_some())
-            {
-                incomplete.insert(candidate.address.clone());
-            }
+        let all = Vec::from_iter(&candidates);
+        let mut done = 0;
+        for some in groups(&all, AT_ONCE) {
+            self.target
+                .show_progress("checking", done, all.len() as u64);
+            let changed = self.restore_all(some, &mut plan).await?;
+            let is_incomplete = |it: &&&Candidate| {
+                it.holder == Holder::Same && (it.is_marked || changed.contains(&it.address))
+            };
+            incomplete.extend(
+                some.iter()
+                    .filter(is_incomplete)
+                    .map(|it| it.address.clone()),
+            );
+            done += some.len() as u64;
         }
         self.groups_and_files(&candidates, &mut plan).await?;
         Ok(Survey {
             plan,
             candidates,
             incomplete,
+        })
+    }
+
+    async fn candidate(&self, address: &BareJid, kind: HostKind) -> Result<Candidate, BackupError> {
+        let holder = self.holder(address, kind).await?;
+        let mark = self.target.read(Mark::select(address)).await?;
+
+        Ok(Candidate {
+            address: address.clone(),
+            kind,
+            holder,
+            is_returning: holder == Holder::None || mark.is_some_and(|mark| mark.is_new),
+            is_marked: mark.is_some(),
         })
     }
 
@@ -204,33 +235,41 @@ impl Restore<'_> {
 
         // The free names stay out of service until the end, because their rights and contacts
         // refer to each other.
-        let free = Vec::from_iter(self.returning.iter().cloned());
+        let free = Vec::from_iter(self.returning.keys().cloned());
         self.target.begin_maintenance(&free).await?;
-        for candidate in candidates.iter_mut().filter(|it| it.holder == Holder::None) {
-            candidate.holder = self.holder(&candidate.address, candidate.kind).await?;
+        let mut marked =
+            Vec::from_iter(candidates.iter_mut().filter(|it| it.holder == Holder::None));
+        for some in marked.chunks_mut(AT_ONCE) {
+            self.check_holders(some).await?;
         }
         self.note_returning(&candidates);
 
-        let total = (free.len() + incomplete.len()) as u64;
-        let mut done = 0;
         let mut existing = vec![];
+        let mut others = vec![];
         for candidate in &mut candidates {
             match candidate.holder {
                 Holder::Same if incomplete.contains(&candidate.address) => existing.push(candidate),
                 Holder::Same if !self.target.may_write(&candidate.address) => {
                     plan.counts(candidate.kind).unchanged += 1
                 }
-                _ => {
-                    self.address(candidate, &mut plan).await?;
-                    done += 1;
-                    self.target.set_progress(done, total);
-                }
+                _ => others.push(&*candidate),
             }
+        }
+
+        let total = (others.len() + existing.len()) as u64;
+        let mut done = 0;
+        let mut advance = |addresses: usize| {
+            done += addresses as u64;
+            self.target.set_progress("restoring", done, total);
+        };
+        advance(0);
+        for some in groups(&others, AT_ONCE) {
+            self.restore_all(some, &mut plan).await?;
+            advance(some.len());
         }
         for some in existing.chunks_mut(INTERRUPTED_MAX) {
             self.complete(some, &mut plan).await?;
-            done += some.len() as u64;
-            self.target.set_progress(done, total);
+            advance(some.len());
         }
         self.groups_and_files(&candidates, &mut plan).await?;
         // Only the survey has visited the addresses that lack no content.
@@ -258,24 +297,38 @@ impl Restore<'_> {
         let addresses = Vec::from_iter(candidates.iter().map(|it| it.address.clone()));
         self.target.begin_maintenance(&addresses).await?;
 
-        for candidate in candidates {
-            candidate.holder = match self.holder(&candidate.address, candidate.kind).await? {
-                Holder::None => Holder::Refused("It was removed during the restore."),
-                holder => holder,
-            };
-            self.address(candidate, plan).await?;
+        self.check_holders(candidates).await?;
+        for candidate in candidates.iter_mut().filter(|it| it.holder == Holder::None) {
+            candidate.holder = Holder::Refused("It was removed during the restore.");
+        }
+
+        let candidates = Vec::from_iter(candidates.iter().map(|it| &**it));
+        for some in groups(&candidates, INTERRUPTED_MAX) {
+            self.restore_all(some, plan).await?;
         }
         Ok(self.target.end_maintenance(&addresses).await?)
     }
 
+    /// Reads the holders again, which can have changed until their maintenance began.
+    async fn check_holders(&self, candidates: &mut [&mut Candidate]) -> Result<(), BackupError> {
+        let holders = candidates
+            .iter()
+            .map(|it| self.holder(&it.address, it.kind));
+        let holders = try_join_all(holders).await?;
+
+        for (candidate, holder) in candidates.iter_mut().zip(holders) {
+            candidate.holder = holder;
+        }
+        Ok(())
+    }
+
     /// Fails unless each account and room that the operator has named can return.
     fn check_named(&self, candidates: &[Candidate]) -> Result<(), BackupError> {
+        let holders = candidates.iter().map(|it| (it.address.as_str(), it.holder));
+        let holders = BTreeMap::from_iter(holders);
+
         for name in &self.scope.named {
-            let reason = match candidates
-                .iter()
-                .find(|it| it.address.as_str() == name)
-                .map(|it| it.holder)
-            {
+            let reason = match holders.get(name.as_str()).copied() {
                 None => "The backup has no such account or persistent room. Use another backup.",
                 Some(Holder::Refused(reason)) => reason,
                 Some(Holder::None | Holder::Same) => continue,
@@ -298,7 +351,8 @@ impl Restore<'_> {
 
     fn note_returning(&mut self, candidates: &[Candidate]) {
         let free = candidates.iter().filter(|it| it.holder == Holder::None);
-        self.returning = free.map(|it| it.address.clone()).collect();
+        let entry = |it: &Candidate| (it.address.clone(), SharedRemoval::new());
+        self.returning = free.map(entry).collect();
     }
 
     async fn domains(&self, plan: &mut Plan) -> Result<(), BackupError> {
@@ -320,36 +374,48 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Restores and counts one address. Returns whether it has lacked a record.
-    async fn address(&self, candidate: &Candidate, plan: &mut Plan) -> Result<bool, BackupError> {
-        let address = &candidate.address;
-        let kind = candidate.kind;
-        if let Holder::Refused(reason) = candidate.holder {
-            plan.note(address, format!("It does not return. {reason}"));
-            plan.counts(kind).refused += 1;
-            return Ok(false);
+    /// Restores and counts some addresses. Returns those that have lacked a record.
+    async fn restore_all(
+        &self,
+        candidates: &[&Candidate],
+        plan: &mut Plan,
+    ) -> Result<BTreeSet<BareJid>, BackupError> {
+        let mut accepted = vec![];
+        for candidate in candidates {
+            if let Holder::Refused(reason) = candidate.holder {
+                plan.note(&candidate.address, format!("It does not return. {reason}"));
+                plan.counts(candidate.kind).refused += 1;
+                continue;
+            }
+            accepted.push(AddressRestore {
+                restore: self,
+                plan: Plan::default(),
+                address: &candidate.address,
+                kind: candidate.kind,
+                is_new: candidate.holder == Holder::None,
+            });
         }
 
-        let is_new = candidate.holder == Holder::None;
-        let records_before = plan.total();
-        AddressRestore {
-            restore: self,
-            plan: &mut *plan,
-            address,
-            kind,
-            is_new,
-        }
-        .run()
-        .await?;
-        let has_changes = plan.total() > records_before;
+        let records = accepted.iter_mut().map(AddressRestore::write_records);
+        let accounts = self.target.in_lockstep(records).await?;
+        self.create_accounts(accounts.into_iter().flatten().collect())
+            .await?;
+        let listings = accepted.iter_mut().map(AddressRestore::write_listings);
+        self.target.in_lockstep(listings).await?;
 
-        let counts = plan.counts(kind);
-        match (is_new, has_changes) {
-            (true, _) => counts.restored += 1,
-            (false, true) => counts.completed += 1,
-            (false, false) => counts.unchanged += 1,
+        let mut changed = BTreeSet::new();
+        for restored in accepted {
+            let has_changes = restored.plan.total() > 0;
+            let counts = plan.counts(restored.kind);
+            match (restored.is_new, has_changes) {
+                (true, _) => counts.restored += 1,
+                (false, true) => counts.completed += 1,
+                (false, false) => counts.unchanged += 1,
+            }
+            changed.extend(has_changes.then(|| restored.address.clone()));
+            plan.absorb(restored.plan);
         }
-        Ok(has_changes)
+        Ok(changed)
     }
 
     async fn groups_and_files(
@@ -386,6 +452,7 @@ impl Restore<'_> {
         )
         .await?;
         if self.has_files {
+            self.target.show_progress("copying files", 0, 0);
             self.restore_files(paths, plan).await?;
         }
         Ok(())
@@ -394,9 +461,9 @@ impl Restore<'_> {
     /// Stores writes, unless this run writes nothing. Those to the records of `owner` take effect
     /// together, after the others.
     async fn write(&self, owner: &str, writes: Vec<Write>) -> Result<(), BackupError> {
-        if !self.is_dry_run {
+        if !self.is_dry_run && !writes.is_empty() {
             self.target.write(owner, writes);
-            self.target.flush().await?;
+            self.target.commit().await?;
         }
         Ok(())
     }

@@ -105,6 +105,16 @@ impl Plan {
         }
     }
 
+    /// Adds the records, the rights and the notes of one address.
+    pub(super) fn absorb(&mut self, of_address: Self) {
+        for (table, records) in of_address.records {
+            *self.records.entry(table).or_default() += records;
+        }
+        self.rights_added.extend(of_address.rights_added);
+        self.rights_left_out.extend(of_address.rights_left_out);
+        self.notes.extend(of_address.notes);
+    }
+
     /// The number of records in all tables.
     pub(super) fn total(&self) -> u64 {
         self.records.values().sum()

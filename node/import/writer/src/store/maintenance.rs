@@ -80,7 +80,12 @@ impl Target<'_> {
         // A round that has failed has taken its addresses from the set.
         wanted.extend(addresses.iter().cloned());
         let wanted = Vec::from_iter(wanted.into_iter().filter(|address| !is_decided(address)));
-        for some in wanted.chunks(CONCURRENT_MAX) {
+        for (index, some) in wanted.chunks(CONCURRENT_MAX).enumerate() {
+            // An import marks a few addresses at a time, within its main step.
+            if self.kind == JobKind::Restore && index > 0 {
+                let done = (index * CONCURRENT_MAX) as u64;
+                self.show_progress("taking out of service", done, wanted.len() as u64);
+            }
             try_join_all(some.iter().map(|address| self.site_refusal(address))).await?;
             let accepted = Vec::from_iter(
                 some.iter()
@@ -191,12 +196,16 @@ impl Target<'_> {
         domain: &str,
         is_chosen: impl Fn(&BareJid) -> bool,
     ) -> Result<bool> {
+        let total = self.read(MAINTAINED.count(domain)).await?;
+        let mut done = 0;
         let mut are_rules_known = false;
         let mut range = FieldRange {
             limit: CONCURRENT_MAX,
             ..FieldRange::default()
         };
         while let Some(mut page) = self.next_maintained(domain, &mut range).await? {
+            self.show_progress("returning to service", done, total);
+            done += page.len() as u64;
             page.retain(&is_chosen);
             if page.is_empty() {
                 continue;

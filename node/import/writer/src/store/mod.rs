@@ -8,6 +8,7 @@
 //! 1. [`Target::begin_maintenance`]. Whatever the command has read about these addresses before can
 //!    be out of date.
 //! 2. [`Target::read`], [`Target::write`], [`Target::flush`] and [`Target::set_progress`].
+//!    [`Target::in_lockstep`] shares the flushes of many addresses.
 //! 3. [`Target::finish`], which returns the addresses to service.
 //!
 //! If the command fails or dies, its addresses stay in maintenance. The same command continues, or
@@ -15,6 +16,7 @@
 //! mark in a backup can be incomplete there.
 
 mod lock;
+mod lockstep;
 mod maintenance;
 mod pace;
 mod sites;
@@ -26,7 +28,7 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_actors::AccountService;
-use muster_actors::storage::Storage;
+use muster_actors::storage::{Batch, Storage};
 use muster_cluster::Epoch;
 use muster_proto::accounts::stored::{self, CREDENTIALS};
 use muster_proto::hooks::FEATURES;
@@ -40,6 +42,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use self::lock::CommandLock;
+use self::lockstep::Lockstep;
 use self::pace::Pace;
 use super::{ImportError, Installation, Refusal, Result};
 use crate::jobs::{Job, JobKind};
@@ -56,6 +59,8 @@ const OUTAGE_TIME_MAX: Duration = Duration::from_secs(120);
 const SHARED_BATCH_WRITES: usize = 256;
 /// The same while no node runs.
 const EXCLUSIVE_BATCH_WRITES: usize = 16_384;
+/// A batch is also full at this average size of that number of writes, in bytes.
+const BYTES_PER_WRITE: usize = 1024;
 
 /// The store.
 pub struct Target<'a> {
@@ -82,6 +87,7 @@ pub struct Target<'a> {
     indexes: RefCell<Vec<Write>>,
     /// The next batches, each for one owner.
     batches: RefCell<Vec<Vec<Write>>>,
+    lockstep: Lockstep,
     pace: Pace,
     /// The table of sites, if the store belongs to a site.
     sites: Option<SiteTable>,
@@ -133,6 +139,7 @@ impl<'a> Target<'a> {
             marking: Mutex::default(),
             indexes: RefCell::default(),
             batches: RefCell::default(),
+            lockstep: Lockstep::default(),
             pace: Pace::new(),
             sites: None,
             refusals: RefCell::default(),
@@ -161,8 +168,14 @@ impl<'a> Target<'a> {
         outcome.and_then(|value| Ok(closed.map(|()| value)?))
     }
 
-    /// Sets the progress that the API and the dashboard show. Both numbers have the same unit.
-    pub fn set_progress(&self, done: u64, total: u64) {
+    /// Shows the progress of a step to the operator: see [`Installation::show_progress`].
+    pub fn show_progress(&self, step: &'static str, done: u64, total: u64) {
+        self.installation.show_progress(step, done, total);
+    }
+
+    /// As [`Target::show_progress`], for the main step. The API and the dashboard show it too.
+    pub fn set_progress(&self, step: &'static str, done: u64, total: u64) {
+        self.show_progress(step, done, total);
         let percent = (u128::from(done) * 100)
             .checked_div(total.into())
             .unwrap_or(0);
@@ -245,12 +258,17 @@ impl<'a> Target<'a> {
         } else {
             EXCLUSIVE_BATCH_WRITES
         };
+        let bytes_max = writes_max * BYTES_PER_WRITE;
 
-        let mut groups = groups.peekable();
-        while let Some(mut batch) = groups.next() {
-            while let Some(group) = groups.next_if(|group| batch.len() + group.len() <= writes_max)
-            {
-                batch.extend(group);
+        let mut groups = groups.map(Batch::unfenced).peekable();
+        while let Some(first) = groups.next() {
+            let mut bytes = first.bytes();
+            let mut batch = first.writes;
+            while let Some(group) = groups.next_if(|group| {
+                batch.len() + group.writes.len() <= writes_max && bytes + group.bytes() <= bytes_max
+            }) {
+                bytes += group.bytes();
+                batch.extend(group.writes);
             }
             let began = Instant::now();
             self.send(batch).await?;
