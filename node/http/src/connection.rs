@@ -29,6 +29,8 @@ const FIRST_READ_TIME_MAX: Duration = Duration::from_millis(500);
 const WRITE_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The maximum size of the head of a request, in bytes.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
+/// The size of one piece of an upload, in bytes.
+pub(super) const PIECE_BYTES_MAX: usize = 64 * 1024;
 /// The bytes of a refused body that are discarded. Many clients read the refusal only after they
 /// have sent the body.
 const DISCARDED_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -45,6 +47,8 @@ pub(super) enum Phase {
     Handler,
     /// One piece of a body with this number of remaining bytes. `None`: the body is chunked.
     Body(Option<usize>),
+    /// The same for an upload, whose pieces are larger.
+    File(usize),
     /// Nothing until the response is written.
     Response,
     /// The rest of a refused body, which is discarded.
@@ -167,6 +171,39 @@ impl Connection {
             .map(|index| index + 1)
     }
 
+    /// Reads from an upload, directly into the buffer of the parser. That buffer begins small, so
+    /// successive reads make one piece. The piece ends when the socket is empty.
+    fn poll_file(
+        &mut self,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+        left: usize,
+    ) -> Poll<io::Result<()>> {
+        let before = self.demand.bytes.get();
+        let allowed = left.min(PIECE_BYTES_MAX - before);
+        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(allowed.min(buffer.remaining())));
+        if Pin::new(&mut self.transport)
+            .poll_read(cx, &mut part)?
+            .is_pending()
+        {
+            if before > 0 {
+                self.demand.phase.set(Phase::Handler);
+            }
+            return Poll::Pending;
+        }
+
+        let count = part.filled().len();
+        buffer.advance(count);
+        self.demand.bytes.set(before + count);
+        self.demand.phase.set(if count < allowed {
+            Phase::File(left - count)
+        } else {
+            Phase::Handler
+        });
+        self.demand.body.wake();
+        Poll::Ready(Ok(()))
+    }
+
     /// Performs a write. It fails after [`WRITE_PAUSE_MAX`] without progress.
     fn poll_output<T>(
         &mut self,
@@ -200,6 +237,10 @@ impl AsyncRead for Connection {
         if this.demand.phase.get() == Phase::Head && this.demand.holder.is_evicted() {
             return Poll::Ready(Ok(()));
         }
+        if let Phase::File(left) = this.demand.phase.get() {
+            return this.poll_file(cx, buffer, left);
+        }
+
         // Each phase notices the end of the connection.
         let available = ready!(Pin::new(&mut this.transport).poll_fill_buf(cx))?
             .len()
@@ -229,7 +270,9 @@ impl AsyncRead for Connection {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            Phase::Handler | Phase::Response | Phase::Closing => return Poll::Pending,
+            Phase::Handler | Phase::File(_) | Phase::Response | Phase::Closing => {
+                return Poll::Pending;
+            }
         };
         buffer.put_slice(&this.transport.buffer()[..count]);
         Pin::new(&mut this.transport).consume(count);
@@ -286,6 +329,7 @@ mod tests {
         let steps = [
             (Phase::Head, "POST / HTTP/1.1\r\na: b\r\n\r\n"),
             (Phase::Body(Some(4)), "a\n\nb"),
+            (Phase::File(3), "cde"),
             (Phase::Response, ""),
             (Phase::Head, "POST / HTTP/1.1\n\n"),
             (Phase::Body(None), "1\r\na\r\n0\r\n\r\n"),
@@ -300,6 +344,19 @@ mod tests {
             let mut read = Vec::new();
             while connection.read_buf(&mut read).now_or_never().is_some() {}
             assert_eq!(String::from_utf8(read).unwrap(), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_piece_of_an_upload_ends_at_its_limit_or_with_an_empty_socket() {
+        let (mut client, server) = duplex(1 << 20);
+        let mut connection = Connection::new(Box::new(server), Rc::default());
+        for (sent, expected) in [(PIECE_BYTES_MAX + 5, PIECE_BYTES_MAX), (0, 5), (1, 1)] {
+            client.write_all(&vec![0; sent]).await.unwrap();
+            connection.demand.set(Phase::File(1 << 20));
+            while connection.read(&mut [0; 8192]).now_or_never().is_some() {}
+            assert_eq!(connection.demand.take_bytes(), expected);
+            assert!(connection.demand.phase.get() == Phase::Handler);
         }
     }
 

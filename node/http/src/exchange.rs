@@ -280,7 +280,10 @@ impl RequestBody {
             (Poll::Ready(part), bytes) => Poll::Ready((part.transpose(), bytes)),
             (Poll::Pending, 0) => {
                 self.demand.body.register(cx.waker());
-                self.demand.set(Phase::Body(self.left.get()));
+                self.demand.set(match (self.kind, self.left.get()) {
+                    (BodyKind::File, Some(left)) => Phase::File(left),
+                    (_, left) => Phase::Body(left),
+                });
                 Poll::Pending
             }
             // The read contained only sizes or extensions of chunks.

@@ -1,6 +1,7 @@
 //! The listeners for uploads and downloads of files (XEP-0363).
 
 pub(super) mod requests;
+mod transfer;
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Weak};

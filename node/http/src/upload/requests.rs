@@ -3,30 +3,26 @@
 //! An uploaded file must not harm its viewers. Browsers show only types that cannot contain
 //! scripts, and run no script.
 
+use std::fs::File;
 use std::io;
-use std::time::Duration;
 
 use actix_files::NamedFile;
+use actix_web::body::{BodySize, BoxBody, MessageBody, SizedStream};
 use actix_web::http::StatusCode;
-use actix_web::http::header::{self, ContentDisposition, DispositionType};
+use actix_web::http::header::{self, ContentDisposition, ContentRangeSpec, DispositionType};
 use actix_web::middleware::DefaultHeaders;
 use actix_web::web::{self, Data, Path, Payload, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse, guard};
-use futures_util::StreamExt;
 use muster_proto::upload::{FileLocation, UploadRequest};
 use muster_proto::uri;
-use tokio::io::AsyncWriteExt;
 
-use super::{FileDirectory, Files};
+use super::{FileDirectory, Files, transfer};
 use crate::protect_connection;
 
 muster_metrics::declare! {
     Counter muster_uploads_total(): "Files that users have uploaded to this node.";
     Counter muster_uploaded_bytes_total(): "Bytes of files that users have uploaded to this node.";
 }
-
-/// How long an upload may pause.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 type Address = Path<(String, String, String)>;
 
@@ -158,27 +154,10 @@ async fn save(
     directory: &FileDirectory,
     location: &FileLocation,
     slot: &UploadRequest,
-    mut body: Payload,
+    body: Payload,
 ) -> io::Result<()> {
     let (incoming, file) = directory.begin(location)?;
-    let mut file = tokio::fs::File::from_std(file);
-    let mut left = slot.bytes;
-    while let Some(chunk) = tokio::time::timeout(PAUSE_MAX, body.next()).await? {
-        let chunk = chunk
-            .map_err(|error| io::Error::new(io::ErrorKind::UnexpectedEof, error.to_string()))?;
-        left = left
-            .checked_sub(chunk.len() as u64)
-            .ok_or(io::ErrorKind::UnexpectedEof)?;
-        file.write_all(&chunk).await?;
-    }
-    if left > 0 {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    file.flush().await?;
-    let file = file.into_std().await;
-    web::block(move || incoming.publish(&file))
-        .await
-        .map_err(io::Error::other)?
+    transfer::receive(body, slot.bytes, file, |file| incoming.publish(file)).await
 }
 
 async fn download(files: Data<Files>, request: HttpRequest) -> HttpResponse {
@@ -222,8 +201,9 @@ async fn find(files: &Files, request: &HttpRequest) -> Result<HttpResponse, Refu
             UNAVAILABLE
         }
     };
-    let opened = web::block(move || NamedFile::open(path).map_err(refusal)).await;
-    let file = opened.map_err(|_| NO_FILE)??;
+    let open = move || NamedFile::open(path).and_then(|it| Ok((it.file().try_clone()?, it)));
+    let opened = web::block(move || open().map_err(refusal)).await;
+    let (content, file) = opened.map_err(|_| NO_FILE)??;
     // The URL of a file is a secret.
     protect_connection(request);
 
@@ -235,10 +215,32 @@ async fn find(files: &Files, request: &HttpRequest) -> Result<HttpResponse, Refu
         disposition,
         parameters: vec![],
     };
-    Ok(file
+    let response = file
         .set_content_type(media_type)
         .set_content_disposition(disposition)
-        .into_response(request))
+        .into_response(request);
+    Ok(with_content(response, content))
+}
+
+/// [`NamedFile`] handles ranges and conditions, but reads each part on another thread. So its
+/// response gets the same bytes from [`transfer::content`].
+fn with_content(response: HttpResponse, file: File) -> HttpResponse {
+    let range = response.headers().get(header::CONTENT_RANGE);
+    let start = match range.and_then(|it| it.to_str().ok()?.parse().ok()) {
+        Some(ContentRangeSpec::Bytes {
+            range: Some((start, _)),
+            ..
+        }) => start,
+        _ => 0,
+    };
+
+    match response.body().size() {
+        BodySize::Sized(bytes) if response.status().is_success() => {
+            let content = transfer::content(file, start..start + bytes);
+            response.set_body(BoxBody::new(SizedStream::new(bytes, content)))
+        }
+        _ => response,
+    }
 }
 
 const NO_FILE: Refusal = Refusal(

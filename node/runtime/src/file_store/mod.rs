@@ -5,6 +5,7 @@ mod directory;
 mod journal;
 mod listing;
 mod mark;
+pub mod page_cache;
 mod role;
 #[cfg(test)]
 mod tests;
