@@ -2,11 +2,14 @@
 //! trailers while it parses them.
 
 use std::io::{self, Cursor, Read};
+use std::time::Duration;
 
 use http_body_util::BodyExt;
 use http1::Response;
 use muster_actors::json;
 use reqwest::Body;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 use super::threads::Thread;
 use super::{Deadline, PART_BYTES, errors};
@@ -15,6 +18,11 @@ use super::{Deadline, PART_BYTES, errors};
 pub(super) const HEAD_BYTES_MAX: usize = 32 * 1024;
 /// Parsed JSON may need this multiple of the limit for the body.
 const JSON_EXPANSION_MAX: usize = 8;
+/// The number of unneeded bodies that the process reads at once.
+const DISCARDS_MAX: usize = 64;
+/// The size of an unneeded body, and the time for reading it.
+const DISCARD_BYTES_MAX: usize = 16 * 1024;
+const DISCARD_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The unread body of a response.
 pub(super) struct Answer {
@@ -23,10 +31,7 @@ pub(super) struct Answer {
 }
 
 impl Answer {
-    pub(super) fn of(
-        response: reqwest::Response,
-        deadline: Deadline,
-    ) -> io::Result<Response<Self>> {
+    pub(super) fn of(response: Response<Body>, deadline: Deadline) -> io::Result<Response<Self>> {
         let headers = response.headers().iter();
         let bytes: usize = headers.map(|it| it.0.as_str().len() + it.1.len()).sum();
         if bytes > HEAD_BYTES_MAX {
@@ -34,7 +39,7 @@ impl Answer {
                 "the headers of the answer have more than {HEAD_BYTES_MAX} bytes"
             )));
         }
-        Ok(Response::<Body>::from(response).map(|body| Self { body, deadline }))
+        Ok(response.map(|body| Self { body, deadline }))
     }
 
     /// Reads until the content exceeds `bytes` or ends.
@@ -52,6 +57,18 @@ impl Answer {
         };
         self.deadline.limit(read).await?;
         Ok(content)
+    }
+
+    /// Reads a short body in the background, because only then its connection can be used again.
+    /// A body beyond the limits closes the connection.
+    pub(super) fn discard(mut self) {
+        static PERMITS: Semaphore = Semaphore::const_new(DISCARDS_MAX);
+        if let Ok(permit) = PERMITS.try_acquire() {
+            tokio::spawn(async move {
+                _ = timeout(DISCARD_TIME_MAX, self.read_beyond(DISCARD_BYTES_MAX)).await;
+                drop(permit);
+            });
+        }
     }
 
     pub(super) async fn read_whole(mut self, bytes_max: usize) -> io::Result<Vec<u8>> {

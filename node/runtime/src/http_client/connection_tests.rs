@@ -1,4 +1,4 @@
-//! HTTP/2, and the proxy of the environment.
+//! The reuse of connections, HTTP/2, and the proxy of the environment.
 
 use std::pin::Pin;
 use std::process::Command;
@@ -79,6 +79,49 @@ async fn only_an_http2_connection_without_progress_is_replaced() {
         }
     }
     assert_eq!(connections, [1, 1, 1, 1, 2]);
+}
+
+#[tokio::test]
+async fn a_connection_is_used_again_after_a_body_that_nobody_needs() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let client = HttpClient::new(&url, None, LIMITS);
+    let answer = async |tcp: &mut TcpStream| {
+        first_line(tcp).await.unwrap();
+        let head = b"HTTP/1.1 200 -\r\ncontent-length: 2\r\n\r\n";
+        tcp.write_all(head).await.unwrap();
+    };
+
+    // A request can begin before the client has read the last body. It then opens a connection.
+    let mut open: Option<TcpStream> = None;
+    for _ in 0..100 {
+        let serve = async {
+            let reused = async {
+                match open.take() {
+                    Some(tcp) if tcp.peek(&mut [0]).await.is_ok_and(|it| it > 0) => tcp,
+                    _ => std::future::pending().await,
+                }
+            };
+            let (mut tcp, is_reused) = tokio::select! {
+                tcp = reused => (tcp, true),
+                accepted = listener.accept() => (accepted.unwrap().0, false),
+            };
+            answer(&mut tcp).await;
+            (tcp, is_reused)
+        };
+        let request = client.send_for_head(Request::post(&url), vec![]);
+        let (response, (mut tcp, is_reused)) = tokio::join!(request, serve);
+        assert_eq!(response.unwrap().status(), 200);
+        if is_reused {
+            return;
+        }
+
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        _ = tcp.write_all(b"OK").await;
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        open = Some(tcp);
+    }
+    panic!("each request has opened a connection");
 }
 
 /// A name that only the proxy knows. Its first label is too long for a query to DNS.

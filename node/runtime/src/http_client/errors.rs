@@ -1,4 +1,4 @@
-//! Gives the errors of `reqwest` a kind and a short text.
+//! Gives the errors of `reqwest` and `hyper` a kind and a short text.
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
@@ -8,13 +8,26 @@ use openssl::error::ErrorStack;
 /// The text names the first cause. It never has the URL, which can contain a secret.
 pub(super) fn to_io(error: reqwest::Error) -> io::Error {
     let error = error.without_url();
-    let outermost: &(dyn Error + 'static) = &error;
+    let cause = of_causes(&error);
+    let kind = if error.is_timeout() {
+        ErrorKind::TimedOut
+    } else {
+        cause.kind()
+    };
+
+    match error.proxy_url() {
+        Some(proxy) => io::Error::new(kind, format!("the proxy {}: {cause}", proxy.authority())),
+        None => io::Error::new(kind, cause.to_string()),
+    }
+}
+
+/// The kind and the text of the first cause.
+pub(super) fn of_causes(outermost: &(dyn Error + 'static)) -> io::Error {
     let causes = || std::iter::successors(Some(outermost), |&cause| cause.source());
 
     let of_http = causes().find_map(|it| it.downcast_ref::<hyper::Error>());
     let of_system = causes().find_map(|it| it.downcast_ref::<io::Error>());
     let kind = match (of_system, of_http) {
-        _ if error.is_timeout() => ErrorKind::TimedOut,
         (Some(cause), _) => cause.kind(),
         (_, Some(cause)) if cause.is_parse() => ErrorKind::InvalidData,
         (_, Some(_)) => ErrorKind::UnexpectedEof,
@@ -32,11 +45,7 @@ pub(super) fn to_io(error: reqwest::Error) -> io::Error {
     {
         text = text.replace(&stack.to_string(), &format!("TLS: {reason}"));
     }
-
-    match error.proxy_url() {
-        Some(proxy) => io::Error::new(kind, format!("the proxy {}: {text}", proxy.authority())),
-        None => io::Error::new(kind, text),
-    }
+    io::Error::new(kind, text)
 }
 
 /// Whether the service has closed the connection.

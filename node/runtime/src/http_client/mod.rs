@@ -10,6 +10,7 @@ mod answer;
 #[cfg(test)]
 mod connection_tests;
 mod errors;
+mod local;
 mod pool;
 mod retry;
 mod signature;
@@ -112,6 +113,7 @@ impl HttpClient {
     /// fills the header `Host`.
     pub fn local(url: &str, socket: Option<&Path>, limits: Limits) -> Self {
         let settings = Settings {
+            is_local: true,
             socket: socket.map(Arc::from),
             ..Settings::new(limits)
         };
@@ -141,6 +143,7 @@ impl HttpClient {
     pub(crate) fn with_http2(self) -> Self {
         let pool = Pool::new(Settings {
             is_http2: true,
+            tls: Arc::default(),
             ..self.pool.settings.clone()
         });
         Self { pool, ..self }
@@ -166,8 +169,9 @@ impl HttpClient {
     ) -> io::Result<Response<()>> {
         let _permit = self.permit(ShareKey::default()).await?;
         let call = self.call(request)?;
-        let answer = call.thread().run(call.open(body.into())).await?;
-        Ok(answer.map(drop))
+        let thread = call.thread();
+        let head = async { Ok(call.open(body.into()).await?.map(Answer::discard)) };
+        thread.run(head).await
     }
 
     /// Like [`Self::send`], for a request that is safe to repeat.
@@ -320,7 +324,9 @@ impl Call {
 
     /// The first request reads the certificate authorities, which is not the service's delay.
     async fn begin(&self) -> io::Result<Deadline> {
-        self.pool.settings.tls().await?;
+        if !self.pool.settings.is_plain_and_local(&self.url) {
+            self.pool.settings.tls().await?;
+        }
         Ok(Deadline::after(self.limits.time_max))
     }
 
@@ -330,7 +336,11 @@ impl Call {
                 Some(others) => others.pool_for(&self.url).await?,
                 None => &*self.pool,
             };
-            pool.send(&self.head, &self.url, body).await
+            if pool.settings.is_plain_and_local(&self.url) {
+                let socket = pool.settings.socket.as_deref();
+                return local::send(socket, &self.head, &self.url, body).await;
+            }
+            Ok(pool.send(&self.head, &self.url, body).await?.into())
         };
         Answer::of(deadline.limit(response).await?, deadline)
     }

@@ -1,18 +1,19 @@
 //! The connections of a client.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http1::Method;
 use http1::header::CONTENT_LENGTH;
 use http1::request::Parts;
+use http1::{HeaderMap, Method};
 use native_tls::{Certificate, TlsConnector};
 use parking_lot::Mutex;
 use reqwest::{Body, Client, Response, redirect};
 use tokio::sync::OnceCell;
+use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use url::{Origin, Url};
 
@@ -20,6 +21,10 @@ use super::addresses::Resolver;
 use super::answer::HEAD_BYTES_MAX;
 use super::{Limits, errors};
 
+/// The value of the header `User-Agent`.
+pub(super) const SOFTWARE: &str = "Muster";
+/// The number of TLS connectors that are kept for further clients.
+const CONNECTORS_MAX: usize = 16;
 /// The number of hosts to which a pool keeps idle connections.
 const HOSTS_MAX: usize = 32;
 /// The idle connections to one host.
@@ -39,6 +44,8 @@ pub(super) struct Settings {
     pub(super) limits: Limits,
     /// The certificate authorities that replace those of the system, as PEM text.
     pub(super) ca: Option<Arc<[u8]>>,
+    /// Whether the service is a program on this machine.
+    pub(super) is_local: bool,
     pub(super) socket: Option<Arc<Path>>,
     /// Whether the proxies of the environment apply.
     pub(super) uses_proxy: bool,
@@ -52,6 +59,7 @@ impl Settings {
         Self {
             limits,
             ca: None,
+            is_local: false,
             socket: None,
             uses_proxy: false,
             resolver: Resolver::default(),
@@ -60,18 +68,34 @@ impl Settings {
         }
     }
 
-    /// OpenSSL reads all certificate authorities of the system for each connector, so clients
-    /// share one where they can.
+    /// Whether a request needs neither TLS nor a pool.
+    pub(super) fn is_plain_and_local(&self, url: &Url) -> bool {
+        self.is_local && !self.is_http2 && url.scheme() == "http"
+    }
+
+    /// OpenSSL reads all certificate authorities of the system for each connector, even if `ca`
+    /// replaces them. So clients with equal settings share one.
     pub(super) async fn tls(&self) -> io::Result<&TlsConnector> {
-        static COMMON: OnceCell<TlsConnector> = OnceCell::const_new();
-        let is_common = self.ca.is_none() && !self.is_http2;
+        type Key = (Option<Arc<[u8]>>, bool);
+        static SHARED: tokio::sync::Mutex<BTreeMap<Key, TlsConnector>> =
+            tokio::sync::Mutex::const_new(BTreeMap::new());
 
         let create = || async {
-            let (ca, is_http2) = (self.ca.clone(), self.is_http2);
-            tokio::task::spawn_blocking(move || connector(ca.as_deref(), is_http2)).await?
+            let key = (self.ca.clone(), self.is_http2);
+            let mut shared = SHARED.lock().await;
+            if let Some(known) = shared.get(&key) {
+                return Ok(known.clone());
+            }
+
+            let (ca, is_http2) = key.clone();
+            let new = spawn_blocking(move || connector(ca.as_deref(), is_http2)).await??;
+            if shared.len() >= CONNECTORS_MAX {
+                shared.pop_last();
+            }
+            shared.insert(key, new.clone());
+            Ok(new)
         };
-        let cell = if is_common { &COMMON } else { &*self.tls };
-        cell.get_or_try_init(create).await
+        self.tls.get_or_try_init(create).await
     }
 
     fn client(&self, tls: &TlsConnector) -> io::Result<Client> {
@@ -79,7 +103,7 @@ impl Settings {
             .tls_backend_preconfigured(tls.clone())
             .dns_resolver(self.resolver.clone())
             .redirect(redirect::Policy::none())
-            .user_agent("Muster")
+            .user_agent(SOFTWARE)
             .connect_timeout(self.limits.time_max)
             .pool_max_idle_per_host(self.limits.requests_max.min(IDLE_MAX));
         if !self.uses_proxy {
@@ -116,6 +140,16 @@ fn connector(ca: Option<&[u8]>, is_http2: bool) -> io::Result<TlsConnector> {
         builder.request_alpns(&["h2"]);
     }
     builder.build().map_err(io::Error::other)
+}
+
+/// The headers to send.
+pub(super) fn headers_of(head: &Parts, body: &Body) -> HeaderMap {
+    let mut headers = head.headers.clone();
+    // `hyper` states no length for an empty body, and S3 refuses such a request.
+    if [Method::POST, Method::PUT].contains(&head.method) && body.as_bytes() == Some(&[]) {
+        headers.insert(CONTENT_LENGTH, 0.into());
+    }
+    headers
 }
 
 pub(super) struct Pool {
@@ -203,12 +237,7 @@ impl Pool {
         url: &Url,
         body: Body,
     ) -> reqwest::Result<Response> {
-        let mut headers = head.headers.clone();
-        // `hyper` states no length for an empty body, and S3 refuses such a request.
-        if [Method::POST, Method::PUT].contains(&head.method) && body.as_bytes() == Some(&[]) {
-            headers.insert(CONTENT_LENGTH, 0.into());
-        }
-
+        let headers = headers_of(head, &body);
         let request = client.request(head.method.clone(), url.clone());
         let response = request.headers(headers).body(body).send().await?;
         if let Some(connections) = &mut *self.connections.lock() {

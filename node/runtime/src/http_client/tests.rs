@@ -36,9 +36,36 @@ fn serve(answer: impl Fn(&mut TcpStream) -> io::Result<()> + Send + 'static) -> 
     url
 }
 
+/// The client of a service, without the proxies of the environment.
+fn pooled(url: &str, limits: Limits) -> HttpClient {
+    HttpClient::with_settings(url, Settings::new(limits))
+}
+
+#[test]
+fn a_plain_local_request_reads_no_certificate_authority_and_keeps_the_limits() {
+    let fetch = |answer: String| {
+        let url = serve(move |tcp| write!(tcp, "{answer}"));
+        let client = HttpClient::local(&url, None, LIMITS);
+        let response = client.fetch(Request::get(&url), &[]);
+        assert!(!client.pool.settings.tls.initialized());
+        response.map(Response::into_body)
+    };
+
+    assert_eq!(fetch(format!("{OK}\r\nhello")).unwrap(), b"hello");
+    let large = "a".repeat(LIMITS.body_bytes_max + 1);
+    for answer in [
+        format!("{OK}\r\n{large}"),
+        format!("{OK}a: {large}\r\n\r\n"),
+    ] {
+        let error = fetch(answer).unwrap_err();
+        assert!(error.to_string().contains("more than"), "{error}");
+    }
+    assert!(errors::is_closed(&fetch(String::new()).unwrap_err()));
+}
+
 /// It runs on this thread, whose memory [`within`] counts.
 fn get(url: &str, limits: Limits) -> io::Result<Response<Vec<u8>>> {
-    let call = HttpClient::local(url, None, limits).call(Request::get(url))?;
+    let call = pooled(url, limits).call(Request::get(url))?;
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime
         .enable_all()
@@ -98,7 +125,7 @@ fn trailers_are_limited_and_streamed_content_is_not() {
     let read = |chunks: String| {
         let url =
             serve(move |tcp| write!(tcp, "{OK}transfer-encoding: chunked\r\n\r\n{chunks}\r\n"));
-        let answer = HttpClient::local(&url, None, LIMITS).open(Request::get(&url), &[])?;
+        let answer = pooled(&url, LIMITS).open(Request::get(&url), &[])?;
         io::copy(&mut answer.into_body(), &mut io::sink())
     };
     let error = read(format!("0\r\n{}", "a: b\r\n".repeat(300_000))).unwrap_err();
@@ -165,7 +192,7 @@ fn large_bodies_are_streamed_and_a_password_in_the_url_is_sent_but_never_shown()
         head
     });
 
-    let client = HttpClient::local(&url, None, LIMITS);
+    let client = pooled(&url, LIMITS);
     let request = Request::put(&url).header("content-length", bytes);
     let mut answer = client.upload(request, &mut &content[..]).unwrap();
     let mut echo = vec![];
@@ -244,7 +271,7 @@ async fn the_wait_for_a_turn_does_not_shorten_the_time_of_a_request() {
 #[tokio::test]
 async fn waiting_networks_take_turns() {
     let url = serve(|tcp| write!(tcp, "{OK}\r\n"));
-    let client = HttpClient::local(&url, None, LIMITS);
+    let client = pooled(&url, LIMITS);
     let busy = client.permits.try_acquire(ShareKey::default());
 
     let mut requests = [1_u8, 1, 2].map(|network| {
