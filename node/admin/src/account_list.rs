@@ -22,6 +22,11 @@ const SEPARATORS: [char; 3] = [',', ';', '\t'];
 /// The characters that people type between the address and the value of a plain line.
 const TYPED_SEPARATORS: [char; 5] = [',', ';', '|', ':', '='];
 
+/// The length of a line, in bytes. It limits the memory for the cells of a row.
+const LINE_BYTES_MAX: usize = 1 << 20;
+/// The number of lines that can precede the header or the first address, without comments.
+const TITLE_LINES_MAX: usize = 1000;
+
 /// The number of a line, and the problem in it.
 #[derive(Debug, thiserror::Error)]
 #[error("line {0} {1}")]
@@ -58,26 +63,68 @@ struct Header {
 /// # Errors
 /// A row can be read in more than one way.
 pub fn parse(text: &str, value_columns: &[&str]) -> Result<Vec<Entry>, LineError> {
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let mut entries = Vec::new();
+    for_each(text.to_owned(), value_columns, |entry| {
+        entries.push(entry);
+        Ok::<_, LineError>(())
+    })?;
+    Ok(entries)
+}
+
+/// Like [`parse`], but keeps no row, and ends at the first error. An error can follow the last row.
+///
+/// # Errors
+/// A row can be read in more than one way, or `visit` has refused it.
+pub fn for_each<E: From<LineError>>(
+    text: String,
+    value_columns: &[&str],
+    mut visit: impl FnMut(Entry) -> Result<(), E>,
+) -> Result<(), E> {
+    let text = with_line_feeds(text);
+    if let Some(index) = text.lines().position(|line| line.len() > LINE_BYTES_MAX) {
+        return Err(LineError(index + 1, "is longer than 1 MiB").into());
+    }
     let Layout { separator, header } = Layout::of(&text, value_columns);
 
     // The lines above a header are a title.
     let skipped = header.as_ref().map_or(0, |header| header.line);
     let body = text.splitn(skipped + 1, '\n').nth(skipped).unwrap_or("");
 
-    let entries = match separator {
-        Some(separator) => csv_rows(body, skipped, separator, header.as_ref())?,
-        None => plain_rows(body, skipped)?,
+    let visit = |entry: Entry| {
+        entry.check()?;
+        visit(entry)
     };
-    entries.iter().try_for_each(Entry::check)?;
-    Ok(entries)
+    match separator {
+        Some(separator) => csv_rows(body, skipped, separator, header.as_ref(), visit),
+        None => plain_rows(body, skipped, visit),
+    }
+}
+
+/// Ends each line with a line feed alone. It makes no copy of the text.
+fn with_line_feeds(text: String) -> String {
+    if !text.contains('\r') {
+        return text;
+    }
+
+    let mut bytes = text.into_bytes();
+    let mut previous = 0;
+    bytes.retain_mut(|byte| {
+        let is_second = (previous, *byte) == (b'\r', b'\n');
+        previous = *byte;
+        if *byte == b'\r' {
+            *byte = b'\n';
+        }
+        !is_second
+    });
+    String::from_utf8(bytes).expect("only ASCII characters have changed")
 }
 
 impl Layout {
     fn of(text: &str, value_columns: &[&str]) -> Self {
         let mut lines = (1..)
             .zip(text.lines())
-            .filter(|(_, text)| !text.trim_start().starts_with('#'));
+            .filter(|(_, text)| !matches!(text.trim_start().as_bytes(), [] | [b'#', ..]))
+            .take(TITLE_LINES_MAX);
         let layout = lines.find_map(|(line, text)| match text.split_once('@') {
             Some((_, rest)) => Some(Self::after_address(rest)),
             None => Self::with_header(line, text, value_columns),
@@ -127,23 +174,27 @@ impl Layout {
 }
 
 /// Reads plain lines that follow `skipped` lines of their file.
-fn plain_rows(text: &str, skipped: usize) -> Result<Vec<Entry>, LineError> {
-    let entries = (skipped + 1..)
+fn plain_rows<E: From<LineError>>(
+    text: &str,
+    skipped: usize,
+    mut visit: impl FnMut(Entry) -> Result<(), E>,
+) -> Result<(), E> {
+    let rows = (skipped + 1..)
         .zip(text.lines().map(str::trim))
         .filter(|(_, text)| !text.is_empty() && !text.starts_with('#'))
-        .map(|(line, text)| plain_row(line, text))
-        .collect::<Result<Vec<_>, _>>()?;
+        .map(|(line, text)| plain_row(line, text));
+    rows.clone().try_for_each(|entry| visit(entry?))?;
 
     // A generated password can begin with any character. So a sign can only be a separator if all
     // values begin with it.
-    let mut filled = entries.iter().filter(|it| !it.value.is_empty());
+    let mut filled = rows.flatten().filter(|it| !it.value.is_empty());
     if let Some(first) = filled.next()
         && let Some(sign) = leading_sign(&first.value)
         && filled.all(|it| it.value.starts_with(sign))
     {
-        return Err(unclear_separator(first.line));
+        return Err(unclear_separator(first.line).into());
     }
-    Ok(entries)
+    Ok(())
 }
 
 fn plain_row(line: usize, text: &str) -> Result<Entry, LineError> {
@@ -184,12 +235,13 @@ fn unclear_separator(line: usize) -> LineError {
 }
 
 /// Reads CSV that follows `skipped` lines of its file.
-fn csv_rows(
+fn csv_rows<E: From<LineError>>(
     text: &str,
     skipped: usize,
     separator: char,
     header: Option<&Header>,
-) -> Result<Vec<Entry>, LineError> {
+    mut visit: impl FnMut(Entry) -> Result<(), E>,
+) -> Result<(), E> {
     let records = csv::ReaderBuilder::new()
         .delimiter(separator as u8)
         .has_headers(false)
@@ -197,7 +249,6 @@ fn csv_rows(
         .from_reader(text.as_bytes())
         .into_records();
 
-    let mut entries = Vec::new();
     for record in records {
         let record = record.map_err(|_| LineError(skipped + 1, "does not begin valid CSV"))?;
         // The position of a record is before the empty lines that precede it.
@@ -221,17 +272,14 @@ fn csv_rows(
         // An open quote in any cell would hide the rows after it.
         let hides_rows = |cell: &str| cell.split_once('\n').is_some_and(|it| it.1.contains('@'));
         if cell(value).contains('\n') || record.iter().any(hides_rows) {
-            return Err(LineError(
-                line,
-                "has a quote that does not end in that line",
-            ));
+            return Err(LineError(line, "has a quote that does not end in that line").into());
         }
         if record.iter().skip(width).any(is_filled) || cell(value).trim().contains('\t') {
-            return Err(further_column(line));
+            return Err(further_column(line).into());
         }
-        entries.push(Entry::new(line, cell(address), cell(value)));
+        visit(Entry::new(line, cell(address), cell(value)))?;
     }
-    Ok(entries)
+    Ok(())
 }
 
 fn further_column(line: usize) -> LineError {

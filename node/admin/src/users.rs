@@ -1,11 +1,12 @@
 //! Operations of administrators on accounts. Each parses an address, checks its domain against the
 //! configuration, and acts on the store.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, future, stream};
 use jid::BareJid;
 use muster_actors::run_blocking;
 use muster_actors::tasks::{Next, report_progress};
@@ -23,6 +24,8 @@ use muster_runtime::auth_password;
 /// The number of accounts that an import processes concurrently. The store writes the accounts of a
 /// domain one after another, and a query waits only some seconds behind those writes.
 const CONCURRENT_IMPORTS_MAX: usize = 32;
+/// The number of accounts that an import announces together. They fill one entry of the audit log.
+const ANNOUNCED_TOGETHER: usize = 100;
 /// The attempts to import one account while the store is overloaded, a second apart. A lost lock
 /// expires within this time.
 const IMPORT_ATTEMPTS_MAX: usize = 90;
@@ -129,6 +132,43 @@ impl UserError {
     }
 }
 
+/// Accounts with their passwords or keys. They need little more memory than their file.
+#[derive(Default)]
+pub struct ImportList {
+    /// A line for each account, with a space after its address.
+    lines: String,
+    /// The position of each line.
+    starts: Vec<usize>,
+}
+
+impl ImportList {
+    /// Adds an account that [`for_each_account`] has read.
+    pub fn push(&mut self, jid: &BareJid, secret: &str) {
+        self.starts.push(self.lines.len());
+        self.lines.extend([jid.as_str(), " ", secret, "\n"]);
+    }
+
+    /// The addresses, each with its password or keys.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &str)> {
+        self.starts.iter().map(|start| self.at(*start))
+    }
+
+    fn at(&self, start: usize) -> (&str, &str) {
+        let line = self.lines[start..].lines().next().unwrap_or_default();
+        line.split_once(' ').unwrap_or_default()
+    }
+
+    /// Sorts by address, and keeps the last line of each account.
+    fn into_distinct(mut self) -> Self {
+        let lines = self.lines.as_bytes();
+        let address = |start: usize| lines[start..].iter().take_while(|byte| **byte != b' ');
+        self.starts
+            .sort_unstable_by(|a, b| address(*a).cmp(address(*b)).then(b.cmp(a)));
+        self.starts.dedup_by(|a, b| address(*a).eq(address(*b)));
+        self
+    }
+}
+
 /// The accounts of all domains.
 pub struct Users {
     /// Runs the operations.
@@ -221,55 +261,81 @@ impl Users {
         self.run(self.account(jid)?, Operation::Remove).await
     }
 
-    /// Creates the accounts that [`parse_accounts`] has read. The last line of an account wins.
-    /// Returns the number of lines.
+    /// Creates the accounts of a list. The last line of an account wins.
     ///
     /// An existing account gets another password only with `replace`, because the line can be
-    /// about another person.
+    /// about another person. `announce` gets each account shortly before its import, so the audit
+    /// log does not name the rest of a list that fails early.
     ///
     /// # Errors
-    /// One account cannot be imported. Other accounts may have been imported.
+    /// One account cannot be imported, or `announce` has failed. Other accounts may have been
+    /// imported.
     pub async fn import(
         &self,
-        accounts: Vec<(String, String)>,
+        list: ImportList,
         replace: bool,
-    ) -> Result<usize, UserError> {
-        let count = accounts.len();
-        let parsed = accounts
-            .into_iter()
-            .map(|(jid, secret)| Ok((self.account(&jid)?, secret)));
-        let parsed = parsed.collect::<Result<BTreeMap<_, _>, UserError>>()?;
+        announce: impl AsyncFn(&[BareJid]) -> Result<(), StoreError>,
+    ) -> Result<(), UserError> {
+        let (list, domains) = run_blocking(move || {
+            let domains = list
+                .iter()
+                .filter_map(|(jid, _)| Some(jid.split_once('@')?.1));
+            let mut distinct = BTreeSet::new();
+            // `collect` would first copy all of them.
+            distinct.extend(domains);
+            let domains = Vec::from_iter(distinct.into_iter().map(str::to_owned));
+            (list.into_distinct(), domains)
+        })
+        .await;
+        let options = self.host.options();
+        domains
+            .iter()
+            .try_for_each(|domain| require_domain(options, domain))?;
+        // A suspension ends an import that has begun before it.
+        let suspension = |domain: &str| self.host.options().unavailability(domain);
+        let was_active = domains.iter().all(|domain| suspension(domain).is_none());
+
         // After an error no further account begins. Those in progress finish, so that they
         // release their locks.
         let has_failed = AtomicBool::new(false);
-        // A suspension ends an import that has begun before it.
-        let suspension = |jid: &BareJid| self.host.options().unavailability(jid.domain().as_str());
-        let was_active = parsed.keys().all(|jid| suspension(jid).is_none());
-        let wanted = parsed
-            .into_iter()
-            .take_while(|_| !has_failed.load(Ordering::Relaxed));
-        let imports = stream::iter(wanted).map(|(jid, secret)| async move {
-            match suspension(&jid).filter(|_| was_active) {
+        let continues = || !has_failed.load(Ordering::Relaxed);
+        let (list, announce) = (&list, &announce);
+        let groups = list.starts.chunks(ANNOUNCED_TOGETHER);
+        let groups = stream::iter(groups.take_while(|_| continues())).then(|starts| async move {
+            let jids = starts.iter().map(|start| self.account(list.at(*start).0));
+            let jids = jids.collect::<Result<Vec<_>, _>>()?;
+            announce(&jids).await?;
+            let secrets = starts.iter().map(move |start| list.at(*start).1.to_owned());
+            let accounts = jids.into_iter().zip(secrets).map(Ok::<_, UserError>);
+            Ok::<_, UserError>(stream::iter(accounts))
+        });
+        let wanted = groups
+            .try_flatten()
+            .take_while(|_| future::ready(continues()));
+        let imports = wanted.map(|wanted: Result<(BareJid, String), UserError>| async move {
+            let (jid, secret) = wanted?;
+            match suspension(jid.domain().as_str()).filter(|_| was_active) {
                 Some(why) => Err(UserError::Quota(jid, why)),
                 None => self.import_patiently(jid, secret, replace).await,
             }
         });
-        let mut imports = imports.buffer_unordered(CONCURRENT_IMPORTS_MAX);
-        let mut outcome = Ok(count);
-        let mut taken = BTreeSet::new();
+
+        let mut imports = pin!(imports.buffer_unordered(CONCURRENT_IMPORTS_MAX));
+        let mut outcome = Ok(());
+        let mut taken = 0;
+        let mut first_taken = None;
         while let Some(imported) = imports.next().await {
             if let Err(UserError::Exists(jid)) = imported {
-                taken.insert(jid);
+                taken += 1;
+                first_taken = first_taken.into_iter().chain([jid]).min();
                 continue;
             }
             has_failed.fetch_or(imported.is_err(), Ordering::Relaxed);
-            outcome = outcome.and_then(|count| imported.map(|_| count));
+            outcome = outcome.and(imported.map(drop));
         }
 
-        let refusal = taken
-            .first()
-            .map(|first| UserError::OtherPasswords(taken.len(), first.clone()));
-        outcome.and_then(|count| refusal.map_or(Ok(count), Err))
+        outcome?;
+        first_taken.map_or(Ok(()), |first| Err(UserError::OtherPasswords(taken, first)))
     }
 
     /// Repeats the import of an account while the store is unavailable.
@@ -428,11 +494,19 @@ impl Users {
         if jid.node().is_none() {
             return Err(UserError::Jid(text.to_owned(), String::new()));
         }
-        if self.host.options().domain(jid.domain().as_str()).is_some() {
-            Ok(jid)
-        } else {
-            Err(UserError::Domain(jid.domain().to_string()))
-        }
+        require_domain(self.host.options(), jid.domain().as_str())?;
+        Ok(jid)
+    }
+}
+
+/// Checks the domain of an account.
+///
+/// # Errors
+/// The server does not have this domain.
+pub fn require_domain(options: &Options, domain: &str) -> Result<(), UserError> {
+    match options.domain(domain) {
+        Some(_) => Ok(()),
+        None => Err(UserError::Domain(domain.to_owned())),
     }
 }
 
@@ -491,39 +565,54 @@ pub fn resume_operations(system: System) {
         });
 }
 
-/// Reads an [`account_list`] with passwords or SCRAM keys.
+/// The addresses and the passwords or keys of a short [`account_list`].
 ///
 /// # Errors
-/// A line is ambiguous, lacks its address or its password, or has keys that cannot be read.
+/// As for [`for_each_account`].
 pub fn parse_accounts(text: &str) -> Result<Vec<(String, String)>, UserError> {
+    let mut accounts = Vec::new();
+    for_each_account(text.to_owned(), |jid, secret| {
+        accounts.push((jid.to_string(), secret.to_owned()));
+        Ok(())
+    })?;
+    Ok(accounts)
+}
+
+/// Reads an [`account_list`] with passwords or SCRAM keys, up to its first error.
+///
+/// # Errors
+/// A line is ambiguous, lacks its address or its password, or has keys that cannot be read. Or
+/// `visit` has refused an account.
+pub fn for_each_account(
+    text: String,
+    mut visit: impl FnMut(&BareJid, &str) -> Result<(), UserError>,
+) -> Result<(), UserError> {
     const NO_ADDRESS: &str = "has no address such as romeo@example.org in the expected column. \
         A list with a title or another order needs a header with the columns \"address\" and \"password\"";
     const NO_PASSWORD: &str =
         "has no password. All lines need the same separator: a space, a comma or a semicolon";
+    const INVALID: &str = "has an invalid address, or another separator than the first line";
 
-    let account = |Entry {
-                       line,
-                       address,
-                       value,
-                   }| {
+    account_list::for_each(text, &["password", "passwort", "kennwort"], |entry| {
+        let Entry {
+            line,
+            address,
+            value,
+        } = entry;
         if !address.contains('@') {
-            Err(LineError(line, NO_ADDRESS).into())
+            return Err(LineError(line, NO_ADDRESS).into());
         } else if value.is_empty() {
-            Err(LineError(line, NO_PASSWORD).into())
-        } else if !BareJid::strict(&address).is_ok_and(|it| it.node().is_some()) {
-            Err(LineError(
-                line,
-                "has an invalid address, or another separator than the first line",
-            )
-            .into())
-        } else if auth_password::looks_like_keys(&value) && auth_password::read(&value).is_none() {
-            Err(UserError::Keys(line))
-        } else {
-            Ok((address, value))
+            return Err(LineError(line, NO_PASSWORD).into());
         }
-    };
-    let entries = account_list::parse(text, &["password", "passwort", "kennwort"])?;
-    entries.into_iter().map(account).collect()
+
+        let jid = BareJid::strict(&address).ok();
+        let jid = jid.filter(|it| it.node().is_some());
+        let jid = jid.ok_or(LineError(line, INVALID))?;
+        if auth_password::looks_like_keys(&value) && auth_password::read(&value).is_none() {
+            return Err(UserError::Keys(line));
+        }
+        visit(&jid, &value)
+    })
 }
 
 #[cfg(test)]
@@ -532,14 +621,70 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn accounts_come_and_go() {
+    fn users() -> Users {
         let options = muster_proto::testing::options();
         options.domains.apply([("montague.lit".to_owned(), None)]);
-        let users = Users {
+        Users {
             host: AccountService::of_store(std::sync::Arc::new(Memory::default()), options, None),
             iterations: 16,
+        }
+    }
+
+    fn list(text: impl Into<String>) -> Result<ImportList, UserError> {
+        let mut list = ImportList::default();
+        for_each_account(text.into(), |jid, secret| {
+            list.push(jid, secret);
+            Ok(())
+        })?;
+        Ok(list)
+    }
+
+    fn lines(count: usize, password: &str) -> String {
+        let line = |number| format!("u{number}@capulet.lit {password}\r\n");
+        (0..count).map(line).collect()
+    }
+
+    #[test]
+    fn a_list_needs_memory_in_proportion_and_an_early_error_needs_none() {
+        let text = lines(20_000, "p");
+        let refused = format!("paris@capulet.lit\n{text}");
+        muster_mutation::within(4096, || assert!(list(refused).is_err()));
+
+        // A buffer that grows has its old and its new size for a moment.
+        let kept = muster_mutation::within(4 * text.len(), || list(text).unwrap().into_distinct());
+        assert_eq!(kept.iter().len(), 20_000);
+    }
+
+    #[test]
+    fn the_last_line_of_an_account_wins() {
+        let list = list("b@x 1\nab@x 2\nB@x 3 4\na@x 5").unwrap();
+        assert_eq!(
+            Vec::from_iter(list.into_distinct().iter()),
+            [("a@x", "5"), ("ab@x", "2"), ("b@x", "3 4")]
+        );
+    }
+
+    #[tokio::test]
+    async fn an_import_announces_only_the_accounts_that_it_reaches() {
+        let announced = async |text: String| {
+            let count = std::cell::Cell::new(0);
+            let announce = async |jids: &[BareJid]| {
+                count.update(|count| count + jids.len());
+                Ok(())
+            };
+            let outcome = users().import(list(text).unwrap(), false, announce).await;
+            (outcome.is_ok(), count.get())
         };
+
+        assert_eq!(announced(lines(250, "p")).await, (true, 250));
+        assert_eq!(announced(lines(5000, "\u{7}")).await, (false, 100));
+        let foreign = lines(5000, "p") + "romeo@montague.lit p";
+        assert_eq!(announced(foreign).await, (false, 0));
+    }
+
+    #[tokio::test]
+    async fn accounts_come_and_go() {
+        let users = users();
         users.add("Juliet@capulet.lit", "r0m30").await.unwrap();
         assert!(matches!(
             users.add("juliet@capulet.lit", "x").await,
@@ -547,9 +692,9 @@ mod tests {
         ));
         users
             .import(
-                parse_accounts("nurse@capulet.lit a b\n\n# no one\ntybalt@capulet.lit c\n")
-                    .unwrap(),
+                list("nurse@capulet.lit a b\n\n# no one\ntybalt@capulet.lit c\n").unwrap(),
                 false,
+                async |_| Ok(()),
             )
             .await
             .unwrap();
@@ -577,8 +722,9 @@ mod tests {
         let keys = format!("SCRAM-SHA-1$16:c2FsdA==${0}=:{0}=", "A".repeat(27));
         users
             .import(
-                parse_accounts(&format!("paris@capulet.lit {keys}")).unwrap(),
+                list(format!("paris@capulet.lit {keys}")).unwrap(),
                 false,
+                async |_| Ok(()),
             )
             .await
             .unwrap();

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Subcommand;
+use jid::BareJid;
 use muster_actors::AccountService;
 use muster_actors::storage::restore_marker::RestoreMarker;
 use muster_actors::storage::{self, Storage};
@@ -12,12 +13,12 @@ use serde_json::{Value, json};
 
 use super::output::{self, text};
 use super::password::PasswordSource;
-use super::remote::Remote;
+use super::remote::{Remote, Response};
 use super::{ConfigFile, EXIT_UNAVAILABLE, Failure, to_failure};
 use muster_admin::invitations::{self, NewInvitation};
 use muster_admin::link::SourceName;
 use muster_admin::password_links::{self, OPERATOR};
-use muster_admin::users::{self, UserError, Users};
+use muster_admin::users::{self, ImportList, UserError, Users};
 use muster_config::{Config, addresses};
 use muster_runtime::{audit_log, file_store};
 
@@ -203,25 +204,54 @@ fn import(config: &Config, file: &Path, replace: bool) -> Result<(), Failure> {
     };
     let text =
         text.map_err(|error| to_failure(format!("{} cannot be read: {error}", file.display())))?;
-    let accounts = users::parse_accounts(&text)
-        .map_err(|error| to_failure(format!("{}: {error}", file.display())))?;
-    let count = accounts.len();
-    match Remote::find(config)? {
+    let refused = |why: String| to_failure(format!("{}: {why}", file.display()));
+
+    let count = match Remote::find(config)? {
         Some(node) => {
-            let path = format!("/accounts/import?replace={replace}");
-            node.post_text(&path, &text)?.into_result()?;
+            match node.post_text(&format!("/accounts/import?replace={replace}"), &text)? {
+                Response::Error(400, why) => return Err(refused(why)),
+                answer => answer.into_result()?["added"].as_u64().unwrap_or_default(),
+            }
         }
-        None => {
-            let addresses = Vec::from_iter(accounts.iter().map(|(address, _)| address.clone()));
-            change_users(config, "user import", addresses.as_slice(), async |users| {
-                users.import(accounts, replace).await
-            })?;
-        }
-    }
+        None => with_users(config, async |users| {
+            import_directly(config, &users, text, replace).await
+        })?
+        .map_err(|error| refused(error.to_string()))?,
+    };
     output::print(&json!({ "added": count }), || {
         say!("{count} account{}", if count == 1 { "" } else { "s" })
     });
     Ok(())
+}
+
+/// Imports a list while no node runs, and returns the number of its accounts. The inner error is
+/// the refusal of the whole list, which the audit log gets as one entry.
+async fn import_directly(
+    config: &Config,
+    users: &Users,
+    text: String,
+    replace: bool,
+) -> Result<Result<u64, UserError>, UserError> {
+    let audit = async |subjects: &[&str]| {
+        audit_log::record_change(config, &users.host, "user import", subjects).await
+    };
+
+    let mut list = ImportList::default();
+    let read = users::for_each_account(text, |jid, secret| {
+        users::require_domain(&config.options, jid.domain().as_str())?;
+        list.push(jid, secret);
+        Ok(())
+    });
+    if let Err(refusal) = read {
+        audit(&["a refused list"]).await?;
+        return Ok(Err(refusal));
+    }
+
+    let count = list.iter().len() as u64;
+    let announce =
+        async |jids: &[BareJid]| audit(&Vec::from_iter(jids.iter().map(|it| it.as_str()))).await;
+    users.import(list, replace, announce).await?;
+    Ok(Ok(count))
 }
 
 /// As [`with_users`], for a change. The audit log gets its entry first, so no change lacks one.
@@ -291,6 +321,7 @@ pub(super) fn with_store<T>(
 ) -> Result<T, Failure> {
     super::block_on(async {
         let storage = open_store(config).await?;
+        let _progress = super::progress::Progress::start("working on the store");
         let done = work(storage.clone()).await;
         storage.close().await;
         done

@@ -37,7 +37,22 @@ pub fn bytes(source: impl Read) -> io::Result<Vec<u8>> {
 /// # Errors
 /// The source cannot be read, or is in another encoding. The error then names the line.
 pub fn decode(source: impl Read) -> io::Result<String> {
-    String::from_utf8(bytes(source)?).map_err(|error| {
+    into_text(bytes(source)?)
+}
+
+/// [`decode`] for a source in memory. Plain UTF-8 is not copied.
+///
+/// # Errors
+/// The bytes are in another encoding.
+pub fn decode_owned(source: Vec<u8>) -> io::Result<String> {
+    match Encoding::for_bom(&source) {
+        Some(_) => decode(&source[..]),
+        None => into_text(source),
+    }
+}
+
+fn into_text(bytes: Vec<u8>) -> io::Result<String> {
+    String::from_utf8(bytes).map_err(|error| {
         let before = &error.as_bytes()[..error.utf8_error().valid_up_to()];
         let line = before.split(|byte| *byte == b'\n').count();
         let text = format!("line {line} is not UTF-8; save the file as text in that encoding");

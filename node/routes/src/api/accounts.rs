@@ -8,7 +8,7 @@ use actix_web::web::{Data, Json, Path, Payload, Query, ReqData};
 use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;
 use jid::BareJid;
-use muster_actors::{PageRange, System};
+use muster_actors::{PageRange, System, run_blocking};
 use muster_cluster::Incarnation;
 use muster_proto::accounts::AccountQuery::List;
 use muster_proto::accounts::{Loss, Selection, SuspensionReason};
@@ -38,13 +38,15 @@ use muster_admin::link::{LinkEntry, LinkRequest, Linker, SourceName};
 use muster_admin::logins;
 use muster_admin::password_links::{self, PasswordLink};
 use muster_admin::site_calls::{Call, own_name};
-use muster_admin::users::{self, UserError, Users};
+use muster_admin::users::{self, ImportList, UserError, Users};
 
 /// The default and the maximum number of entries on one page.
 pub(super) const PAGE: usize = 50;
 pub(super) const PAGE_MAX: usize = 1_000;
 /// The number of lines of an import that one call passes to another site.
 const LINES_PER_CALL: usize = 500;
+/// The number of accounts whose rights an import checks before other requests get their turn.
+const CHECKS_PER_TURN: usize = 1_000;
 /// The size of a file of accounts from a domain's administrator, in bytes and in lines.
 const TENANT_IMPORT_BYTES_MAX: usize = 1024 * 1024;
 const TENANT_IMPORT_LINES_MAX: usize = 10_000;
@@ -407,8 +409,8 @@ async fn read_import(mut body: Payload, is_tenant: bool) -> Result<String, ApiEr
     if bytes > bytes_max {
         return Err(too_large(bytes_max, "bytes"));
     }
-    let text =
-        muster_text::decode(&kept[..]).map_err(|error| ApiError::bad_request(error.to_string()))?;
+    let text = muster_text::decode_owned(kept)
+        .map_err(|error| ApiError::bad_request(error.to_string()))?;
     let lines = text.lines().flat_map(|line| line.split('\r'));
     if is_tenant && lines.count() > TENANT_IMPORT_LINES_MAX {
         return Err(too_large(TENANT_IMPORT_LINES_MAX, "lines"));
@@ -424,27 +426,48 @@ pub(super) async fn import(
     body: Payload,
 ) -> ApiResult<ImportResult> {
     let replace = query.replace.unwrap_or(false);
-    let accounts = users::parse_accounts(&read_import(body, caller.tenant().is_some()).await?)?;
-    accounts
-        .iter()
-        .try_for_each(|(jid, _)| caller.authorize(jid))?;
+    let is_tenant = caller.tenant().is_some();
+    let text = read_import(body, is_tenant).await?;
     let (system, users) = users(&shared)?;
-    let options = &*shared.options();
-    let added = accounts.len();
+    let options = shared.options();
     let me = options.sites.me();
-    let mut by_site = BTreeMap::<_, Vec<_>>::new();
-    let for_new = named_site(options, &request)?.unwrap_or(me);
-    for (jid, secret) in accounts {
-        let home = BareJid::new(&jid)
-            .ok()
-            .and_then(|address| options.home_record(&address));
-        by_site
-            .entry(home.map_or(for_new, |record| record.home))
-            .or_default()
-            .push((jid, secret));
+    let for_new = named_site(&options, &request)?.unwrap_or(me);
+
+    let mut by_site = run_blocking(move || {
+        let mut by_site = BTreeMap::<_, ImportList>::new();
+        let read = users::for_each_account(text, |jid, secret| {
+            // A tenant must not learn which other domains exist, so its rights come first.
+            if !is_tenant {
+                users::require_domain(&options, jid.domain().as_str())?;
+            }
+            let home = options.home_record(jid).map_or(for_new, |it| it.home);
+            by_site.entry(home).or_default().push(jid, secret);
+            Ok(())
+        });
+        read.map(|()| by_site)
+    })
+    .await?;
+
+    // The audit log names an account when its import begins, or if it causes the refusal.
+    let mut added = 0_usize;
+    for (address, _) in by_site.values().flat_map(ImportList::iter) {
+        let jid = BareJid::new(address).map_err(|error| malformed(&error))?;
+        let right = caller.require(Target::Address(&jid));
+        right.inspect_err(|_| caller.record(jid))?;
+        added += 1;
+        if added.is_multiple_of(CHECKS_PER_TURN) {
+            tokio::task::yield_now().await;
+        }
     }
+
+    let announce = async |jids: &[BareJid]| {
+        for jid in jids {
+            caller.record(jid.clone());
+        }
+        Ok(())
+    };
     users
-        .import(by_site.remove(&me).unwrap_or_default(), replace)
+        .import(by_site.remove(&me).unwrap_or_default(), replace, announce)
         .await?;
     if is_forwarded(&request) && !by_site.is_empty() {
         return Err(ApiError::unavailable(
@@ -452,11 +475,13 @@ pub(super) async fn import(
         ));
     }
     for (site, accounts) in by_site {
-        for lines in accounts.chunks(LINES_PER_CALL) {
-            let text = lines
-                .iter()
-                .map(|(jid, secret)| format!("{jid} {secret}\n"))
-                .collect();
+        let mut rest = accounts.iter();
+        while rest.len() > 0 {
+            let mut text = String::new();
+            for (jid, secret) in rest.by_ref().take(LINES_PER_CALL) {
+                caller.authorize(jid)?;
+                text.extend([jid, " ", secret, "\n"]);
+            }
             let mut call = forwarding::call(&request, text, Some(caller.known()));
             if let Call::Http(_, call) = &mut call {
                 // The query can name another site.

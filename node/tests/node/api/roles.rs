@@ -708,6 +708,16 @@ fn the_audit_log_names_every_account() {
         "delivery status read",
         "read@capulet.lit a@mantua.lit"
     ));
+    // The last line is refused, or the first password.
+    for (password, last, entries) in [("p", "a@mantua.lit p", 0), ("\u{7}", "", 1)] {
+        let line = |index| format!("refused{index}@capulet.lit {password}\n");
+        let list: String = (0..1000).map(line).collect();
+        api.is_refused(&format!("POST /accounts/import {list}{last}"), 400, "");
+        let log = std::fs::read_to_string(file.path()).unwrap();
+        let named = log.lines().filter(|line| line.contains("refused"));
+        let named = named.filter(|line| line.contains("/accounts/import"));
+        assert_eq!(named.count(), entries);
+    }
     let many: Vec<_> = (0..101)
         .map(|index| format!("many{index}@capulet.lit"))
         .collect();

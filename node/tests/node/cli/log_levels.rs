@@ -125,6 +125,13 @@ fn changes_without_a_node_are_audited_and_a_restore_keeps_the_entries() {
     scene.says(&["user", "add", juliet], "well a day\n");
     scene.says(&["user", "password", juliet], "well a night\n");
     scene.says(&["user", "import", "-"], "nurse@capulet.lit well a day\n");
+    let refused = "paris@capulet.lit well a day\nromeo@mantua.lit well a day\n";
+    assert!(
+        !scene
+            .muster(&["user", "import", "-"], refused)
+            .status
+            .success()
+    );
     let export = scene.folder.path().join("export.xml");
     scene.says(&["export", "--ejabberd", text(&export)], "");
     scene.says(&["archive", "erase", juliet, "--yes"], "");
@@ -162,6 +169,7 @@ fn changes_without_a_node_are_audited_and_a_restore_keeps_the_entries() {
         "user add",
         "user password",
         "user import",
+        "a refused list",
         "user remove",
         "archive erase",
         "import",
@@ -177,7 +185,7 @@ fn changes_without_a_node_are_audited_and_a_restore_keeps_the_entries() {
     ] {
         assert!(log.contains(&format!("{entry:?}")), "{entry}: {log}");
     }
-    assert!(!log.contains("well a"), "{log}");
+    assert!(!log.contains("well a") && !log.contains("paris@"), "{log}");
 }
 
 /// A webhook that refuses its first two requests. Returns its URL.
