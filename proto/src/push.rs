@@ -13,6 +13,10 @@ use crate::options::Options;
 use crate::stanza::{IqType, Stanza};
 use crate::xml::{Build, el};
 
+/// The name of the state that has the registrations of an account. It is stored only while the
+/// account has one.
+pub const REGISTRATIONS: &str = "push";
+
 /// A change in the status of a notification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PushReport {

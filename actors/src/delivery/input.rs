@@ -159,6 +159,12 @@ pub fn is_groupchat(input: &Input) -> bool {
     stanza(input).is_some_and(|stanza| stanza.kind == Kind::Message(MessageType::Groupchat))
 }
 
+/// Whether the input is a routed message of a chat or a room.
+pub(crate) fn is_conversation(input: &Input) -> bool {
+    use MessageType::{Chat, Groupchat};
+    matches!(input, Input::Stanza(it) if matches!(it.kind, Kind::Message(Chat | Groupchat)))
+}
+
 /// Whether the input can have an effect on an account after its sessions have ended. The answers to
 /// a login have none.
 pub fn outlasts_sessions(input: &Input) -> bool {

@@ -196,6 +196,14 @@ impl Tracer {
         self.is_on.load(Ordering::Relaxed)
     }
 
+    /// Whether a trace covers the sender or the receiver of a stanza.
+    pub(crate) fn follows(&self, stanza: &muster_proto::stanza::Stanza) -> bool {
+        let covers = |it: &Arc<EventBuffer>| {
+            it.covers(stanza.from.as_ref()) || it.covers(stanza.to.as_ref())
+        };
+        self.is_on() && self.running().iter().any(covers)
+    }
+
     pub(super) fn running(&self) -> Arc<Vec<Arc<EventBuffer>>> {
         self.running.load_full()
     }

@@ -24,6 +24,8 @@ use crate::state::registry::SleepingAccount;
 
 /// How long an idle entity stays in memory.
 const LINGER: Duration = Duration::from_secs(10);
+/// A message extends that time, unless the node has so many more accounts than sessions in memory.
+const OFFLINE_ACCOUNTS_MAX: usize = 20_000;
 
 /// The idempotency keys for which an idle entity stays in memory.
 #[derive(Clone, Copy, Default)]
@@ -61,13 +63,20 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn end_if_idle(&mut self, ctx: &mut Context<Self>) {
         if self.is_idle() && !self.timers.lingers {
             self.timers.lingers = true;
+            self.timers.has_new_message = false;
             ctx.run_later(self.linger_time(), |owner, ctx| {
                 owner.timers.lingers = false;
-                if !owner.try_end(ctx) {
+                if owner.expects_messages() || !owner.try_end(ctx) {
                     owner.after_step(ctx);
                 }
             });
         }
+    }
+
+    /// Whether an idle account stays, because the next message would probably load it again.
+    fn expects_messages(&self) -> bool {
+        let registry = self.context.kinds.of::<M>();
+        self.timers.has_new_message && registry.count() < registry.sessions() + OFFLINE_ACCOUNTS_MAX
     }
 
     /// The time until the next attempt to end an idle entity.

@@ -64,7 +64,7 @@ use std::sync::Arc;
 
 use actix::{Actor, ActorContext, Context, Handler};
 use jid::BareJid;
-use muster_cluster::{Slot, hash64, reached, simulation};
+use muster_cluster::{Slot, reached, simulation};
 use muster_proto::machine::{Effect, Env, Input, Out, Step};
 use muster_proto::session::repetitions::returned_error;
 use muster_proto::stanza::Condition;
@@ -169,7 +169,7 @@ impl<M: EntityKind> EntityActor<M> {
     ) -> Self {
         Self {
             replica: ReplicaSender::new(vec![]),
-            name_hash: hash64(address.as_str().as_bytes()) ^ u64::from(M::ID.0),
+            name_hash: crate::kinds::name_hash::<M>(&address),
             memory: memory::MemoryShare::new(&context, &address),
             tracker: DeliveryTracker::new(context.now(), simulation::random() as u32),
             context,
@@ -451,6 +451,8 @@ impl<M: EntityKind> EntityActor<M> {
         {
             self.context.report_awaited_refusal(error);
         }
+
+        self.timers.has_new_message |= M::IS_ACCOUNT && input::is_conversation(&input);
 
         // Only a message of the API with a key of its caller has a `retry_key`.
         let retry_key = exactly_once::retry_key(&delivery).filter(|_| is_awaited);

@@ -25,6 +25,8 @@ pub(super) struct Timers {
     pub(super) reports: bool,
     /// Whether the timer that ends an idle entity runs.
     pub(super) lingers: bool,
+    /// Whether an account has got a message for its user since that timer began.
+    pub(super) has_new_message: bool,
 }
 
 impl<M: EntityKind> EntityActor<M> {

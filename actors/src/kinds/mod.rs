@@ -17,7 +17,7 @@ mod site_outbox;
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
-use muster_cluster::Role;
+use muster_cluster::{Role, hash64};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{
     Clocks, ClusterTime, Env, Input, Machine, Out, SessionId, SocketCopy, Step, Then,
@@ -37,6 +37,11 @@ use crate::other_sites::SiteHandle;
 /// are free for kinds outside this crate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KindId(pub u8);
+
+/// The hash of an entity's address and kind. The idempotency keys of its effects depend on it.
+pub(crate) fn name_hash<M: EntityKind>(address: &BareJid) -> u64 {
+    hash64(address.as_str().as_bytes()) ^ u64::from(M::ID.0)
+}
 
 /// Puts the state that is not replicated back into a decompressed machine.
 pub type RestoreTransient<M> = Box<dyn FnOnce(&mut M) + Send>;

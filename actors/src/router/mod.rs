@@ -17,6 +17,7 @@
 pub(crate) mod bundles;
 mod deliveries;
 pub mod entity_requests;
+mod excerpts;
 mod refusals;
 
 use std::sync::Arc;
@@ -376,6 +377,7 @@ impl NodeContext {
                 // it repeats the input to the next owner.
                 Err(Undelivered::Frozen(unconfirmed)) => return drop(unconfirmed),
                 Err(Undelivered::Moved(again)) => call = again,
+                Err(Undelivered::Unread) => return self.read_excerpts(slot),
                 // The account has no actor, and the registry has found that this stanza needs none.
                 Err(Undelivered::Skipped(answer, delivery)) => {
                     if let Some(answer) = answer {

@@ -9,7 +9,11 @@
 //! without a session. Such an account has no entity, only a *summary* that tells which stanzas it
 //! ignores.
 //!
+//! Some stanzas for an [unloaded] account start no entity.
+//!
 //! A registry is *frozen* while its stopping node stores the entities.
+
+mod unloaded;
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +32,8 @@ use muster_proto::stanza::Stanza;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
+pub(crate) use self::unloaded::ExcerptRead;
+use self::unloaded::{Unread, Unregistered, WaitingStanzas};
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::store_outage::StoreOutage;
 use crate::delivery::tracker::TrackerTime;
@@ -123,6 +129,8 @@ pub enum Undelivered {
     /// The stanza does not need its account. The caller routes this answer and
     /// settles the completion.
     Skipped(Option<Stanza>, DeliveryContext),
+    /// The stanza waits for some records of its account. The caller begins their read.
+    Unread,
 }
 
 /// The entities and the replicas of one kind on this node.
@@ -151,6 +159,8 @@ struct RunningEntity {
 enum Activity {
     Actor(Recipient<Call>),
     Passive(Box<PassiveEntity>),
+    /// No entity runs yet. Stanzas wait for some records of the account.
+    Reading(Box<WaitingStanzas>),
 }
 
 impl RunningEntity {
@@ -180,60 +190,15 @@ struct Shard {
     sleeping: Mutex<BTreeMap<Slot, SortedMap<BareJid, SleepingAccount>>>,
     /// Each [`PassiveEntity::due`]. It is locked after `actors`.
     timers: Mutex<BTreeSet<(Instant, BareJid)>>,
+    /// It is locked after `actors`.
+    unread: Mutex<Unread>,
+    /// It is locked after `actors`.
+    unregistered: Mutex<Unregistered>,
 }
 
 impl Shard {
     fn actors(&self) -> MutexGuard<'_, HashMap<BareJid, RunningEntity>> {
         self.actors.lock()
-    }
-
-    /// The decision that applies to each of the stanzas. `None`: the entity gets them.
-    fn decide_all(
-        &self,
-        slot: Slot,
-        address: &BareJid,
-        entity: Option<&RunningEntity>,
-        stanzas: &[Stanza],
-        options: &Options,
-    ) -> Option<Unloaded> {
-        let mut decisions = stanzas
-            .iter()
-            .map(|stanza| self.decide(slot, address, entity, stanza, options));
-        let first = decisions.next()??;
-        decisions
-            .all(|decision| decision.as_ref() == Some(&first))
-            .then_some(first)
-    }
-
-    /// Decides for a stanza to an account, which can have this entity. `None` and `Unloaded::Load`:
-    /// the entity gets the stanza. `Unloaded::Skip` has the answer, if any, that the account would
-    /// give without being started.
-    fn decide(
-        &self,
-        slot: Slot,
-        address: &BareJid,
-        entity: Option<&RunningEntity>,
-        stanza: &Stanza,
-        options: &Options,
-    ) -> Option<Unloaded> {
-        let skip = |summary: &dyn Summary| {
-            // If the account can have its home at another site, only its entity can find that out.
-            (summary.ignores(stanza) && !options.may_be_elsewhere(address))
-                .then_some(Unloaded::Skip(None))
-        };
-
-        match entity.map(|it| &it.activity) {
-            Some(Activity::Actor(_)) => None,
-            Some(Activity::Passive(passive)) => skip(passive.summary.as_deref()?),
-            None => {
-                let skipped = self
-                    .sleeping
-                    .lock()
-                    .get(&slot)
-                    .and_then(|all| skip(&*all.get(address)?.summary));
-                skipped.or_else(|| Some(Unloaded::decide(stanza, options)))
-            }
-        }
     }
 }
 
@@ -245,6 +210,8 @@ impl EntityRegistry {
             actors: Mutex::default(),
             sleeping: Mutex::default(),
             timers: Mutex::default(),
+            unread: Mutex::default(),
+            unregistered: Mutex::default(),
         };
 
         Self {
@@ -317,20 +284,31 @@ impl EntityRegistry {
         // A stanza that an account without an actor does not need is skipped. A call without
         // `checks` is never skipped: its caller can hold the lock of the unconfirmed messages,
         // under which no completion may be settled.
-        if let Call::Input(input, _) = &call
-            && let Some((options, _)) = checks
-            && self.kind.id == Session::ID
-            && let Some(Unloaded::Skip(answer)) = shard.decide_all(
-                slot,
-                address,
-                entity.as_deref(),
-                input::routed(input),
-                options,
-            )
-            && let Call::Input(_, delivery) = call
-        {
-            return Err(Undelivered::Skipped(answer, delivery));
-        }
+        let decision = match (&call, checks) {
+            (Call::Input(input, delivery), Some((options, _))) if self.kind.id == Session::ID => {
+                shard.decide(
+                    (slot, address),
+                    entity.as_deref(),
+                    (input, delivery),
+                    options,
+                )
+            }
+            _ => Unloaded::Load,
+        };
+        let call = match (decision, call) {
+            (Unloaded::Skip(answer), Call::Input(_, delivery)) => {
+                return Err(Undelivered::Skipped(answer, delivery));
+            }
+            (Unloaded::Probe | Unloaded::Push, call) => {
+                let is_first = self.await_excerpt(&mut actors, slot, address, call);
+                return if is_first {
+                    Err(Undelivered::Unread)
+                } else {
+                    Ok(())
+                };
+            }
+            (_, call) => call,
+        };
 
         if let Some(entity) = entity {
             return self.send(address, entity, call, bound);
@@ -364,7 +342,7 @@ impl EntityRegistry {
             .map_err(Undelivered::Full)
     }
 
-    /// The mailbox of an entity. A passive entity gets a new actor.
+    /// The mailbox of an entity. An entity without an actor gets one.
     fn activate<'a>(
         &self,
         address: &BareJid,
@@ -382,6 +360,14 @@ impl EntityRegistry {
                 entity.slot,
                 state,
             ));
+        }
+
+        if let Activity::Reading(waiting) = &mut entity.activity {
+            let calls = std::mem::take(&mut waiting.calls);
+            *entity = self.start(entity.slot, address, None);
+            for call in calls {
+                drop(self.send(address, entity, call, usize::MAX));
+            }
         }
 
         entity.mailbox().expect("the entity has an actor now")
@@ -613,12 +599,13 @@ impl EntityRegistry {
         true
     }
 
-    /// Removes a sleeping account, and returns its state.
+    /// Forgets all about an account without an entity. Returns its state if it was sleeping.
     pub(crate) fn take_sleeping(
         &self,
         slot: Slot,
         address: &BareJid,
     ) -> Option<Compressed<Session>> {
+        self.shard(slot).unregistered.lock().remove(address);
         let account = self
             .shard(slot)
             .sleeping
@@ -637,6 +624,10 @@ impl EntityRegistry {
     /// Removes the sleeping accounts of the slots that this node has lost.
     pub(crate) fn forget_sleeping_in(&self, is_lost: impl Fn(Slot) -> bool) {
         for shard in &self.shards {
+            shard
+                .unregistered
+                .lock()
+                .retain(|_, (slot, _)| !is_lost(*slot));
             let lost: Vec<_> = shard
                 .sleeping
                 .lock()
@@ -704,7 +695,7 @@ impl EntityRegistry {
 
     /// Calls every entity that is not passive.
     pub(crate) fn call_actors(&self, call: impl Fn() -> Call) {
-        self.call_matching(|_, entity| entity.mailbox().map(|_| call()));
+        self.call_matching(|_, it| (!matches!(it.activity, Activity::Passive(_))).then(&call));
     }
 
     /// Lets [`Self::call`] refuse all further calls, except for `Input::Undelivered`.

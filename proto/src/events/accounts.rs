@@ -24,6 +24,25 @@ pub fn is_wanted(cx: &Cx<'_, '_>, kind: EventKind) -> bool {
         .any(|it| it.wants(kind, &cx.session.address, cx.step.options))
 }
 
+/// Whether this message can cause an event at its receiver, if that account has no client.
+pub(crate) fn is_wanted_offline(message: &Stanza, options: &Options) -> bool {
+    let Some(to) = message
+        .to
+        .as_ref()
+        .filter(|_| !options.receivers.is_empty())
+    else {
+        return false;
+    };
+
+    let account = to.to_bare();
+    let may_wake = message.kind != Kind::Message(MessageType::Headline);
+    options.receivers.iter().any(|it| {
+        let wants = |kind| it.wants(kind, &account, options);
+        may_wake && wants(EventKind::PushNeeded)
+            || wants(EventKind::Message) && it.takes_received(message, options)
+    })
+}
+
 /// Writes an event of the account for all receivers that want it.
 pub fn emit(cx: &mut Cx<'_, '_>, kind: EventKind, details: impl FnOnce() -> Value) {
     emit_for(cx, kind, |_| true, details);

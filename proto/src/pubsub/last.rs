@@ -8,6 +8,7 @@
 //! | a contact gets access | the change of its roster item |
 //! | an explicit subscription | the request, and later each probe or report of the subscriber ([`super::watch`]) |
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -145,13 +146,32 @@ pub fn request<'a>(name: &'static str, nodes: impl IntoIterator<Item = &'a Strin
     )
 }
 
-fn requested(probe: &Stanza, name: &str) -> Option<Vec<String>> {
-    let is_first_child = probe
-        .inner
-        .get(1..)
-        .is_some_and(|xml| xml.starts_with(name.as_bytes()));
-    let request = is_first_child.then(|| probe.child(name, ns::INTERESTS))??;
-    Some(request.children().map(Element::text).collect())
+/// The nodes that a probe names in its first child.
+fn requested<'a>(probe: &'a Stanza, name: &str) -> Option<Vec<Cow<'a, str>>> {
+    let rest = probe.inner.get(1..)?.strip_prefix(name.as_bytes())?;
+    plain_names(rest, name).or_else(|| {
+        let request = probe.child(name, ns::INTERESTS)?;
+        Some(request.children().map(|it| it.text().into()).collect())
+    })
+}
+
+/// Reads the XML of a [`request`] that follows its name. Each contact reads it at each login, so
+/// this builds no tree. `None`: the XML has an escape or another form.
+fn plain_names<'a>(xml: &'a [u8], name: &str) -> Option<Vec<Cow<'a, str>>> {
+    let xml = str::from_utf8(xml).ok().filter(|it| !it.contains('&'))?;
+    let rest = xml.strip_prefix(" xmlns='")?.strip_prefix(ns::INTERESTS)?;
+    if rest.starts_with("'/>") {
+        return Some(Vec::new());
+    }
+
+    let mut rest = rest.strip_prefix("'>")?;
+    let mut names = Vec::new();
+    while let Some(node) = rest.strip_prefix("<node>") {
+        let (text, after) = node.split_once('<')?;
+        names.push(text.into());
+        rest = after.strip_prefix("/node>")?;
+    }
+    rest.strip_prefix("</")?.starts_with(name).then_some(names)
 }
 
 /// Whether this is the probe of a client that has come online and wants no events.
@@ -232,8 +252,8 @@ pub fn on_access_granted(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 
 /// Sends a client the last items of the nodes that it wants. Only nodes whose setting includes this
 /// [`SendLast`] send them.
-pub fn to_client(cx: &mut Cx<'_, '_>, client: &Jid, wanted: &[String], trigger: SendLast) {
-    let wanted: BTreeSet<_> = wanted.iter().map(String::as_str).collect();
+pub fn to_client(cx: &mut Cx<'_, '_>, client: &Jid, wanted: &[impl AsRef<str>], trigger: SendLast) {
+    let wanted: BTreeSet<&str> = wanted.iter().map(AsRef::as_ref).collect();
     if let Some(sid) = cx
         .session
         .resources
@@ -444,5 +464,27 @@ fn deliver_to_own(session: &mut Session, event: &Stanza, to: &Jid, step: &mut St
         .collect::<Vec<_>>()
     {
         session.deliver(sid, event.clone().with_to(jid), step);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_usual_list_of_nodes_needs_no_tree() {
+        for (names, is_plain) in [
+            (&[][..], true),
+            (&["urn:xmpp:avatar:metadata", "http://a/b#c"], true),
+            (&["a", "b&c", "<node>"], false),
+        ] {
+            let names = Vec::from_iter(names.iter().map(ToString::to_string));
+            let probe = Stanza::presence(PresenceType::Probe).with(&request(AT_LOGIN, &names));
+
+            assert_eq!(requested(&probe, AT_LOGIN).unwrap(), names);
+            assert_eq!(requested(&probe, ADDITIONAL), None);
+            let plain = plain_names(&probe.inner[1 + AT_LOGIN.len()..], AT_LOGIN);
+            assert_eq!(plain.is_some(), is_plain, "{names:?}");
+        }
     }
 }

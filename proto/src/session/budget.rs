@@ -146,6 +146,11 @@ struct ExtraBudgets {
 }
 
 impl Budget {
+    /// Whether another user can have used a part of its budget at this account.
+    pub(super) fn limits_others(&self) -> bool {
+        self.extra.is_some()
+    }
+
     /// Charges a cost, and returns the time until the account is within its budget. More than
     /// [`DEBT_MAX`]: the stanza was refused, and nothing was charged.
     ///

@@ -21,6 +21,7 @@ pub mod delivery;
 mod directed_presence;
 mod erasure;
 mod eviction;
+mod excerpt;
 pub(crate) mod guests;
 mod hidden_presence;
 mod iq;
@@ -79,6 +80,7 @@ use crate::stanza::Stanza;
 use crate::store::{Page, Query, Reply, StoreError};
 
 pub use erasure::erasure_writes;
+pub use excerpt::Excerpt;
 pub use guests::indirect_receivers;
 pub use negotiation::manage;
 pub use offline::Offline;
@@ -269,7 +271,7 @@ impl Machine for Session {
 
     fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
         // The first reply is the account's record. The others answer the queries
-        // of `load`, in order.
+        // of `load`, in order. `Excerpt::new` gives replies in the same order.
         let [
             account,
             roster,

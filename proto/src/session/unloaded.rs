@@ -3,18 +3,20 @@
 //!
 //! Such an account has no client. Presence of other servers and of rooms loads it, because the
 //! account stores the capabilities of remote contacts and the rooms of sleeping devices. A
-//! [`Summary`](super::sleeping::Summary) avoids most loads by rooms.
+//! [`Summary`](super::sleeping::Summary) avoids most loads by rooms. Some stanzas need only an
+//! [`Excerpt`](super::Excerpt) of the stored records.
 
 use jid::Jid;
 
-use crate::options::Options;
+use crate::events::is_wanted_offline;
+use crate::options::{HostKind, Options};
 use crate::pubsub::last;
 use crate::registries::Registries;
 use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
 
-/// A probe that needs only presence does not load an offline member of a group with more
-/// members than this.
-const LOADED_GROUP_MAX: usize = 100;
+/// An offline member of a group with more members than this answers the probes of the others
+/// without its credentials and its roster.
+const SMALL_GROUP_MAX: usize = 100;
 
 /// The handling of a stanza for an account that is not in memory.
 #[derive(Debug, PartialEq)]
@@ -23,6 +25,11 @@ pub enum Unloaded {
     Load,
     /// The stanza needs no stored data. An account without clients gives this answer, or none.
     Skip(Option<Stanza>),
+    /// The stanza is a probe, which an [`Excerpt`](super::Excerpt) can usually answer.
+    Probe,
+    /// The stanza can only cause push notifications. An [`Excerpt`](super::Excerpt) tells whether
+    /// the account has a registration for them.
+    Push,
 }
 
 impl Unloaded {
@@ -34,45 +41,72 @@ impl Unloaded {
             return Self::Load;
         };
 
-        // Without a client, the account would drop presence and publish-subscribe events, and would
-        // answer a probe with unavailable presence. A probe that asks for last published items
-        // needs the stored nodes.
-        let answer = match stanza.kind {
-            Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => None,
-            Kind::Message(MessageType::Headline)
-                if from.is_bare() && stanza.facts.contains(Facts::PUBSUB_EVENT) =>
-            {
-                None
+        let decision = match options.host(from.domain().as_str()) {
+            Some(HostKind::Users) if from.node().is_some() => {
+                Self::of_user(stanza, from, to, options)
             }
-            Kind::Presence(PresenceType::Probe)
-                if share_large_group(from, to, options) && last::wants_no_items(stanza) =>
-            {
-                Some(
-                    Stanza::presence(PresenceType::Unavailable)
-                        .with_from(to.clone())
-                        .with_to(from.clone()),
-                )
+            Some(HostKind::PubSub) if is_event(stanza) && !is_wanted_offline(stanza, options) => {
+                Self::Skip(None)
             }
-            _ => return Self::Load,
+            Some(HostKind::Rooms)
+                if is_member_copy(stanza) && !is_wanted_offline(stanza, options) =>
+            {
+                Self::Push
+            }
+            _ => Self::Load,
         };
 
-        let is_from_account =
-            from.node().is_some() && options.domain(from.domain().as_str()).is_some();
         // With sites, the account may have another home, which only its stored record would show.
-        if is_from_account
-            && !is_blacklisted(from, to, options)
-            && !options.may_be_elsewhere(&to.to_bare())
+        if decision == Self::Load
+            || is_blacklisted(from, to, options)
+            || options.may_be_elsewhere(&to.to_bare())
         {
-            Self::Skip(answer)
-        } else {
             Self::Load
+        } else {
+            decision
+        }
+    }
+
+    /// Without a client, the account would drop presence and publish-subscribe events. It would
+    /// answer a probe with unavailable presence and with its last published items.
+    fn of_user(stanza: &Stanza, from: &Jid, to: &Jid, options: &Options) -> Self {
+        match stanza.kind {
+            Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => Self::Skip(None),
+            Kind::Presence(PresenceType::Probe)
+                if last::wants_no_items(stanza) && share_large_group(from, to, options) =>
+            {
+                let answer = Stanza::presence(PresenceType::Unavailable).with_from(to.clone());
+                Self::Skip(Some(answer.with_to(from.clone())))
+            }
+            Kind::Presence(PresenceType::Probe)
+                if from.is_full() && options.refusal_while_inactive(stanza).is_none() =>
+            {
+                Self::Probe
+            }
+            _ if is_event(stanza) => Self::Skip(None),
+            _ => Self::Load,
         }
     }
 }
 
+/// Whether the stanza is a publish-subscribe event that no account stores.
+fn is_event(stanza: &Stanza) -> bool {
+    stanza.kind == Kind::Message(MessageType::Headline)
+        && stanza.facts.contains(Facts::PUBSUB_EVENT)
+        && stanza.from.as_ref().is_some_and(Jid::is_bare)
+}
+
+/// Whether a room has sent this stanza only to notify a member. Its other messages go to the full
+/// addresses of occupants.
+fn is_member_copy(stanza: &Stanza) -> bool {
+    stanza.kind == Kind::Message(MessageType::Groupchat)
+        && stanza.to.as_ref().is_some_and(Jid::is_bare)
+        && stanza.tags("member").next().is_some()
+}
+
 /// Whether the probed account `to` sees `from` in a shared group with more than
-/// [`LOADED_GROUP_MAX`] members.
-fn share_large_group(from: &Jid, to: &Jid, options: &Options) -> bool {
+/// [`SMALL_GROUP_MAX`] members.
+pub(super) fn share_large_group(from: &Jid, to: &Jid, options: &Options) -> bool {
     // The generation is 0 as long as this node has known no group.
     if options.groups.generation() == 0 || to.is_full() || from.domain() != to.domain() {
         return false;
@@ -82,7 +116,7 @@ fn share_large_group(from: &Jid, to: &Jid, options: &Options) -> bool {
     let sender = from.to_bare();
     lists
         .iter()
-        .any(|list| list.members().len() > LOADED_GROUP_MAX && list.member(&sender).is_some())
+        .any(|list| list.members().len() > SMALL_GROUP_MAX && list.member(&sender).is_some())
 }
 
 /// A sender on the blacklist of the domain gets an error. The absence of that error would reveal

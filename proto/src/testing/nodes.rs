@@ -2,10 +2,10 @@
 
 use jid::BareJid;
 
-use super::{Event, Replicated, World, derive};
-use crate::machine::{Answer, Ask, Input};
+use super::{Event, Replicated, World, derive, env};
+use crate::machine::{Answer, Ask, Effect, Input};
 use crate::runtime_settings::{NodeBroadcast, OnlineUsers};
-use crate::session::Unloaded;
+use crate::session::{Excerpt, Session, Unloaded};
 use crate::stanza::Stanza;
 
 impl World {
@@ -36,10 +36,45 @@ impl World {
                     self.route(answer);
                 }
             }
+            Unloaded::Probe | Unloaded::Push => {
+                let handle = move |world: &mut Self| world.try_excerpt(account, stanza);
+                self.events.push_back(Event::Service(Box::new(handle)));
+            }
             _ => self
                 .events
                 .push_back(Event::Session(account, Input::Stanza(stanza))),
         }
+    }
+
+    /// Loads the account only if its excerpt cannot handle the stanza.
+    fn try_excerpt(&mut self, account: BareJid, stanza: Stanza) {
+        let Some(effects) = self.answer_from_excerpt(&account, &stanza) else {
+            return self.step(Event::Session(account, Input::Stanza(stanza)));
+        };
+
+        for effect in effects {
+            if let Effect::Route(answer) = effect {
+                self.route(answer);
+            }
+        }
+    }
+
+    fn answer_from_excerpt(
+        &mut self,
+        account: &BareJid,
+        stanza: &Stanza,
+    ) -> Option<Vec<Effect<Session>>> {
+        if self.sessions.contains_key(account) {
+            return None;
+        }
+
+        let queries = Excerpt::queries(account, std::slice::from_ref(stanza), &self.options);
+        let replies = queries.iter().map(|query| self.store.query(query).ok());
+        let replies: Vec<_> = replies.collect::<Option<_>>()?;
+
+        let clocks = self.clocks();
+        let env = env(&mut self.random, clocks, &self.options, &self.features);
+        Excerpt::new(account, replies)?.answer(stanza, env)
     }
 
     pub(super) fn broadcast(&mut self, what: NodeBroadcast) {

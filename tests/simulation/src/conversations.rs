@@ -18,6 +18,7 @@ mod leftovers;
 mod limits;
 mod links;
 mod maintenance;
+mod offline_accounts;
 mod outages;
 mod overload;
 mod partitions;

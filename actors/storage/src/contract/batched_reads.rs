@@ -10,6 +10,7 @@ pub(super) async fn play(store: &StoreUnderTest) {
     replies_have_the_order_of_the_queries(store, "batched@capulet.lit").await;
     replies_have_the_order_of_the_queries(store, "another-slot@capulet.lit").await;
     all_queries_see_only_earlier_writes(store).await;
+    many_owners_get_their_own_records(store).await;
     assert_eq!(store.0.query_all(vec![]).await, Ok(vec![]));
 }
 
@@ -47,6 +48,39 @@ async fn replies_have_the_order_of_the_queries(store: &StoreUnderTest, map_owner
     ]
     .into_iter()
     .unzip();
+    assert_eq!(store.0.query_all(queries).await, Ok(replies));
+}
+
+/// Every third owner has no records.
+async fn many_owners_get_their_own_records(store: &StoreUnderTest) {
+    let mut writes = Vec::new();
+    let mut queries = Vec::new();
+    let mut replies = Vec::new();
+    for n in 0..60_u8 {
+        let owner = format!("batched-{n}@capulet.lit");
+        let value = (n % 3 > 0).then(|| vec![n]);
+        let field = |name: &str| Some((name.to_owned(), value.clone()?));
+        let fields = Vec::from_iter(["a", "b"].into_iter().filter_map(field));
+
+        writes.extend(value.clone().map(|it| Write::Put(document(&owner), it)));
+        for (name, value) in fields.clone() {
+            writes.push(Write::SetField(map(&owner), name, value));
+        }
+        queries.extend([
+            Query::Document(document(&owner)),
+            Query::Fields(map(&owner), ["b".into(), "c".into()].into()),
+            Query::Count(map(&owner)),
+            Query::Map(map(&owner)),
+        ]);
+        replies.extend([
+            Reply::Document(value.clone()),
+            Reply::Map(field("b").into_iter().collect()),
+            Reply::Count(fields.len() as u64),
+            Reply::Map(fields),
+        ]);
+    }
+
+    store.write(writes).await;
     assert_eq!(store.0.query_all(queries).await, Ok(replies));
 }
 

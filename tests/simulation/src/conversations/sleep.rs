@@ -52,7 +52,7 @@ async fn far_gets(stanzas: &mut UnboundedReceiver<Element>, text: &str) -> Eleme
     }
 }
 
-async fn far_sends(scene: &FaultTargets, stanza: &str) {
+pub(super) async fn far_sends(scene: &FaultTargets, stanza: &str) {
     let mut connection = external::connect(&scene.network, SERVER, 0).await.unwrap();
     connection
         .send(&format!("{stanza}<r xmlns='urn:xmpp:sm:3'/>"))

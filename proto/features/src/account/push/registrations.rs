@@ -9,7 +9,7 @@ use muster_proto::accounts::Revocation;
 use muster_proto::hooks::{Cx, IqAnswer, State, Verdict};
 use muster_proto::machine::{SessionId, Timestamp};
 use muster_proto::ns;
-use muster_proto::push::{Device, Service};
+use muster_proto::push::{Device, REGISTRATIONS, Service};
 use muster_proto::sasl::tokens::device_of;
 use muster_proto::session::{Resource, Session};
 use muster_proto::stanza::{Condition, Facts, Stanza, StanzaError};
@@ -83,7 +83,7 @@ pub(super) enum Change {
 
 impl State for Registrations {
     type Change = Change;
-    const NAME: &'static str = "push";
+    const NAME: &'static str = REGISTRATIONS;
 
     fn apply(&mut self, change: Change) {
         match change {

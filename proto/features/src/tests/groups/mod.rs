@@ -1,6 +1,7 @@
 //! Shared groups: their operations, and their effects on rosters, rooms and rights.
 
 mod contacts;
+mod excerpts;
 mod operations;
 mod rooms;
 mod rules;

@@ -14,9 +14,9 @@ use proptest::prelude::*;
 use super::*;
 use crate::account::push::tests::accept;
 
-const WALL: &str = include_str!("../../../../../docs/rules/wall.toml");
+pub(super) const WALL: &str = include_str!("../../../../../docs/rules/wall.toml");
 const DOMAINS: &str = include_str!("../../../../../docs/rules/domains.toml");
-const STRANGERS: &str = include_str!("../../../../../docs/rules/strangers.toml");
+pub(super) const STRANGERS: &str = include_str!("../../../../../docs/rules/strangers.toml");
 const HALL: &str = "hall@conference.capulet.lit";
 const REFUSED: &str = "policy-violation";
 
@@ -26,7 +26,7 @@ fn parse(file: &str) -> Vec<Rule> {
     file.remove("rules").unwrap().try_into().unwrap()
 }
 
-fn set(world: &mut World, owner: &str, file: &str) {
+pub(super) fn set(world: &mut World, owner: &str, file: &str) {
     finish(rules::store(
         &world.host(),
         &RuleList::new(owner, parse(file)).unwrap(),
