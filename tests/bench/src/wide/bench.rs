@@ -25,7 +25,7 @@ const PREPARATION_FACTOR: u32 = 6;
 const QUIET_TIME: Duration = Duration::from_millis(40);
 /// A quiet server uses at most this share of a core, in addition to twice its idle work.
 const QUIET_SHARE_MAX: f64 = 0.03;
-const SETTLE_TIME_MAX: Duration = Duration::from_secs(5);
+const SETTLE_TIME_MAX: Duration = Duration::from_secs(10);
 /// The idle work is the median of three intervals of this length.
 const IDLE_INTERVAL: Duration = Duration::from_millis(300);
 /// A server that uses a larger share of a core is not idle.
@@ -85,7 +85,7 @@ impl<'a> Bench<'a> {
     /// Whether the next feature can use this server. It must have the usual settings, and must not
     /// be busy with an operation that has failed.
     pub(super) fn is_usable(&mut self, outcome: &Outcome) -> bool {
-        if outcome.has_failed() && !(self.server.is_listening() && self.settle().unwrap_or(false)) {
+        if outcome.has_failed() && !(self.server.is_listening() && self.settle().is_ok()) {
             self.server.kill();
             return false;
         }
@@ -117,7 +117,7 @@ impl<'a> Bench<'a> {
     }
 
     fn cost(&self, work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<Cost> {
-        self.settle()?;
+        self.settle().context("before the operation")?;
         self.deadline.set(self.time_max);
         let began = Instant::now();
         let before = self.meter.cpu_seconds()?;
@@ -125,7 +125,7 @@ impl<'a> Bench<'a> {
         let (elapsed, memory_bytes) = self.meter.memory_growth(|| {
             work()?;
             let elapsed = began.elapsed();
-            self.settle().map(|_| elapsed)
+            self.settle().map(|()| elapsed)
         });
 
         let used = self.meter.cpu_seconds()? - before;
@@ -157,15 +157,15 @@ impl<'a> Bench<'a> {
         Ok(())
     }
 
-    /// Waits until the server is quiet. Returns `false` if it stays busy.
-    fn settle(&self) -> anyhow::Result<bool> {
+    /// Waits until the server is quiet. Fails if it stays busy, because a figure would be wrong.
+    fn settle(&self) -> anyhow::Result<()> {
         let began = Instant::now();
         while began.elapsed() < SETTLE_TIME_MAX {
             if self.share_during(QUIET_TIME)? < 2.0 * self.idle_share + QUIET_SHARE_MAX {
-                return Ok(true);
+                return Ok(());
             }
         }
-        Ok(false)
+        bail!("the server stays busy")
     }
 
     fn share_during(&self, time: Duration) -> anyhow::Result<f64> {

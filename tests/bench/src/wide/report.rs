@@ -1,4 +1,4 @@
-//! The results: all samples as JSON, their medians as a table, and the ratios to the peers as a plot.
+//! The results: the samples as JSON, their medians as tables, and a plot of the ratios.
 
 use std::collections::BTreeMap;
 use std::path::Path;

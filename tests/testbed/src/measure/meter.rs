@@ -11,6 +11,8 @@ use anyhow::Context;
 use rustix::time::{ClockId, clock_gettime};
 
 const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+/// The time that a stopped daemon may need to leave the group.
+const EXIT_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// A control group below that of this process, without limits. Dropping it removes the group.
 #[derive(Debug)]
@@ -92,7 +94,7 @@ impl Drop for Meter {
     fn drop(&mut self) {
         // The kernel keeps the group if a program still runs in it.
         let _ = self.directory.parent().map(move_to);
-        let _ = fs::remove_dir(&self.directory);
+        let _ = muster_dev::retry(EXIT_TIME_MAX, || fs::remove_dir(&self.directory));
     }
 }
 
