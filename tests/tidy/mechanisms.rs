@@ -233,13 +233,13 @@ const SPAWNS: &[(&str, usize)] = &[
     ("node/directory/", 1),
     // Each of the others ends with one request, timer or connection.
     ("actors/sites/", 9),
-    ("actors/src/", 19),
+    ("actors/src/", 20),
     ("actors/storage/", 3),
     ("node/import/", 1),
     ("node/admin/src/", 3),
     ("node/http/src/", 1),
     ("node/routes/src/", 16),
-    ("node/runtime/src/", 9),
+    ("node/runtime/src/", 10),
     ("", 0),
 ];
 

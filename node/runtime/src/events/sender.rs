@@ -6,6 +6,9 @@
 //! suspended domain wait. The records of a journal neither wait for that nor expire. An event that
 //! a working receiver rejects is *set aside*: it stays in the queue, as the only event of an
 //! address of its own. All queues of a webhook obey its [`Demand`].
+//!
+//! A sequence reads its events at once, and does not wait for their removal. One write removes the
+//! events of all sequences. An address begins its next sequence only after that write.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
@@ -25,8 +28,8 @@ use muster_proto::domains::DomainState;
 use muster_proto::events::{self, EVENTS, parse_field};
 use muster_proto::share::Share;
 use muster_proto::store::{FieldRange, StoreError, Write};
-use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::status::{EVENT_ERRORS, QueueError};
 use super::{
@@ -57,11 +60,25 @@ const ERROR_INTERVAL: Duration = Duration::from_secs(1);
 const SEQUENCES_MAX: usize = 32;
 /// The same for a receiver of batches, whose sequences need more memory.
 const BATCH_SEQUENCES_MAX: usize = 4;
+/// The events of a queue's sequences that were read at once.
+const READ_AHEAD_MAX: usize = BATCH_SEQUENCES_MAX * PAGE;
+/// Further sequences read this number of events at a time, or one batch.
+const READ_AHEAD_MIN: usize = 8;
+/// While sequences are open, removals wait this long for further ones.
+const REMOVAL_DELAY: Duration = Duration::from_millis(100);
 
 /// Sorted names of fields from one page. They have one address, unless the receiver takes batches.
 type Sequence = Vec<String>;
 /// For each domain with further events, the field after which its next turn begins.
 type Positions = HashMap<String, String>;
+
+/// A report of a sequence to [`Sender::store_reports`].
+enum Report {
+    /// The writes that follow from one request.
+    Writes(Vec<Write>),
+    /// The sequence has ended.
+    End(Sequence),
+}
 
 /// The sender of one queue.
 pub(super) struct Sender {
@@ -69,7 +86,11 @@ pub(super) struct Sender {
     assignment: Arc<Assignment<Queue>>,
     /// The record owner in [`EVENTS`].
     queue: String,
-    /// The addresses of the open sequences.
+    /// The number of sequences whose end [`Sender::store_reports`] has not got yet.
+    open: Cell<usize>,
+    /// A permit for each event up to [`READ_AHEAD_MAX`].
+    read_ahead: Semaphore,
+    /// The addresses of the open sequences, and of those whose writes are not stored yet.
     busy: RefCell<HashSet<String>>,
     /// Signals that `busy` has become empty.
     idle: Notify,
@@ -91,6 +112,11 @@ fn address_of(field: &str) -> &str {
     parse_field(field).map_or("", |(address, _)| address)
 }
 
+async fn report(reports: &mpsc::Sender<Report>, report: Report) {
+    let sent = reports.send(report).await;
+    sent.expect("the reports are read until the sends end");
+}
+
 impl Sender {
     pub(super) fn new(system: System, assignment: Arc<Assignment<Queue>>) -> Self {
         let name = assignment.work.receiver.name();
@@ -102,6 +128,8 @@ impl Sender {
             system,
             assignment,
             queue,
+            open: Cell::default(),
+            read_ahead: Semaphore::new(READ_AHEAD_MAX),
             busy,
             idle,
             backoffs,
@@ -119,32 +147,73 @@ impl Sender {
     pub(super) async fn run(&self) -> Result<Next, StoreError> {
         // A panic leaves addresses behind.
         self.busy.borrow_mut().clear();
+        self.open.set(0);
         let (output, mut sequences) = mpsc::channel::<Sequence>(1);
         let max = if self.receiver().batch_size() > 1 {
             BATCH_SEQUENCES_MAX
         } else {
             SEQUENCES_MAX
         };
-        let sends = stream::poll_fn(|cx| sequences.poll_recv(cx)).for_each_concurrent(
-            max,
-            |fields| async move {
-                if let Err(error) = self.send_in_order(&fields).await {
-                    self.error.replace(Some(error));
+        let (reports, reported) = mpsc::channel(max);
+
+        let sends =
+            stream::poll_fn(|cx| sequences.poll_recv(cx)).for_each_concurrent(max, move |fields| {
+                let reports = reports.clone();
+                async move {
+                    if let Err(error) = self.send_in_order(&fields, &reports).await {
+                        self.error.replace(Some(error));
+                    }
+                    report(&reports, Report::End(fields)).await;
                 }
-                let mut busy = self.busy.borrow_mut();
-                for field in &fields {
-                    busy.remove(address_of(field));
-                }
-                if busy.is_empty() {
-                    self.idle.notify_waiters();
-                }
-            },
-        );
-        let (next, ()) = future::join(self.scan(output), sends).await;
+            });
+        let (next, (), ()) =
+            future::join3(self.scan(output), sends, self.store_reports(reported)).await;
+
         self.error
             .take()
             .map_or(next, Err)
             .inspect_err(|_| self.has_failed.set(true))
+    }
+
+    /// Stores the writes of all sequences in their order, and then releases the addresses of the
+    /// ended ones. A batch is due when it has a page of writes, or no sequence is open.
+    async fn store_reports(&self, mut reports: mpsc::Receiver<Report>) {
+        let mut has_failed = false;
+        while let Some(first) = reports.recv().await {
+            let due_at = Instant::now() + REMOVAL_DELAY;
+            let mut writes = Vec::new();
+            let mut ended = Vec::new();
+            let mut next = Some(first);
+            while let Some(report) = next.take() {
+                match report {
+                    Report::Writes(further) => writes.extend(further),
+                    Report::End(fields) => {
+                        self.open.update(|open| open - 1);
+                        ended.extend(fields);
+                    }
+                }
+                if self.open.get() > 0 && writes.len() < PAGE {
+                    next = timeout_at(due_at, reports.recv()).await.ok().flatten();
+                }
+            }
+
+            // After a failure no later event is removed. An earlier one would be repeated alone.
+            if !has_failed
+                && !writes.is_empty()
+                && let Err(error) = self.system.storage().write(Batch::unfenced(writes)).await
+            {
+                has_failed = true;
+                self.error.replace(Some(error));
+            }
+
+            let mut busy = self.busy.borrow_mut();
+            for field in &ended {
+                busy.remove(address_of(field));
+            }
+            if busy.is_empty() {
+                self.idle.notify_waiters();
+            }
+        }
     }
 
     fn receiver(&self) -> &Receiver {
@@ -271,6 +340,7 @@ impl Sender {
             for sequence in
                 fields.chunk_by(|one, next| takes_batches || address_of(one) == address_of(next))
             {
+                self.open.update(|open| open + 1);
                 output
                     .send(sequence.to_vec())
                     .await
@@ -326,26 +396,40 @@ impl Sender {
     }
 
     /// Sends events one batch after the other.
-    async fn send_in_order(&self, mut fields: &[String]) -> Result<(), StoreError> {
-        while let Some(first) = fields.first() {
-            let address = address_of(first)
-                .split(ASIDE_MARK)
-                .next()
-                .unwrap_or_default();
-            let _permit = self
-                .receiver()
-                .permit(Share::of(address, &self.system.options()).into())
-                .await;
-            if self.must_stop() {
-                break;
-            }
-            let (chunk, later) = fields.split_at(self.receiver().batch_size().min(fields.len()));
+    async fn send_in_order(
+        &self,
+        mut fields: &[String],
+        reports: &mpsc::Sender<Report>,
+    ) -> Result<(), StoreError> {
+        let batch_size = self.receiver().batch_size();
+        while let Some(first) = fields.first().filter(|_| !self.must_stop()) {
+            let read_ahead = self.read_ahead.try_acquire_many(fields.len() as u32);
+            let count = match read_ahead {
+                // An address with a refused event will probably need no further one.
+                _ if self.attempts(address_of(first)) > 0 => batch_size,
+                Ok(_) => fields.len(),
+                Err(_) => batch_size.max(READ_AHEAD_MIN),
+            };
+            let (chunk, later) = fields.split_at(count.min(fields.len()));
             let mut events = self.read(chunk).await?;
-            let mut count_max = chunk.len();
-            while !events.is_empty() {
+            if let Receiver::Webhook(webhook) = self.receiver() {
+                // An event that follows a change of the secret is never signed with the old one.
+                webhook.read_key();
+            }
+
+            let mut count_max = batch_size.min(chunk.len());
+            while let Some(first) = events.first() {
+                let address = first.address.split(ASIDE_MARK).next().unwrap_or_default();
+                let share = Share::of(address, &self.system.options()).into();
+                let _permit = self.receiver().permit(share).await;
                 match self.demand().await? {
+                    _ if self.must_stop() => return Ok(()),
                     Some(Demand::Pause(_)) => return Ok(()),
-                    Some(Demand::Gone) => return self.discard(fields).await,
+                    Some(Demand::Gone) => {
+                        events.extend(self.read(later).await?);
+                        report(reports, Report::Writes(self.discard(&events))).await;
+                        return Ok(());
+                    }
                     None => {}
                 }
 
@@ -367,11 +451,17 @@ impl Sender {
                         continue;
                     }
                     result => {
-                        self.store_result(&Vec::from_iter(events.drain(..count)), result)
-                            .await?
+                        let recorded = self.record_demand(&result).await;
+                        let sent = Vec::from_iter(events.drain(..count));
+                        let writes = result.map_or_else(
+                            |error| self.on_failure(&sent, error),
+                            |()| self.on_success(&sent),
+                        );
+                        report(reports, Report::Writes(writes)).await;
+                        recorded?;
                     }
                 }
-                events.retain(|event| !self.blocks(&last, &event.field));
+                events.drain(..events.partition_point(|event| self.blocks(&last, &event.field)));
                 report_progress();
             }
             fields = &later
@@ -415,19 +505,6 @@ impl Sender {
                     .any(|event| self.attempts(&event.address) >= ATTEMPTS_BEFORE_PROBE))
     }
 
-    async fn store_result(
-        &self,
-        events: &[Event],
-        result: Result<(), SendError>,
-    ) -> Result<(), StoreError> {
-        let recorded = self.record_demand(&result).await;
-        let writes = result.map_or_else(
-            |error| self.on_failure(events, error),
-            |()| self.on_success(events),
-        );
-        self.write(writes).await.and(recorded)
-    }
-
     async fn record_demand(&self, result: &Result<(), SendError>) -> Result<(), StoreError> {
         let store = self.system.accounts();
         match (
@@ -441,24 +518,10 @@ impl Sender {
     }
 
     /// Drops events of a webhook that is gone. A replay can still send them.
-    async fn discard(&self, fields: &[String]) -> Result<(), StoreError> {
-        let events = self.read(fields).await?;
-        self.write(self.finish(&events)).await?;
+    fn discard(&self, events: &[Event]) -> Vec<Write> {
         let name = self.receiver().name().to_owned();
         muster_events_dropped_total(name).increment(events.len() as u64);
-        Ok(())
-    }
-
-    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
-        if writes.is_empty() {
-            Ok(())
-        } else {
-            self.system
-                .storage()
-                .write(Batch::unfenced(writes))
-                .await
-                .map(drop)
-        }
+        self.finish(events)
     }
 
     fn remove(&self, event: &Event) -> Write {

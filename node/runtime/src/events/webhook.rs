@@ -93,6 +93,8 @@ pub(super) struct Webhook {
     pub(super) name: String,
     url: String,
     pub(super) settings: config::Webhook,
+    /// The key of the signatures, as [`Webhook::read_key`] has last found it.
+    key: Mutex<Result<Vec<u8>, String>>,
     client: Box<dyn WebhookClient>,
     /// Senders wait here for their turn, because a wait in the client has a time limit.
     pub(super) permits: FairSemaphore,
@@ -103,7 +105,7 @@ pub(super) struct Webhook {
 
 impl Webhook {
     pub(super) fn new(webhook: &config::Webhook, client: Box<dyn WebhookClient>) -> Option<Self> {
-        webhook
+        let key = webhook
             .key()
             .map_err(|error| tracing::error!(error, "a webhook cannot be used and gets no events"))
             .ok()?;
@@ -112,11 +114,17 @@ impl Webhook {
             name: webhook.name.clone(),
             url: webhook.url.clone(),
             settings: webhook.clone(),
+            key: Mutex::new(Ok(key)),
             client,
             permits,
             demands: Demands::new(webhook),
             accepted: Mutex::default(),
         })
+    }
+
+    /// Reads the secret again, because an operator can replace its file at any time.
+    pub(super) fn read_key(&self) {
+        *self.key.lock() = self.settings.key();
     }
 
     /// Sends events, and waits until they are accepted. The same events always have the same id.
@@ -216,10 +224,12 @@ impl Webhook {
         } else {
             json.to_vec()
         };
-        let request = signed_post(&self.url, &self.settings.key()?, id, &body);
+        let key = self.key.lock().clone()?;
+        let request = signed_post(&self.url, &key, id, &body);
         let response = self.client.post(request, body).await;
         let response = response.map_err(|error| error.to_string())?;
         if !response.status().is_success() {
+            self.read_key();
             return Err(refusal(&response));
         }
         *self.accepted.lock() = Some((id.to_owned(), json.to_vec()));

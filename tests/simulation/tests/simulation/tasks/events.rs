@@ -9,6 +9,7 @@ use muster_actors::storage::Batch;
 use muster_proto::domains::DomainState;
 use muster_proto::events::{EVENTS, QUEUES, queue};
 use muster_proto::options::Domain;
+use muster_proto::store::StoreError;
 use muster_simulation::{
     FaultTargets, Outcome, Rng, Script, play_script, play_with_tasks, skip_with_deadlines,
 };
@@ -376,6 +377,60 @@ fn refused_events_are_not_repeated_together_and_their_number_adds_no_load_on_the
             );
         },
     );
+}
+
+#[test]
+fn single_events_share_their_reads_and_removals() {
+    let webhooks = Webhooks::default();
+    let runtime = Runtime::new(KEYS, webhooks.clone());
+    play_with_tasks(0, 1, runtime, async move |scene, _| {
+        let cost_of = async |accounts: u64, events: u64| {
+            let before = (scene.store.queries(), scene.store.batches());
+            let event = |id| (format!("u{}@b.test", id % accounts), id);
+            store(&scene, "shop", (0..events).map(event), "").await;
+            sleep(Duration::from_secs(20)).await;
+
+            let waiting = scene.store.select(EVENTS.all(queue("shop", 0))).await;
+            assert_eq!(waiting, []);
+            (
+                scene.store.queries() - before.0,
+                scene.store.batches() - before.1,
+            )
+        };
+        let idle = cost_of(1, 0).await;
+
+        for accounts in [1, 40] {
+            let (queries, batches) = cost_of(accounts, 1_000).await;
+            println!("{accounts} accounts: {queries} queries, {batches} batches, idle {idle:?}");
+            // Each answer takes 10 ms, so ten answers to one account share a removal.
+            assert!(queries <= idle.0 + 200 && batches <= idle.1 + 125);
+        }
+        assert_eq!(webhooks.attempts("shop").len(), 2_000);
+    });
+}
+
+#[test]
+fn a_failed_removal_repeats_the_events_in_their_order() {
+    let webhooks = Webhooks::default();
+    let runtime = Runtime::new(KEYS, webhooks.clone());
+    play_with_tasks(0, 1, runtime, async move |scene, _| {
+        let events = (0..100).map(|id| ("u@a.test".into(), id));
+        store(&scene, "shop", events, "").await;
+        while webhooks.attempts("shop").len() < 30 {
+            sleep(ANSWER_TIME).await;
+        }
+        let error = StoreError::Failed("told to".into());
+        scene.store.fail_writes(Some(error));
+        sleep(Duration::from_millis(150)).await;
+        scene.store.heal();
+
+        let arrived = arrived_after(20, &webhooks, "shop").await;
+        assert!(arrived.len() > 100 && arrived.ends_with(&[99]));
+        assert!(
+            arrived.is_sorted_by(|one, next| *next <= one + 1),
+            "{arrived:?}"
+        );
+    });
 }
 
 #[test]
