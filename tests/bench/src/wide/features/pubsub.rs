@@ -16,7 +16,8 @@ pub(super) const FEATURES: &[Feature] = &[
     },
     Feature {
         name: "pubsub-items",
-        size: 100,
+        // Each publication takes both peers longer than the one before.
+        size: 40,
         unit: "items",
         runs_on: Kind::any,
         run: items,
