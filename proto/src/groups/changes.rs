@@ -231,8 +231,12 @@ async fn publish(host: &impl AccountEnvironment, id: &GroupId) -> Result<(), Sto
     Ok(())
 }
 
-/// The addresses that are no accounts of this domain at any site.
-async fn missing_accounts(
+/// The addresses that are no accounts of this domain at any site. One query finds all
+/// listed accounts.
+///
+/// # Errors
+/// The store failed.
+pub async fn missing_accounts(
     host: &impl AccountEnvironment,
     domain: &str,
     addresses: &[&BareJid],

@@ -18,7 +18,9 @@ use std::fmt;
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-pub use self::changes::{MemberChanges, change_members, put, remove, remove_all, set_members};
+pub use self::changes::{
+    MemberChanges, change_members, missing_accounts, put, remove, remove_all, set_members,
+};
 pub(crate) use self::changes::{leave_all, resume, unlink};
 pub use self::live::{Affected, LiveGroups};
 pub use self::member_list::{MemberList, Patch};
@@ -27,7 +29,7 @@ pub(crate) use self::reload::differing;
 pub use self::reload::{reload, reload_all};
 pub use self::stored::{
     ACCOUNT_GROUPS, GROUP_CHANGES, GROUP_DOMAINS, GROUP_MEMBERS, GROUP_REVISIONS, GROUPS,
-    count_members, get, list, members, of_account,
+    count_members, get, list, members, members_in, of_account,
 };
 use crate::accounts::AccountError;
 use crate::authorization::{Principal, Scope, Target};

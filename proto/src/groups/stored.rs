@@ -4,7 +4,7 @@ use jid::BareJid;
 
 use super::{Group, GroupId, Member};
 use crate::accounts::AccountEnvironment;
-use crate::store::{StoreError, table};
+use crate::store::{FieldRange, StoreError, table};
 
 table! {
     /// The groups of a domain, by id.
@@ -93,12 +93,36 @@ pub async fn members(
     after: &str,
     limit: usize,
 ) -> Result<Vec<Member>, StoreError> {
-    let page = GROUP_MEMBERS
-        .pages(id.to_string(), limit)
-        .after(after)
-        .next(host)
-        .await?;
-    Ok(page.into_iter().flatten().map(read_member).collect())
+    let range = FieldRange {
+        prefix: String::new(),
+        after: after.to_owned(),
+        limit,
+    };
+    members_in(host, id, range).await
+}
+
+/// The first members whose addresses lie in a range, in the order of their addresses.
+///
+/// # Errors
+/// The store failed.
+pub async fn members_in(
+    host: &impl AccountEnvironment,
+    id: &GroupId,
+    range: FieldRange,
+) -> Result<Vec<Member>, StoreError> {
+    let limit = range.limit;
+    let mut pages = GROUP_MEMBERS.pages(id.to_string(), limit);
+    pages.range = range;
+
+    // A damaged record shortens its page.
+    let mut found = vec![];
+    while found.len() < limit
+        && let Some(page) = pages.next(host).await?
+    {
+        found.extend(page.into_iter().map(read_member));
+    }
+    found.truncate(limit);
+    Ok(found)
 }
 
 /// The number of members of a group.

@@ -6,10 +6,12 @@ use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path, Query, ReqData};
 use jid::BareJid;
 use muster_actors::System;
+use muster_admin::users::UserError;
 use muster_proto::accounts::Loss;
 use muster_proto::authorization::Target;
 use muster_proto::groups::{self, Group, GroupError, GroupId, Member, Role};
 use muster_proto::rules::ALL_DOMAINS;
+use muster_proto::store::FieldRange;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -436,21 +438,12 @@ pub(super) async fn members(
 ) -> ApiResult<MemberPage> {
     let system = system(&shared)?;
     let (id, _) = find(&caller, &system, path).await?;
-    let prefix = search.prefix.to_lowercase();
-    // All addresses with the prefix follow the prefix without its last character.
-    let before_prefix = &prefix[..prefix.char_indices().last().map_or(0, |(at, _)| at)];
-    let host = system.accounts();
-    let mut after = before_prefix.max(&search.after).to_owned();
-    let mut found = vec![];
-    while found.len() <= search.limit() && (after.starts_with(&prefix) || after < prefix) {
-        let page = groups::members(&host, &id, &after, PAGE_MAX + 1).await?;
-        let Some(last) = page.last() else { break };
-        after = last.address.to_string();
-        found.extend(
-            page.into_iter()
-                .filter(|member| member.address.as_str().starts_with(&prefix)),
-        );
-    }
+    let range = FieldRange {
+        prefix: search.prefix.to_lowercase(),
+        after: search.after.clone(),
+        limit: search.limit() + 1,
+    };
+    let mut found = groups::members_in(&system.accounts(), &id, range).await?;
     let next = search.cut(&mut found, |member| member.address.to_string());
     let listed = |Member { address, name }| GroupMember {
         jid: address.to_string(),
@@ -474,17 +467,24 @@ pub(super) async fn change_members(
     require_local(&group)?;
     let mut add = vec![];
     for GroupMember { jid, name } in &change.add {
-        if parse(jid)?.domain().as_str() != id.domain {
+        let address = parse(jid)?;
+        if address.node().is_none() || address.domain().as_str() != id.domain {
             return Err(ApiError::bad_request(format!(
                 "{jid} is not an account of {}",
                 id.domain
             )));
         }
         add.push(Member {
-            address: users.existing(jid).await?,
+            address,
             name: name.clone(),
         });
     }
+    let addresses = Vec::from_iter(add.iter().map(|member| &member.address));
+    let missing = groups::missing_accounts(&users.host, &id.domain, &addresses).await?;
+    if let Some(address) = missing.into_iter().next() {
+        return Err(UserError::Unknown(address).into());
+    }
+
     let remove = change
         .remove
         .iter()

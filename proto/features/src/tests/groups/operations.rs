@@ -3,10 +3,12 @@
 use std::pin::pin;
 use std::task::{Context, Waker};
 
+use muster_proto::accounts::stored::ACCOUNTS;
 use muster_proto::accounts::{self, Operation};
 use muster_proto::authorization::{Principal, Scope, Target};
 use muster_proto::groups::{ACCOUNT_GROUPS, GROUP_CHANGES, GroupError, Role};
 use muster_proto::site::SiteId;
+use muster_proto::store::FieldRange;
 
 use super::*;
 
@@ -41,6 +43,45 @@ fn storage_is_linear_and_a_repetition_writes_nothing() {
     );
     // The accounts, the revision of the domain and the tombstone remain.
     assert_eq!(world.store.writes().len(), 2_000 + 2);
+}
+
+#[test]
+fn a_page_of_members_reads_only_its_records() {
+    let mut world = house(&numbered(2_000));
+    let range = FieldRange {
+        prefix: "u19".into(),
+        after: "u1900@capulet.lit".into(),
+        limit: 10,
+    };
+    world.store.take_cost();
+
+    let page = finish(groups::members_in(&world.host(), &id("House"), range)).unwrap();
+
+    assert_eq!((page.len(), &page[0].address), (10, &bare("u1901")));
+    let cost = world.store.take_cost();
+    assert_eq!((cost.queries, cost.records), (2, 20), "names and values");
+}
+
+#[test]
+fn one_query_finds_all_accounts_that_become_members() {
+    let mut world = house(&numbered(300));
+    let addresses = Vec::from_iter(numbered(300).iter().map(|name| bare(name)));
+    let list = |address: &BareJid| ACCOUNTS.set("capulet.lit", address.as_str(), &());
+    let listed = Vec::from_iter(addresses.iter().map(list));
+    world.store.persist(&listed);
+    let nobody = bare("nobody");
+    let asked = Vec::from_iter(addresses.iter().chain([&nobody]));
+    world.store.take_cost();
+
+    let missing = finish(groups::missing_accounts(
+        &world.host(),
+        "capulet.lit",
+        &asked,
+    ));
+
+    assert_eq!(missing, Ok(vec![nobody.clone()]));
+    let queries = world.store.take_cost().queries;
+    assert_eq!(queries, 2, "the list, and the address that it lacks");
 }
 
 #[test]
