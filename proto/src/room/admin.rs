@@ -125,8 +125,19 @@ impl Room {
             return step.refuse(iq, Condition::ResourceConstraint.text(text));
         }
 
+        // The API reads a long list in pages (XEP-0059). A user always gets the whole list.
+        let page = query
+            .as_ref()
+            .and_then(|query| query.get_child("set", ns::RSM))
+            .filter(|_| step.options.is_host_address(user));
+        let bound = |name: &str| Some(page?.get_child(name, ns::RSM)?.text());
+        let after = bound("after").unwrap_or_default();
+        let max = bound("max").and_then(|max| max.parse().ok());
+
         let items: Vec<_> = match (affiliation, role) {
-            (Some(affiliation), _) => self.affiliated(affiliation).collect(),
+            (Some(affiliation), _) => {
+                self.affiliated(affiliation, &after, max.unwrap_or(usize::MAX))
+            }
             (None, _) => self
                 .occupants
                 .iter()
@@ -138,14 +149,18 @@ impl Room {
         step.route(iq.result(Some(&el("query", ns::MUC_ADMIN).children_of(items))));
     }
 
-    /// The list items for all users with this affiliation. Members include those of shared groups.
-    fn affiliated(&self, affiliation: Affiliation) -> impl Iterator<Item = Element> {
+    /// The list items for the first `max` users with this affiliation whose addresses follow
+    /// `after`. Members also include up to `max` such members of shared groups.
+    fn affiliated(&self, affiliation: Affiliation, after: &str, max: usize) -> Vec<Element> {
         let entries = self
             .affiliations
             .iter()
-            .filter(move |(_, entry)| entry.affiliation == affiliation);
+            .filter(|(user, entry)| entry.affiliation == affiliation && user.as_str() > after)
+            .take(max);
 
         let granted = (affiliation == Affiliation::Member).then(|| self.granted_members());
+        let granted = granted.into_iter().flatten();
+        let granted = granted.filter(|user| user.as_str() > after).take(max);
         let member = |user: &BareJid| {
             el("item", ns::MUC_ADMIN)
                 .with("affiliation", "member")
@@ -164,7 +179,7 @@ impl Room {
                 .children_of(reason)
         });
 
-        own.chain(granted.into_iter().flatten().map(member))
+        own.chain(granted.map(member)).collect()
     }
 
     /// Administrators can read all lists except those of higher affiliations. In a non-anonymous

@@ -266,13 +266,22 @@ pub(super) async fn affiliations(
         Affiliation::Member,
         Affiliation::Outcast,
     ];
+    // The room finds a page by the address before it. For a prefix it sends the whole list.
+    let is_address = range.after.is_empty() || BareJid::new(&range.after).is_ok();
+    let page = (is_address && range.prefix.is_empty()).then(|| {
+        el("set", ns::RSM)
+            .child(el("max", ns::RSM).text_of(range.limit.to_string()))
+            .child(el("after", ns::RSM).text_of(&range.after))
+    });
     let list = async |affiliation: Affiliation| {
         let item = el("item", ns::MUC_ADMIN).with("affiliation", name(affiliation));
         let answer = request(
             &shared,
             IqType::Get,
             &room,
-            &el("query", ns::MUC_ADMIN).child(item),
+            &el("query", ns::MUC_ADMIN)
+                .child(item)
+                .children_of(page.clone()),
         )
         .await?;
         Ok::<_, ApiError>((affiliation, answer.child("query", ns::MUC_ADMIN)))

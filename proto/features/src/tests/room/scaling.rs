@@ -88,6 +88,36 @@ fn a_message_is_one_payload_to_many_receivers() {
 }
 
 #[test]
+fn a_page_of_members_for_the_api_has_only_its_items() {
+    let mut room = Room::new(ROOM.parse().unwrap());
+    step(&mut room, &join("u0", "n0"));
+    let mut ask = |from: &str, kind: &str, content: &str| {
+        let query = format!("<query xmlns='{}'>{content}</query>", ns::MUC_ADMIN);
+        let iq = format!("<iq type='{kind}' id='q' from='{from}' to='{ROOM}'>{query}</iq>");
+        let answer = |effect| match effect {
+            Effect::Route(stanza) => stanza.child("query", ns::MUC_ADMIN),
+            _ => None,
+        };
+        let list = step(&mut room, &iq).effects.into_iter().find_map(answer);
+        let items = list.iter().flat_map(Element::children);
+        Vec::from_iter(items.filter_map(|item| item.attr("jid").map(str::to_owned)))
+    };
+    let members = Vec::from_iter((100..400).map(|number| format!("m{number}@montague.lit")));
+    for member in &members {
+        let item = format!("<item affiliation='member' jid='{member}'/>");
+        ask("u0@shakespeare.lit/r", "set", &item);
+    }
+
+    let page = format!(
+        "<item affiliation='member'/><set xmlns='{}'><max>10</max><after>{}</after></set>",
+        ns::RSM,
+        members[49]
+    );
+    assert_eq!(ask("montague.lit", "get", &page), members[50..60]);
+    assert_eq!(ask("u0@shakespeare.lit/r", "get", &page), members);
+}
+
+#[test]
 fn entering_costs_one_presence_for_each_who_is_there() {
     let mut room = crowd();
     let out = step(&mut room, &join("late", "late"));
