@@ -487,9 +487,11 @@ fn only_the_provider_reads_and_writes_stored_accounts() {
         "ACCOUNTS.",
         "DISABLED.",
     ];
-    const ALLOWED: [&str; 14] = [
+    const ALLOWED: [&str; 15] = [
         "accounts/stored.rs",
         "account_providers/stored.rs",
+        // The node uses an excerpt only if the store is the provider.
+        "session/excerpt.rs",
         // These only decode the answers of a provider.
         "accounts/records.rs",
         "accounts/provider.rs",

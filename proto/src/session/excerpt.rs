@@ -71,23 +71,18 @@ impl Excerpt {
         }
         let has_registrations = has(REGISTRATIONS);
 
-        let credentials = replies.next();
-        let has_roster = credentials.is_some();
+        let owner = address.as_str();
         let mut session = Session::new(address.clone());
-        let empty_map = || Reply::Map(Vec::new());
-        let empty_page = || Reply::Page(Vec::new());
-        let replies = vec![
-            credentials.unwrap_or(Reply::Document(None)),
-            replies.next().unwrap_or_else(empty_map),
-            empty_map(),
-            Reply::Count(0),
-            empty_page(),
-            empty_page(),
-            Reply::Map(states),
-            empty_map(),
-        ];
-        session.restore(replies).ok()?;
-        session.exists |= !has_roster;
+        session.features.restore(owner, states).ok()?;
+
+        let personal = replies.next().zip(replies.next());
+        let has_roster = personal.is_some();
+        if let Some((account, roster)) = personal {
+            session.restore_credentials(&account);
+            session.roster = ROSTER.decode(owner, roster).ok()?.into_iter().collect();
+        } else {
+            session.exists = true;
+        }
 
         let is_sufficient = has_roster || !has_node_for_roster_groups(&session);
         is_sufficient.then_some(Self {

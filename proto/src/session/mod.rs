@@ -224,6 +224,24 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
     kinds
 }
 
+impl Session {
+    /// Reads the account's record. Call it after the states of features are restored.
+    fn restore_credentials(&mut self, account: &Reply) {
+        let credentials = crate::accounts::stored::account(&self.address, account);
+        self.exists = credentials.is_some();
+
+        // The generation distinguishes this account from an earlier one with the same address.
+        for change in credentials.iter().filter_map(removal::generation) {
+            self.features.apply(change);
+        }
+
+        if credentials.is_some_and(|found| found.disabled) {
+            self.features
+                .apply(FeatureChange::new::<suspension::Disabled>(&true));
+        }
+    }
+}
+
 impl Machine for Session {
     type Input = Input;
     type Change = Change;
@@ -271,7 +289,7 @@ impl Machine for Session {
 
     fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
         // The first reply is the account's record. The others answer the queries
-        // of `load`, in order. `Excerpt::new` gives replies in the same order.
+        // of `load`, in order.
         let [
             account,
             roster,
@@ -284,13 +302,11 @@ impl Machine for Session {
         ] = answers(replies)?;
 
         let owner = self.address.as_str();
-        let credentials = crate::accounts::stored::account(&self.address, &account);
         let newest_id = |page: Reply| {
             page.into_page()
                 .map(|entries| entries.last().map_or(0, |(id, _)| *id))
         };
 
-        self.exists = credentials.is_some();
         self.roster = ROSTER.decode(owner, roster)?.into_iter().collect();
         self.requests.extend(REQUESTS.decode(owner, requests)?);
         self.offline.count = waiting.into_count()?;
@@ -301,16 +317,7 @@ impl Machine for Session {
         // account's newest link.
         journal::restore(&mut self.features, owner, heads)?;
 
-        // The generation distinguishes this account from an earlier one with the same address.
-        for change in credentials.iter().filter_map(removal::generation) {
-            self.features.apply(change);
-        }
-
-        if credentials.is_some_and(|found| found.disabled) {
-            self.features
-                .apply(FeatureChange::new::<suspension::Disabled>(&true));
-        }
-
+        self.restore_credentials(&account);
         Ok(())
     }
 
