@@ -2,7 +2,6 @@
 //! members, and rotation.
 
 use std::path::Path;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use muster_cluster::{Load, admission};
@@ -131,7 +130,7 @@ pub(super) fn run_node(NodeCommand::Drain { node, file }: NodeCommand) -> Result
         ),
     };
     let remote = Remote::must_find(&file)?;
-    let observer = Remote::must_find(&file)?.with_timeout(Duration::from_secs(1));
+    let observer = remote.observer();
 
     let progress = Progress::polling("draining", move || slots_left(&observer));
     let result = remote.post(&path, &Value::Null)?.into_result()?;

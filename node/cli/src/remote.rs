@@ -28,6 +28,7 @@ const UNANSWERED: [&str; 3] = ["unanswered", "unanswered_sites", "missing"];
 pub(super) const JSON: &str = "application/json";
 
 /// A running node.
+#[derive(Clone)]
 pub(super) struct Remote {
     socket: Option<PathBuf>,
     base: String,
@@ -129,6 +130,11 @@ impl Remote {
 
     pub(super) fn with_timeout(self, time_max: Duration) -> Self {
         Self { time_max, ..self }
+    }
+
+    /// A client that asks for the progress. The end of the command can wait for its answer.
+    pub(super) fn observer(&self) -> Self {
+        self.clone().with_timeout(Duration::from_secs(1))
     }
 
     pub(super) fn get(&self, path: &str) -> Result<Response, Failure> {

@@ -1,6 +1,7 @@
 //! `muster user`: works through the local node, or directly on the store if no node runs.
 
 use std::borrow::Borrow;
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::output::{self, text};
 use super::password::PasswordSource;
+use super::progress::{self, Amount, Progress};
 use super::remote::{Remote, Response};
 use super::{ConfigFile, EXIT_UNAVAILABLE, Failure, to_failure};
 use muster_admin::invitations::{self, NewInvitation};
@@ -208,6 +210,8 @@ fn import(config: &Config, file: &Path, replace: bool) -> Result<(), Failure> {
 
     let count = match Remote::find(config)? {
         Some(node) => {
+            let observer = node.observer();
+            let _progress = Progress::polling("importing", move || existing_accounts(&observer));
             match node.post_text(&format!("/accounts/import?replace={replace}"), &text)? {
                 Response::Error(400, why) => return Err(refused(why)),
                 answer => answer.into_result()?["added"].as_u64().unwrap_or_default(),
@@ -222,6 +226,16 @@ fn import(config: &Config, file: &Path, replace: bool) -> Result<(), Failure> {
         say!("{count} account{}", if count == 1 { "" } else { "s" })
     });
     Ok(())
+}
+
+/// The number of accounts, if the server has only one domain.
+fn existing_accounts(node: &Remote) -> Option<Amount> {
+    let name = node.only_domain().ok()?;
+    let path = format!("/domains/{}", muster_proto::uri::encode(&name));
+    let domain = node.get(&path).ok()?.into_result().ok()?;
+
+    let accounts = domain["accounts"]["used"].as_u64()?;
+    Some(Amount::count(accounts, "accounts exist"))
 }
 
 /// Imports a list while no node runs, and returns the number of its accounts. The inner error is
@@ -248,8 +262,13 @@ async fn import_directly(
     }
 
     let count = list.iter().len() as u64;
-    let announce =
-        async |jids: &[BareJid]| audit(&Vec::from_iter(jids.iter().map(|it| it.as_str()))).await;
+    let announced = Cell::new(0);
+    let announce = async |jids: &[BareJid]| {
+        let done = announced.replace(announced.get() + jids.len() as u64);
+        let (total, unit) = (count, "accounts");
+        progress::set("importing", Amount::Count { done, total, unit });
+        audit(&Vec::from_iter(jids.iter().map(|it| it.as_str()))).await
+    };
     users.import(list, replace, announce).await?;
     Ok(Ok(count))
 }
@@ -321,7 +340,7 @@ pub(super) fn with_store<T>(
 ) -> Result<T, Failure> {
     super::block_on(async {
         let storage = open_store(config).await?;
-        let _progress = super::progress::Progress::start("working on the store");
+        let _progress = Progress::start("working on the store");
         let done = work(storage.clone()).await;
         storage.close().await;
         done

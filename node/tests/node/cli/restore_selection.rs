@@ -857,8 +857,8 @@ fn without_verona() -> Server {
     publish(&mut prince, SERVICE, "laws", "No duels");
     server.back_up();
 
-    server.run(&format!("domain remove {VERONA} --yes"));
-    wait_until(|| !server.run("domain list").contains(VERONA));
+    server.run(&format!("domain remove {VERONA} --yes --wait"));
+    assert!(!server.run("domain list").contains(VERONA));
     server
 }
 

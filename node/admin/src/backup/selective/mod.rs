@@ -236,6 +236,7 @@ impl Restore<'_> {
         // The free names stay out of service until the end, because their rights and contacts
         // refer to each other.
         let free = Vec::from_iter(self.returning.keys().cloned());
+        self.target.show_progress("taking out of service", 0, 0);
         self.target.begin_maintenance(&free).await?;
         let mut marked =
             Vec::from_iter(candidates.iter_mut().filter(|it| it.holder == Holder::None));
@@ -452,7 +453,6 @@ impl Restore<'_> {
         )
         .await?;
         if self.has_files {
-            self.target.show_progress("copying files", 0, 0);
             self.restore_files(paths, plan).await?;
         }
         Ok(())

@@ -144,6 +144,9 @@ impl Restore<'_> {
         };
         usable.map_err(refused)?;
 
+        if !self.is_dry_run {
+            self.target.show_progress("copying files", 0, 0);
+        }
         let backup = self.backup.clone();
         let is_dry_run = self.is_dry_run;
         plan.files = blocking(move || {
