@@ -137,8 +137,13 @@ impl<'a> Bench<'a> {
         })
     }
 
-    /// Measures the idle work again. Call it after starting further servers.
-    pub(super) fn calibrate(&mut self) -> anyhow::Result<()> {
+    fn calibrate(&mut self) -> anyhow::Result<()> {
+        self.calibrate_beside(0)
+    }
+
+    /// Measures the idle work again. Call it after starting this number of further servers.
+    pub(super) fn calibrate_beside(&mut self, servers: u8) -> anyhow::Result<()> {
+        let share_max = IDLE_SHARE_MAX * f64::from(1 + servers);
         self.is_changed = true;
         let began = Instant::now();
 
@@ -147,7 +152,7 @@ impl<'a> Bench<'a> {
         while shares.len() < 3 {
             ensure!(began.elapsed() < IDLE_WAIT_MAX, "the server is never idle");
             match self.share_during(IDLE_INTERVAL)? {
-                share if share < IDLE_SHARE_MAX => shares.push(share),
+                share if share < share_max => shares.push(share),
                 _ => shares.clear(),
             }
         }

@@ -122,7 +122,7 @@ fn backup(bench: &mut Bench<'_>, size: usize) -> anyhow::Result<()> {
     let mut config = testbed_config(bench, "empty");
     (config.nodes, config.spare) = (0, 1);
     let empty = Testbed::start(config, &Accounts::default(), &[])?;
-    bench.calibrate()?;
+    bench.calibrate_beside(2)?;
 
     let api = Api::of(bench, &server)?;
     api.add_domain(TENANT)?;

@@ -128,7 +128,7 @@ fn federation(bench: &mut Bench<'_>, size: usize) -> anyhow::Result<()> {
     receiver.go_online()?;
     let mut sender = online(bench, "sender")?;
     exchange(&mut sender, &mut receiver, 1, 1)?;
-    bench.calibrate()?;
+    bench.calibrate_beside(1)?;
 
     time_exchanges(bench, &mut sender, &mut receiver, size);
     Ok(())

@@ -80,7 +80,7 @@ fn sites(bench: &mut Bench<'_>, size: usize) -> anyhow::Result<()> {
     )?;
     import(&sites[1], &remote.iter().map(User::new).collect::<Vec<_>>())?;
     wait_until_linked(&sites, LINK_TIME_MAX)?;
-    bench.calibrate()?;
+    bench.calibrate_beside(2)?;
 
     let log_in = |site: usize, address: &str| {
         let node = sites[site].nodes[0].clients;
