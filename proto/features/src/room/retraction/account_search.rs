@@ -247,7 +247,7 @@ impl Search {
                 return;
             }
             if self.parties.have_entry(xml, account)
-                && let Some(message) = codecs::stanza(&table, account, id, xml)
+                && let Some(message) = codecs::examined(&table, account, *id, xml)
             {
                 let links = links(&message, account, is_archive.then_some(*id));
                 if links.position >= self.since {
