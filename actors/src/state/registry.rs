@@ -457,9 +457,16 @@ impl EntityRegistry {
         }
     }
 
-    /// Whether the entity at this address is in memory, or is being loaded.
+    /// Whether the entity at this address is in memory, or is being loaded whole or in part.
     pub fn is_running(&self, slot: Slot, address: &BareJid) -> bool {
         self.shard(slot).actors().contains_key(address)
+    }
+
+    /// As [`Self::is_running`], but the read of an excerpt does not count.
+    pub(crate) fn has_entity(&self, slot: Slot, address: &BareJid) -> bool {
+        let actors = self.shard(slot).actors();
+        let activity = actors.get(address).map(|it| &it.activity);
+        matches!(activity, Some(Activity::Actor(_) | Activity::Passive(_)))
     }
 
     /// Calls the entity at this address if it is running.

@@ -267,7 +267,7 @@ async fn check_sessions(
     // An account in memory has ended its lost sessions with its first input. For any other, the
     // order `CheckSessions` causes that input. An account that this site does not run only loses
     // its entry. The entry stays during a move, after which this site may run the account.
-    if context.kinds.of::<Session>().is_running(slot, &account) {
+    if context.kinds.of::<Session>().has_entity(slot, &account) {
         return Ok(SKIP_PAUSE);
     }
 
