@@ -12,7 +12,7 @@ use muster_kit::poll_until;
 use muster_proto::accounts::LOCK;
 use muster_proto::accounts::ORDERS;
 use muster_proto::accounts::records::{DASHBOARD_SESSIONS, TOTP};
-use muster_proto::accounts::stored::CREDENTIALS;
+use muster_proto::accounts::stored::{ACCOUNTS, CREDENTIALS};
 use muster_proto::hooks::FEATURES;
 use muster_proto::invitations::INVITATIONS;
 use muster_proto::machine::{ClusterTime, Timestamp};
@@ -952,6 +952,24 @@ fn nobody_sees_an_interrupted_restore_and_it_can_be_continued_or_cancelled() {
     assert!(server.accepts(MERCUTIO, PASSWORD, ""));
     server.await_subscriptions(PRINCE, MERCUTIO);
     server.await_subscriptions(PRINCE, JULIET);
+}
+
+#[test]
+fn a_further_restore_lists_an_account_that_has_only_got_its_credentials() {
+    let server = without_verona();
+    server.restore(VERONA);
+    let is_listed = || {
+        server
+            .run(&format!("user list --domain {VERONA}"))
+            .contains(PRINCE)
+    };
+
+    // A store with several servers can be interrupted between these two writes.
+    server.write(ACCOUNTS.remove(VERONA, PRINCE));
+    assert!(!is_listed());
+
+    server.restore(VERONA);
+    assert!(is_listed());
 }
 
 #[test]

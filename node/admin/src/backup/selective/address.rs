@@ -583,6 +583,11 @@ impl<'a> AddressRestore<'a> {
         let restore = self.restore;
         let address = self.address;
 
+        if self.kind == HostKind::Users && !self.is_new {
+            let entries = restore.missing_entries(address).await?;
+            self.write(entries).await?;
+        }
+
         for table in catalogue::all().filter(|table| tables::is_list_of_domain(table)) {
             if tables::is_consumed(table) && !self.is_new {
                 continue;

@@ -7,6 +7,7 @@ use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_actors::discard_snapshot;
 use muster_proto::accounts::records::TOTP;
+use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::accounts::{
     AccountEnvironment, AccountError, Change, Outcome, mirror, stored, within_quota,
 };
@@ -80,6 +81,28 @@ impl Restore<'_> {
             is_stored.then_some(()).ok_or(AccountError::Exists)
         };
         try_join_all(accounts.iter().map(check)).await.map(drop)
+    }
+
+    /// The entries that an existing account lacks in the lists of its domain. A store with several
+    /// servers writes them after the credentials, so an interrupted run can have left them out.
+    pub(super) async fn missing_entries(
+        &self,
+        address: &BareJid,
+    ) -> Result<Vec<Write>, BackupError> {
+        let (domain, name) = (address.domain().as_str(), address.as_str());
+        let is_listed = stored::ACCOUNTS.contains(domain, name);
+        if self.target.read(is_listed).await? {
+            return Ok(Vec::new());
+        }
+
+        let json = self.target.read(CREDENTIALS.raw().get(address)).await?;
+        let Some(credentials) = json.map(|json| stored::decode(address, &json)) else {
+            return Ok(Vec::new());
+        };
+        Ok(vec![
+            stored::ACCOUNTS.set(domain, name, &()),
+            stored::DISABLED.set_or_remove(domain, name, credentials.disabled.then_some(&())),
+        ])
     }
 
     /// Checks the name of an account, and returns the writes that create it.
