@@ -18,6 +18,8 @@ use tokio::time::timeout;
 
 use crate::connection::PIECE_BYTES_MAX;
 
+// queue: Received bytes of one upload that wait for the disk | {WRITE_BYTES} and one more piece | FIFO | – | The node reads no more until it has written them.
+
 /// How long an upload may pause.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// An upload collects this number of bytes for one write.
