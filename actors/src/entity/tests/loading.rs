@@ -1,5 +1,5 @@
 //! The requests to the store for accounts that are not in memory. Presence causes none, and
-//! a probe causes one.
+//! probes share one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -46,6 +46,8 @@ type HeldAnswer = Box<dyn FnOnce(Result<(), muster_proto::store::StoreError>) + 
 struct CountingStore {
     memory: Memory,
     requests: AtomicUsize,
+    /// The queries in all combined requests.
+    queries: AtomicUsize,
     /// While this exists, it keeps the answers to writes.
     held: Mutex<Option<Vec<HeldAnswer>>>,
 }
@@ -69,11 +71,7 @@ impl Storage for CountingStore {
     }
 
     fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
-        assert!(
-            queries
-                .iter()
-                .all(|query| query.key().owner == queries[0].key().owner)
-        );
+        self.queries.fetch_add(queries.len(), Ordering::Relaxed);
         self.count().query_all(queries)
     }
 
@@ -240,9 +238,12 @@ async fn send(romeo: &mut TcpStream, xml: &str) {
 fn a_login_reads_each_offline_contact_once() {
     actix::System::new().block_on(async {
         let (node, mut romeo) = Node::with_contacts(1_000).await;
+        node.store.queries.store(0, Ordering::Relaxed);
         let heard = come_online(&mut romeo, 1_000).await;
         assert_eq!(heard.matches("type='unavailable'").count(), 1_000);
-        assert_eq!(node.store.take(), 1_000);
+        assert_eq!(node.store.queries.load(Ordering::Relaxed), 3 * 1_000);
+        assert!(node.store.take() <= 50, "contacts share their requests");
+        assert_eq!(node.accounts_in_memory(), 1);
     });
 }
 
@@ -258,7 +259,7 @@ fn a_probe_for_a_removed_account_or_a_former_contact_is_refused_after_one_read()
             );
         }
         until(|| *node.received.0.lock() == [Kind::Presence(PresenceType::Unsubscribed); 2]).await;
-        assert_eq!(node.store.take(), 3, "the answers load Juliet's account");
+        assert_eq!(node.store.take(), 2, "the answers load Juliet's account");
     });
 }
 
