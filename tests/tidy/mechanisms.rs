@@ -228,12 +228,12 @@ const SPAWNS: &[(&str, usize)] = &[
     // The driver watches its permanent tasks, and the node watches the driver.
     ("cluster/", 19),
     // The command waits for these threads.
-    ("node/cli/src/", 4),
+    ("node/cli/src/", 5),
     // The monitor of a server catches the panics of its probes.
     ("node/directory/", 1),
     // Each of the others ends with one request, timer or connection.
     ("actors/sites/", 9),
-    ("actors/src/", 20),
+    ("actors/src/", 19),
     ("actors/storage/", 3),
     ("node/import/", 1),
     ("node/admin/src/", 3),

@@ -487,7 +487,7 @@ fn only_the_provider_reads_and_writes_stored_accounts() {
         "ACCOUNTS.",
         "DISABLED.",
     ];
-    const ALLOWED: [&str; 15] = [
+    const ALLOWED: [&str; 17] = [
         "accounts/stored.rs",
         "account_providers/stored.rs",
         // The node uses an excerpt only if the store is the provider.
@@ -499,6 +499,8 @@ fn only_the_provider_reads_and_writes_stored_accounts() {
         // These work on the store while no node and no provider runs.
         "node/import/writer/",
         "node/admin/src/backup/",
+        "node/admin/src/archives.rs",
+        "node/admin/src/export.rs",
         "node/cli/src/backup.rs",
         "node/runtime/src/choices.rs",
         "node/runtime/src/file_store/mark.rs",

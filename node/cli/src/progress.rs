@@ -6,17 +6,16 @@
 use std::fmt::{self, Display};
 use std::io::{self, IsTerminal, Read, Write};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
+use parking_lot::Mutex;
 
 /// The pause before the first drawing on a terminal, and between two drawings.
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(500);
-/// The pause before the first line of a log. Each further pause is twice as long.
-const LOG_INTERVAL_MIN: Duration = Duration::from_secs(5);
-const LOG_INTERVAL_MAX: Duration = Duration::from_secs(300);
+/// The pauses before the lines of a log, in seconds. The last one repeats.
+const LOG_PAUSES: [u64; 7] = [5, 10, 20, 40, 80, 160, 300];
 
 static STATE: Mutex<State> = Mutex::new(State {
     status: None,
@@ -28,10 +27,6 @@ struct State {
     status: Option<Status>,
     /// The line on the terminal, once it is drawn.
     line: Option<ProgressBar>,
-}
-
-fn state() -> MutexGuard<'static, State> {
-    STATE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The finished part of a step. Each `total` is 0 if it is unknown.
@@ -103,7 +98,7 @@ impl Progress {
         step: &'static str,
         poll: impl FnMut() -> Option<Amount> + Send + 'static,
     ) -> Self {
-        let mut state = state();
+        let mut state = STATE.lock();
         // The output of a command that a node runs becomes the report of its request.
         if state.status.is_some() || super::import_request::run().is_some() {
             return Self(None);
@@ -128,7 +123,7 @@ impl Drop for Progress {
         drop(stop);
         _ = thread.join();
 
-        let mut state = state();
+        let mut state = STATE.lock();
         state.status = None;
         if let Some(line) = state.line.take() {
             line.finish_and_clear();
@@ -138,14 +133,14 @@ impl Drop for Progress {
 
 /// Sets the present step and its amount.
 pub(super) fn set(step: &'static str, amount: Amount) {
-    if let Some(status) = &mut state().status {
+    if let Some(status) = &mut STATE.lock().status {
         *status = Status { step, amount };
     }
 }
 
 /// Hides the line on the terminal while `print` writes other text.
 pub(super) fn suspend<T>(print: impl FnOnce() -> T) -> T {
-    let line = state().line.clone();
+    let line = STATE.lock().line.clone();
     match line {
         Some(line) => line.suspend(print),
         None => print(),
@@ -154,12 +149,10 @@ pub(super) fn suspend<T>(print: impl FnOnce() -> T) -> T {
 
 /// The pauses before the reports.
 fn pauses(is_terminal: bool) -> impl Iterator<Item = Duration> {
-    let (first, longest) = if is_terminal {
-        (TERMINAL_INTERVAL, TERMINAL_INTERVAL)
-    } else {
-        (LOG_INTERVAL_MIN, LOG_INTERVAL_MAX)
-    };
-    std::iter::successors(Some(first), move |pause| Some(longest.min(*pause * 2)))
+    (0..).map(move |index: usize| match is_terminal {
+        true => TERMINAL_INTERVAL,
+        false => Duration::from_secs(LOG_PAUSES[index.min(LOG_PAUSES.len() - 1)]),
+    })
 }
 
 /// Reports until the sender of `stopped` is dropped.
@@ -174,7 +167,7 @@ fn report(stopped: &mpsc::Receiver<()>, mut poll: impl FnMut() -> Option<Amount>
         }
         let polled = poll();
 
-        let mut state = state();
+        let mut state = STATE.lock();
         let Some(status) = &mut state.status else {
             return;
         };
