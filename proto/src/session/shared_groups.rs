@@ -8,11 +8,12 @@
 //! A *shared group* is defined by an administrator, and adds its members to rosters. Each node has
 //! a copy of the groups, whose *generation* changes when they do.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
 
-use super::{Change, Session};
+use super::{Change, Item, Session};
 use crate::hooks::Event;
 use crate::machine::{ClusterTime, Env, Machine, Step};
 use crate::stanza::{Kind, PresenceType, Stanza};
@@ -35,6 +36,8 @@ pub(super) struct GroupProgress {
     /// When the session noticed a newer generation.
     due: Option<ClusterTime>,
     early: Option<Box<EarlyProbes>>,
+    /// The former contacts that have got unavailable presence since the entity was last passive.
+    withdrawn: BTreeSet<BareJid>,
 }
 
 /// Probes of senders that the account does not have as contacts yet, oldest first.
@@ -124,15 +127,7 @@ impl Session {
             // seen no presence that would have to end.
             self.record_separated(step);
 
-            let is_former =
-                |contact| !self.roster.is_from(contact) && !self.hides_presence(contact, step);
-            let former = changed
-                .iter()
-                .filter(|(contact, before)| before.from && is_former(contact));
-            self.send_unavailable_to_all(
-                former.map(|(contact, _)| contact.clone().into()).collect(),
-                step,
-            );
+            self.update_subscribers(&changed, step);
 
             let changed = changed
                 .into_iter()
@@ -144,6 +139,24 @@ impl Session {
 
         self.release_early_probes(step);
         self.notify_features(None, &Event::Groups, step);
+    }
+
+    /// Ends the presence for former contacts, and restores it for those that have returned. The
+    /// session of such a contact can have missed both changes, and then sends no probe.
+    fn update_subscribers(&mut self, changed: &[(BareJid, Item)], step: &mut Step<'_, Self>) {
+        let mut former = vec![];
+        for (contact, before) in changed {
+            if self.roster.is_from(contact) {
+                if self.transient.groups.withdrawn.remove(contact) {
+                    self.send_presence_to(contact, step);
+                }
+            } else if before.from && !self.hides_presence(contact, step) {
+                self.transient.groups.withdrawn.insert(contact.clone());
+                former.push(contact.clone().into());
+            }
+        }
+
+        self.send_unavailable_to_all(former, step);
     }
 
     pub(super) fn send_unavailable_to_all(&self, contacts: Vec<Jid>, step: &mut Step<'_, Self>) {
