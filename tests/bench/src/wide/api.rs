@@ -134,7 +134,7 @@ impl<'a> Api<'a> {
             self.delete(&format!("/domains/{name}?confirm={name}"))?;
         }
         let is_gone = |name| self.ensure_absent(&format!("/domains/{name}"));
-        let wait = |name| eventually(self.bench, || is_gone(name));
+        let wait = |name| await_success(self.bench, || is_gone(name));
         names.iter().try_for_each(wait)
     }
 
@@ -183,16 +183,16 @@ impl<'a> Api<'a> {
 }
 
 /// Repeats a check of background work until it succeeds, or until the deadline.
-pub(super) fn eventually(
+pub(super) fn await_success(
     bench: &Bench<'_>,
     mut check: impl FnMut() -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    loop {
-        match check() {
-            Err(_) if Instant::now() + 2 * PAUSE < bench.deadline() => std::thread::sleep(PAUSE),
-            outcome => return outcome,
-        }
-    }
+    let time_left = bench.deadline().saturating_duration_since(Instant::now());
+
+    // Each check counts for the server, so the pause is longer than in tests.
+    muster_dev::retry(time_left.saturating_sub(2 * PAUSE), || {
+        check().inspect_err(|_| std::thread::sleep(PAUSE))
+    })
 }
 
 /// Repeats an operation that is too short to be timed alone.

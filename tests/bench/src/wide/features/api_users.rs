@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::wide::Feature;
-use crate::wide::api::{Api, ensure_length, ensure_member, eventually, repeat};
+use crate::wide::api::{Api, await_success, ensure_length, ensure_member, repeat};
 use crate::wide::bench::Bench;
 use crate::wide::data::{PASSWORD, User, body};
 use crate::wide::server::{DOMAIN, Kind, ROOMS};
@@ -134,7 +134,7 @@ fn contacts(bench: &mut Bench<'_>, size: usize) -> anyhow::Result<()> {
 
         let mut sample = contacts.iter().step_by(size.div_ceil(5));
         sample.try_for_each(|jid| {
-            eventually(bench, || {
+            await_success(bench, || {
                 let roster = api.get(&format!("/accounts/{jid}/roster"))?;
                 let is_subscribed = roster["contacts"][0]["subscription"] == "both";
                 anyhow::ensure!(!is_subscribed, "{jid} keeps its subscription");

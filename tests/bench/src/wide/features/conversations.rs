@@ -4,7 +4,7 @@ use anyhow::ensure;
 use serde_json::json;
 
 use crate::wide::Feature;
-use crate::wide::api::{Api, ensure_member, eventually, repeat};
+use crate::wide::api::{Api, await_success, ensure_member, repeat};
 use crate::wide::bench::Bench;
 use crate::wide::client::{Client, ensure_count};
 use crate::wide::data::{Archived, User};
@@ -148,7 +148,7 @@ fn retraction(bench: &mut Bench<'_>, size: usize) -> anyhow::Result<()> {
                 id = message.id()
             ))?;
         }
-        eventually(bench, || ensure_removed(messages))
+        await_success(bench, || ensure_removed(messages))
     };
 
     bench.time("the 50 newest", || retract(&owner.archive[size + 1..]));
