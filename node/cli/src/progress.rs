@@ -149,9 +149,12 @@ pub(super) fn suspend<T>(print: impl FnOnce() -> T) -> T {
 
 /// The pauses before the reports.
 fn pauses(is_terminal: bool) -> impl Iterator<Item = Duration> {
-    (0..).map(move |index: usize| match is_terminal {
-        true => TERMINAL_INTERVAL,
-        false => Duration::from_secs(LOG_PAUSES[index.min(LOG_PAUSES.len() - 1)]),
+    (0..).map(move |index: usize| {
+        if is_terminal {
+            TERMINAL_INTERVAL
+        } else {
+            Duration::from_secs(LOG_PAUSES[index.min(LOG_PAUSES.len() - 1)])
+        }
     })
 }
 
