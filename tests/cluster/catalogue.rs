@@ -231,7 +231,11 @@ fn the_back_ends_name_only_declared_tables() {
         assert!(catalogue::find(name).is_some(), "{name}");
     }
     for table in catalogue::all().filter(|table| table.shape != Shape::Map) {
-        let of_any_shape = [catalogue::Flag::WithArchives, catalogue::Flag::Access];
+        let of_any_shape = [
+            catalogue::Flag::WithArchives,
+            catalogue::Flag::Access,
+            catalogue::Flag::Collected,
+        ];
         assert!(
             table.flags.iter().all(|flag| of_any_shape.contains(flag)),
             "{}",

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use jid::BareJid;
 use muster_proto::accounts::files::UPLOADS;
 use muster_proto::accounts::restored_contacts::{RestoredContact, awaiting_contact};
+use muster_proto::accounts::stored::ACCOUNTS;
 use muster_proto::accounts::{ORDERS, PendingOrder, references};
 use muster_proto::archive::{ARCHIVE, DAY, HISTORY, Remains, id_of_copy};
 use muster_proto::hooks::{FEATURES, State, States};
@@ -585,7 +586,7 @@ impl<'a> AddressRestore<'a> {
 
         if self.kind == HostKind::Users && !self.is_new {
             let entries = restore.missing_entries(address).await?;
-            self.write(entries).await?;
+            self.write_counted(ACCOUNTS.table, entries).await?;
         }
 
         for table in catalogue::all().filter(|table| tables::is_list_of_domain(table)) {
