@@ -1,4 +1,4 @@
-//! What searches, counts and removals read, and that each way to read finds the same messages.
+//! Counts the reads of searches, counts and removals. Each way to read must find the same messages.
 
 use muster_proto::archive::{ARCHIVE, SENDER_ID};
 use muster_proto::testing::QueryCost;
