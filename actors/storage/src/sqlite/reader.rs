@@ -6,7 +6,7 @@ use muster_cluster::Slot;
 use rusqlite::Connection;
 
 use super::super::budget::Permit;
-use super::{Queries, Request, Shared, Worker, errors, search};
+use super::{Queries, Request, Shared, Worker, errors, search, statements};
 
 /// The maximum number of requests that are answered from one snapshot.
 const GROUP_MAX: usize = 256;
@@ -137,7 +137,7 @@ fn serve(connection: &Connection, group: &mut Vec<ReadRequest>, shared: &Shared)
             ..
         }]
     );
-    let snapshot = !is_single && connection.execute_batch("BEGIN").is_ok();
+    let snapshot = !is_single && statements::run(connection, "BEGIN", &[]).is_ok();
 
     for ReadRequest {
         queries,
@@ -155,6 +155,6 @@ fn serve(connection: &Connection, group: &mut Vec<ReadRequest>, shared: &Shared)
     }
 
     if snapshot {
-        let _ = connection.execute_batch("COMMIT");
+        let _ = statements::run(connection, "COMMIT", &[]);
     }
 }

@@ -6,6 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, TransactionBehavior};
 
 use super::super::config::{Config, Synchronous};
@@ -116,6 +117,9 @@ fn connect(config: &Config) -> Result<Connection, StartError> {
 fn prepare(connection: &mut Connection, config: &Config) -> rusqlite::Result<()> {
     connection.busy_handler(Some(wait_for_lock))?;
     connection.set_prepared_statement_cache_capacity(64);
+    // Otherwise SQLite compiles a statement again for each value of a `LIMIT`, and of a column that
+    // the condition of an index names.
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
     connection.query_row("PRAGMA journal_mode = WAL", [], |_| Ok(()))?;
 
     connection.pragma_update(

@@ -345,7 +345,12 @@ pub(super) fn apply(connection: &Connection, write: &Write) -> rusqlite::Result<
     }
 }
 
-fn run(connection: &Connection, sql: &str, params: &[&dyn ToSql]) -> rusqlite::Result<()> {
+/// Executes a statement without a result.
+pub(super) fn run(
+    connection: &Connection,
+    sql: &str,
+    params: &[&dyn ToSql],
+) -> rusqlite::Result<()> {
     connection.prepare_cached(sql)?.execute(params).map(drop)
 }
 
@@ -421,6 +426,28 @@ mod tests {
     use rusqlite::StatementStatus;
 
     use super::*;
+
+    #[test]
+    fn a_statement_is_compiled_once_for_all_limits_and_collections() {
+        let directory = tempfile::tempdir().unwrap();
+        let config = crate::Config {
+            path: directory.path().join("muster.db"),
+            ..Default::default()
+        };
+        let connection = super::super::schema::open(&config).unwrap();
+
+        for (collection, limit) in [("archive", 5), ("history", 7), ("offline", 9)] {
+            let page = Page {
+                limit,
+                ..Page::default()
+            };
+            read_page(&connection, &Key::new(collection, "x"), &page).unwrap();
+        }
+
+        let statement = connection.prepare_cached(OLDEST).unwrap();
+        assert_eq!(statement.get_status(StatementStatus::Run), 3);
+        assert_eq!(statement.get_status(StatementStatus::RePrepare), 0);
+    }
 
     #[test]
     fn a_page_of_names_takes_the_same_steps_in_a_larger_map() {

@@ -182,10 +182,8 @@ fn take_close(group: &mut Vec<Request>) -> Option<oneshot::Sender<()>> {
 
 /// Takes the write lock if there is a write, or else a snapshot.
 fn begin(connection: &Connection, writes: bool) -> rusqlite::Result<()> {
-    connection
-        .prepare_cached(if writes { "BEGIN IMMEDIATE" } else { "BEGIN" })?
-        .execute([])
-        .map(drop)
+    let sql = if writes { "BEGIN IMMEDIATE" } else { "BEGIN" };
+    statements::run(connection, sql, &[])
 }
 
 /// Executes a group in the transaction that `begun` has opened, and answers its requests. If one
@@ -238,12 +236,7 @@ fn attempt(connection: &Connection, group: &[Request]) -> rusqlite::Result<Vec<R
         .iter()
         .map(|request| execute(connection, request))
         .collect::<rusqlite::Result<Vec<_>>>()
-        .and_then(|served| {
-            connection
-                .prepare_cached("COMMIT")?
-                .execute([])
-                .map(|_| served)
-        });
+        .and_then(|served| statements::run(connection, "COMMIT", &[]).map(|()| served));
 
     // Some errors have already rolled the transaction back.
     if served.is_err() && !connection.is_autocommit() {
