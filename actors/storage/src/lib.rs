@@ -70,7 +70,7 @@ pub use remote::RemoteStore;
 pub use remote::access_log::{AccessChange, AccessLog};
 pub use remote::recent_writes::muster_storage_missing_writes_total;
 pub use retrying::RetryingStorage;
-pub use scan::{Position, Record, ScanError, Visitor, scan};
+pub use scan::{Position, Record, ScanError, Visitor, scan, scan_map};
 pub use split::SplitStorage;
 pub use sqlite::Sqlite;
 pub use watched::ListChanges;

@@ -3,6 +3,7 @@
 
 use std::ops::ControlFlow;
 
+use muster_store::Collection;
 use muster_store::catalogue::{Flag, has_flag};
 
 use super::config::{Config, Kind};
@@ -55,16 +56,41 @@ pub enum ScanError {
 /// # Errors
 /// The store cannot be opened, or has failed. Some records may have been visited.
 pub async fn scan(config: &Config, visit: Visitor<'_>) -> Result<(), ScanError> {
+    scan_stores(config, None, visit).await
+}
+
+/// As [`scan`], for the fields of one map of all owners. It reads no archive.
+///
+/// # Errors
+/// As for [`scan`].
+pub async fn scan_map(
+    config: &Config,
+    map: Collection,
+    visit: Visitor<'_>,
+) -> Result<(), ScanError> {
+    scan_stores(config, Some(map), visit).await
+}
+
+async fn scan_stores(
+    config: &Config,
+    map: Option<Collection>,
+    visit: Visitor<'_>,
+) -> Result<(), ScanError> {
     let stores = [(config, false)]
         .into_iter()
         .chain(config.archive.as_deref().map(|store| (store, true)));
     for (store, has_archives) in stores {
+        // Archives that were written before the second store was configured are still in the
+        // first, and unused.
+        let is_here = |collection: &str| {
+            config.archive.is_none() || has_flag(collection, Flag::WithArchives) == has_archives
+        };
+        if map.is_some_and(|map| !is_here(map)) {
+            continue;
+        }
+
         let mut visit = |record: Record<'_>| {
-            // Archives that were written before the second store was configured are still in the
-            // first, and unused.
-            if config.archive.is_some()
-                && has_flag(record.collection, Flag::WithArchives) != has_archives
-            {
+            if !is_here(record.collection) {
                 return ControlFlow::Continue(());
             }
 
@@ -82,9 +108,9 @@ pub async fn scan(config: &Config, visit: Visitor<'_>) -> Result<(), ScanError> 
 
         let flow = match store.kind {
             Kind::Memory => ControlFlow::Continue(()),
-            Kind::Sqlite => sqlite::scan(store, &mut visit)?,
-            Kind::Redis => redis::scan(store, &mut visit).await?,
-            Kind::Postgres => postgres::scan(store, &mut visit).await?,
+            Kind::Sqlite => sqlite::scan(store, map, &mut visit)?,
+            Kind::Redis => redis::scan(store, map, &mut visit).await?,
+            Kind::Postgres => postgres::scan(store, map, &mut visit).await?,
         };
         if flow.is_break() {
             break;

@@ -76,6 +76,7 @@ pub(crate) async fn holds(config: &Config) {
     let long = random::text(&mut StdRng::seed_from_u64(1), 5_000);
     let mut writes = vec![
         Write::SetField(map(odd), long, vec![255, 0]),
+        Write::SetField(Key::new("other-map", odd), "field".into(), vec![3]),
         Write::Put(document(odd), vec![0, 255]),
         Write::Put(document("empty"), vec![]),
         Write::SetField(map(odd), String::new(), vec![]),
@@ -102,6 +103,22 @@ pub(crate) async fn holds(config: &Config) {
     assert!(
         records(config, || ()).await == expected,
         "the scan differs from the writes"
+    );
+
+    let mut fields = Vec::new();
+    let mut visit = |record: Record<'_>| {
+        fields.push(line(record));
+        ControlFlow::Continue(())
+    };
+    let collection = map("large").collection;
+    crate::scan_map(config, collection, &mut visit)
+        .await
+        .unwrap();
+    fields.sort();
+    let of_map = writes.iter().filter(|it| it.key().collection == collection);
+    assert!(
+        fields == Vec::from_iter(of_map.map(line_of).collect::<BTreeSet<_>>()),
+        "the scan of a map differs from its writes"
     );
 
     let mut visits = 0;

@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
+use muster_store::Collection;
 use tokio::time::timeout;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Error, Row};
@@ -32,19 +33,21 @@ const TABLES: [&str; 4] = [
     "SELECT collection, owner, NULL::BYTEA, id, value FROM archives JOIN archive_keys USING (slot)
         WHERE number = archive AND number >= 0 ORDER BY slot, archive, id",
 ];
+const ONE_MAP: &str = "SELECT collection, owner, field, NULL::BIGINT, value FROM fields
+    WHERE collection = $1 ORDER BY slot";
 
 /// The coordinator of Citus stores a whole result before it sends a row. So one statement reads
 /// only so many slots.
 const CITUS_SLOTS: usize = 256;
 
-/// The statements for all records.
-fn statements(is_distributed: bool) -> Vec<String> {
+/// The statements that together read the rows of `whole`.
+fn statements(whole: &[&str], is_distributed: bool) -> Vec<String> {
     if !is_distributed {
-        return TABLES.map(str::to_owned).into();
+        return whole.iter().map(|sql| (*sql).to_owned()).collect();
     }
 
     let mut statements = Vec::new();
-    for sql in TABLES {
+    for sql in whole {
         let word = if sql.contains("WHERE") {
             "AND"
         } else {
@@ -61,9 +64,10 @@ fn statements(is_distributed: bool) -> Vec<String> {
     statements
 }
 
-/// Visits the records of one snapshot.
+/// Visits the records of one snapshot: all, or those of `map`.
 pub(crate) async fn scan(
     config: &Config,
+    map: Option<Collection>,
     visit: Visitor<'_>,
 ) -> Result<ControlFlow<()>, ScanError> {
     let server = Server::new(config)?;
@@ -88,9 +92,10 @@ pub(crate) async fn scan(
     // A snapshot does not keep the rows of a partition that is dropped later.
     answer(client.batch_execute("LOCK TABLE archives IN ACCESS SHARE MODE")).await?;
 
-    for sql in statements(placement.is_some()) {
-        let mut rows =
-            pin!(answer(client.query_typed_raw(&sql, std::iter::empty::<(i32, Type)>())).await?);
+    let whole: &[&str] = if map.is_some() { &[ONE_MAP] } else { &TABLES };
+    for sql in statements(whole, placement.is_some()) {
+        let parameters = map.map(|map| (map, Type::TEXT));
+        let mut rows = pin!(answer(client.query_typed_raw(&sql, parameters)).await?);
         while let Some(row) = answer(rows.try_next()).await? {
             let malformed = || ScanError::Interrupted("a row is malformed".to_owned());
             if visit(record(&row).ok_or_else(malformed)?).is_break() {

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use muster_store::Collection;
 use redis::cluster_routing::{Route, RoutingInfo, SingleNodeRoutingInfo, SlotAddr};
 use redis::{Cmd, FromRedisValue, Value, cmd};
 use tokio::time::timeout;
@@ -46,9 +47,10 @@ fn failed(reason: impl ToString) -> ScanError {
     ScanError::Interrupted(reason.to_string())
 }
 
-/// Visits the records of all keys that exist during the whole scan.
+/// Visits the records of all keys that exist during the whole scan, or only those of `map`.
 pub(crate) async fn scan(
     config: &Config,
+    map: Option<Collection>,
     visit: Visitor<'_>,
 ) -> Result<ControlFlow<()>, ScanError> {
     let mut server = Server::new(config)?;
@@ -86,6 +88,7 @@ pub(crate) async fn scan(
             let keys: Vec<_> = keys
                 .iter()
                 .filter_map(|key| Some((key, names(key, &start)?)))
+                .filter(|(_, (collection, _))| map.is_none_or(|map| map == *collection))
                 .collect();
             for keys in keys.chunks(KEYS_AT_ONCE) {
                 let pages =

@@ -3,8 +3,9 @@
 
 use std::ops::ControlFlow;
 
-use rusqlite::Connection;
+use muster_store::Collection;
 use rusqlite::types::ValueRef;
+use rusqlite::{Connection, params_from_iter};
 
 use super::super::{Config, Position, Record, ScanError, Visitor};
 use super::schema;
@@ -14,21 +15,31 @@ const TABLES: [&str; 3] = [
     "SELECT collection, owner, field, value FROM fields",
     "SELECT collection, owner, id, value FROM entries",
 ];
+const ONE_MAP: &str = "SELECT collection, owner, field, value FROM fields WHERE collection = ?1";
 
-/// Visits the records of one snapshot.
-pub(crate) fn scan(config: &Config, visit: Visitor<'_>) -> Result<ControlFlow<()>, ScanError> {
+/// Visits the records of one snapshot: all, or those of `map`.
+pub(crate) fn scan(
+    config: &Config,
+    map: Option<Collection>,
+    visit: Visitor<'_>,
+) -> Result<ControlFlow<()>, ScanError> {
     let connection = schema::open_to_read(config)?;
     if schema::version(&connection, config)? == 0 {
         return Ok(ControlFlow::Continue(()));
     }
-    read(&connection, visit).map_err(|error| ScanError::Interrupted(error.to_string()))
+    read(&connection, map, visit).map_err(|error| ScanError::Interrupted(error.to_string()))
 }
 
-fn read(connection: &Connection, visit: Visitor<'_>) -> rusqlite::Result<ControlFlow<()>> {
+fn read(
+    connection: &Connection,
+    map: Option<Collection>,
+    visit: Visitor<'_>,
+) -> rusqlite::Result<ControlFlow<()>> {
     let snapshot = connection.unchecked_transaction()?;
-    for sql in TABLES {
+    let statements: &[&str] = if map.is_some() { &[ONE_MAP] } else { &TABLES };
+    for sql in statements {
         let mut statement = snapshot.prepare(sql)?;
-        let mut rows = statement.query([])?;
+        let mut rows = statement.query(params_from_iter(map))?;
         while let Some(row) = rows.next()? {
             let position = match row.get_ref(2)? {
                 ValueRef::Null => Position::Document,

@@ -158,7 +158,7 @@ impl Journal {
         let mut heads = BTreeMap::new();
         let mut forged = vec![];
         let mut visit = |record: Record<'_>| {
-            if record.collection == JOURNAL_HEADS.name && record.position == Position::Field(name) {
+            if record.position == Position::Field(name) {
                 match serde_json::from_slice(record.value) {
                     // With an old signature, an attacker could set a chain back.
                     Ok(head) if self.verifier.is_authentic(record.owner, &head) => {
@@ -175,12 +175,9 @@ impl Journal {
             }
             ControlFlow::Continue(())
         };
-        let store = storage::Config {
-            archive: None,
-            ..self.config.storage.clone()
-        };
+        let store = &self.config.storage;
         as_owner(&self.config, || {
-            block_on(storage::scan(&store, &mut visit))?.map_err(to_failure)
+            block_on(storage::scan_map(store, JOURNAL_HEADS.name, &mut visit))?.map_err(to_failure)
         })?;
         Ok(Snapshot {
             at,

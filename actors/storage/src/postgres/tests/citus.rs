@@ -68,7 +68,7 @@ pub(crate) async fn a_move_loses_no_write(config: &Config) {
         found += u64::from(record.owner.ends_with("@moved"));
         ControlFlow::Continue(())
     };
-    assert!(scan(config, &mut count).await.unwrap().is_continue());
+    assert!(scan(config, None, &mut count).await.unwrap().is_continue());
     assert_eq!((found, store.take_rollback()), (rounds.get() * LOGS, None));
 }
 
