@@ -7,7 +7,7 @@ use minidom::Element;
 use crate::stanza::Stanza;
 use crate::store::Codec;
 use crate::store::catalogue::Table;
-use crate::xml::{parse, writer};
+use crate::xml::{Serialized, parse, writer};
 
 /// A whole stanza with its namespace.
 pub const STANZA: Codec<Stanza> = Codec {
@@ -53,6 +53,23 @@ pub fn element(
     parse(xml)
         .ok_or_else(|| table.report_damage(owner.as_ref(), &field.to_string()))
         .ok()
+}
+
+/// Writes an element that was read as bytes, usually without a tree. `inherited` is the default
+/// namespace in `out`. `None`: the element is damaged, which is reported.
+pub fn write_element(
+    table: &Table,
+    owner: impl AsRef<str>,
+    field: impl Display,
+    xml: &[u8],
+    inherited: &str,
+    out: &mut Vec<u8>,
+) -> Option<()> {
+    match Serialized::check(xml) {
+        Some(serialized) => out.extend_from_slice(serialized.as_bytes()),
+        None => writer::element(&element(table, owner, field, xml)?, inherited, out),
+    }
+    Some(())
 }
 
 /// As [`element`], for a message that is only examined: see [`Stanza::examine`].

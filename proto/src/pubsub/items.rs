@@ -7,10 +7,10 @@ use jid::{BareJid, Jid};
 use minidom::Element;
 
 use super::container::NodeContainer;
-use super::nodes::Item;
+use super::nodes::{Item, write_payload};
 use super::requests::{not_found, sender};
 use super::rights::may_read;
-use super::{PUBSUB, content_field, parse_payload};
+use super::{PUBSUB, content_field};
 use crate::form::invalid_value;
 use crate::hooks::{Cx, IqAnswer};
 use crate::machine::{Env, Step, store_error};
@@ -84,21 +84,15 @@ pub(super) fn read<C: NodeContainer>(
         items,
         move |_, found, step| match found {
             Ok(found) => {
-                let pubsub = el("pubsub", ns::PUBSUB);
-                let mut inner = Vec::new();
-                writer::enclosing(&pubsub, ns::CLIENT, &mut inner, |inherited, inner| {
-                    writer::list(
-                        &el("items", ns::PUBSUB).with("node", name),
-                        inherited,
-                        found.elements(),
-                        inner,
-                    );
-                    for set in set.iter() {
-                        writer::element(set, inherited, inner);
+                let items = el("items", ns::PUBSUB).with("node", name);
+                let result = iq.result_enclosing(&el("pubsub", ns::PUBSUB), |inherited, out| {
+                    writer::enclosing(&items, inherited, out, |inherited, out| {
+                        found.write(inherited, out);
+                    });
+                    if let Some(set) = &set {
+                        writer::element(set, inherited, out);
                     }
                 });
-                let mut result = iq.result(Some(&pubsub));
-                result.inner = inner.into();
                 step.route(result);
             }
             Err(error) => step.refuse(&iq, error),
@@ -215,8 +209,7 @@ fn fits_page(max: usize, bytes_max: usize) -> impl FnMut(&&Item) -> bool {
     }
 }
 
-/// Items with their stored XML. Trees are built one at a time, because a tree takes many times the
-/// memory of its XML.
+/// Items with their stored XML.
 pub struct Contents {
     owner: BareJid,
     node: String,
@@ -224,14 +217,16 @@ pub struct Contents {
 }
 
 impl Contents {
-    /// The `<item/>` elements.
-    pub fn elements(&self) -> impl Iterator<Item = Element> {
-        self.items.iter().map(|(item, content)| {
-            el("item", ns::PUBSUB)
+    /// Writes the `<item/>` elements into an element with the namespace `inherited`.
+    fn write(&self, inherited: &str, out: &mut Vec<u8>) {
+        for (item, content) in &self.items {
+            let tag = el("item", ns::PUBSUB)
                 .with("id", item.id.clone())
-                .with_some("publisher", item.by.as_ref().map(|by| by.as_str()))
-                .children_of(parse_payload(&self.owner, &self.node, &item.id, content))
-        })
+                .with_some("publisher", item.by.as_ref().map(|by| by.as_str()));
+            writer::enclosing(&tag, inherited, out, |inherited, out| {
+                write_payload(&self.owner, &self.node, &item.id, content, inherited, out);
+            });
+        }
     }
 }
 

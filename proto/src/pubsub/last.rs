@@ -18,15 +18,15 @@ use serde::{Deserialize, Serialize};
 
 use super::config::SendLast;
 use super::container::NodeContainer;
-use super::nodes::{Item, Node, Nodes};
+use super::nodes::{Item, Node, Nodes, write_payload};
 use super::rights::{is_subscribed, may_be_notified, may_read_as};
-use super::{PUBSUB, content_field, notify, parse_payload, remote};
+use super::{PUBSUB, content_field, notify, remote};
 use crate::hooks::{Cx, Event, State, Verdict};
 use crate::machine::{ClusterTime, Env, Step, Timestamp};
 use crate::session::Session;
 use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
 use crate::store::StoreError;
-use crate::xml::{Build, Serialized, el, writer};
+use crate::xml::{Build, el, writer};
 use crate::{author, datetime, ns};
 
 /// The child of the probe of a client that has come online.
@@ -414,11 +414,8 @@ fn event<C: NodeContainer>(
     xml.push(b'>');
 
     if node.config.payloads {
-        if let Some(payload) = Serialized::check(payload) {
-            xml.extend_from_slice(payload.as_bytes());
-        } else if let Some(payload) = parse_payload(session.key_owner(), name, &item.id, payload) {
-            writer::element(&payload, ns::PUBSUB_EVENT, &mut xml);
-        }
+        let owner = session.key_owner();
+        write_payload(owner, name, &item.id, payload, ns::PUBSUB_EVENT, &mut xml);
     }
     xml.extend_from_slice(b"</item></items></event>");
     datetime::write_delay(Timestamp(item.date.unwrap_or(item.at)), &mut xml);

@@ -421,6 +421,21 @@ pub fn parse_payload(
     (!xml.is_empty()).then(|| codecs::element(&PUBSUB, owner, format_args!("{node}\n{id}"), xml))?
 }
 
+/// As [`parse_payload`], into the content of an `<item/>` with the namespace `inherited`.
+pub(super) fn write_payload(
+    owner: &BareJid,
+    node: &str,
+    id: &str,
+    xml: &[u8],
+    inherited: &str,
+    out: &mut Vec<u8>,
+) {
+    if !xml.is_empty() {
+        let field = format_args!("{node}\n{id}");
+        codecs::write_element(&PUBSUB, owner, field, xml, inherited, out);
+    }
+}
+
 /// The approximate size of a subscription in memory, in bytes.
 pub(super) fn subscription_bytes(subscriber: &Jid) -> usize {
     32 + subscriber.as_str().len()

@@ -4,12 +4,12 @@
 use minidom::Element;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Spec};
 use muster_proto::machine::{Step, store_error};
-use muster_proto::ns;
 use muster_proto::profile::PRIVATE;
 use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use muster_proto::store::Write;
-use muster_proto::xml::{Build, el};
+use muster_proto::xml::{Build, el, writer};
+use muster_proto::{codecs, ns};
 
 use super::bookmarks;
 use crate::is_own;
@@ -74,16 +74,32 @@ fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
             el("query", ns::PRIVATE).child(storage)
         }));
     }
-    let wanted = wanted.clone();
+    let empty = Element::bare(wanted.name(), wanted.ns());
+    let name = field(wanted);
     let iq = iq.clone();
-    let query = PRIVATE.get(&cx.session.address, &field(&wanted));
-    cx.step.query(query, move |_, reply, step| match reply {
-        Ok(stored) => {
-            let content = stored.unwrap_or_else(|| Element::bare(wanted.name(), wanted.ns()));
-            step.route(iq.result(Some(&el("query", ns::PRIVATE).child(content))));
-        }
-        Err(error) => step.refuse(&iq, store_error(&error)),
-    });
+    let query = PRIVATE.raw().get(&cx.session.address, &name);
+    cx.step
+        .query(query, move |session, reply, step| match reply {
+            Ok(stored) => {
+                let content = |inherited: &str, out: &mut Vec<u8>| {
+                    let written = stored.and_then(|xml| {
+                        codecs::write_element(
+                            &PRIVATE,
+                            &session.address,
+                            name,
+                            &xml,
+                            inherited,
+                            out,
+                        )
+                    });
+                    if written.is_none() {
+                        writer::element(&empty, inherited, out);
+                    }
+                };
+                step.route(iq.result_enclosing(&el("query", ns::PRIVATE), content));
+            }
+            Err(error) => step.refuse(&iq, store_error(&error)),
+        });
     Ok(IqAnswer::Deferred)
 }
 

@@ -481,6 +481,21 @@ impl Stanza {
         reply
     }
 
+    /// As [`Stanza::result`], with the output of `content` inside the payload. `content` gets the
+    /// default namespace there.
+    pub fn result_enclosing(
+        &self,
+        payload: &Element,
+        content: impl FnOnce(&str, &mut Vec<u8>),
+    ) -> Self {
+        let mut inner = Vec::new();
+        writer::enclosing(payload, ns::CLIENT, &mut inner, content);
+
+        let mut reply = self.result(Some(payload));
+        reply.inner = inner.into();
+        reply
+    }
+
     /// The error for this stanza, addressed to its sender, with the original content
     /// (RFC 6120 §8.3.1). `None` if the stanza is an answer itself.
     pub fn error(&self, error: impl Into<StanzaError>) -> Option<Self> {
