@@ -101,7 +101,8 @@ macro_rules! files {
 
 const PICTURES: &[(&str, &[u8])] = files!("../../docs/":
     "dashboard.png" "failover.png" "first-steps.png" "invitation.png" "settings.png" "sites.png" "users.png"
-    "cluster.svg" "performance/capacity.svg" "performance/real-use.svg" "performance/recovery.svg"
+    "cluster.svg" "performance/capacity.svg" "performance/features.svg" "performance/real-use.svg"
+    "performance/recovery.svg"
 );
 
 const FILES: &[(&str, &[u8])] = files!("../web/admin/":
