@@ -78,12 +78,17 @@ impl RealUse<'_> {
         })
     }
 
-    /// Waits until the server has only the online users in memory, as far as it tells.
+    /// Waits until the server has only the online users in memory, as far as it tells. Without
+    /// offline contacts, no login reads another account from the store.
     fn wait_until_unloaded(&mut self, meters: &Meters<'_>) -> anyhow::Result<()> {
-        let users = self.devices.population.users as f64;
+        let users = self.devices.population.users;
+        if self.devices.population.persons() == users {
+            return Ok(());
+        }
+
         for _ in 0..UNLOAD_WAITS_MAX {
             self.wait(UNLOAD_TIME)?;
-            if (meters.loaded_accounts)().is_none_or(|loaded| loaded <= users) {
+            if (meters.loaded_accounts)().is_none_or(|loaded| loaded <= users as f64) {
                 return Ok(());
             }
         }
