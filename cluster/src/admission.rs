@@ -1,17 +1,16 @@
 //! Decides before a node starts whether the node may use its store, and repairs a view
 //! whose members are gone.
 //!
-//! The *register* is the key in the store that holds the view. A *stand-alone* node has no network,
-//! and must be the only user of its store. The view's *identity* says which cluster or stand-alone
-//! node the store belongs to.
+//! A *stand-alone* node has no network, and must be the only user of its store. The view's
+//! *identity* says which cluster or stand-alone node the store belongs to.
 //!
 //! The calling process has no links to the members. It learns whether a member is alive from a lock
 //! of the operating system, or from `probe::ask`. That function writes a question into the
-//! register, and waits for answers there.
+//! [register](crate::ViewRegister), and waits for answers there.
 //!
 //! `probe::ask` waits for all members that are not down, but returns as soon as a member that
 //! satisfies its second argument has answered. A lock's `is_held` means that *this* process got the
-//! lock, so no earlier process holds it. A member is *active* if it is up or draining.
+//! lock, so no earlier process holds it.
 
 pub(crate) mod probe;
 

@@ -3,15 +3,8 @@
 //! The membership protocol runs on the cluster's own thread. The handle sends commands to that
 //! thread, and reads its results from `Shared`.
 //!
-//! - An *incarnation* is one membership of a node. A restart or a rejoin begins a new one.
-//! - The *register* is the key in the store that holds the view.
-//! - The *lease* is the time until which this node may act as an owner. A majority renews it.
-//! - A `Remote` is the link to one peer. Its *outbox* keeps encoded messages until the peer
-//!   confirms them. Its *draft* is a batch that the application can extend until the link writes.
-//! - An impaired node *withdraws*: it gives up its slots. `Fitness` names the impairment.
-//!
-//! A remote's `version` is the version of messages that both nodes support. It is `None` if their
-//! versions are too far apart for a link.
+//! The `version` of a [remote](crate::link::Remote) is the version of messages that both nodes
+//! support. It is `None` if their versions are too far apart for a link.
 
 use std::cell::RefCell;
 use std::fmt;

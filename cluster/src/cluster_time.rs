@@ -2,11 +2,8 @@
 //! valid on another node.
 //!
 //! Each node adds an offset to its own monotonic clock. Pings carry the time, and a node that is
-//! behind catches up. A new incarnation takes the time of its peers before it gives them its own.
-//! No wall clock is involved.
-//!
-//! An *incarnation* is one membership of a node, and ends with a restart or a removal from the
-//! view. A *lease* is the permission of a majority to act as an owner.
+//! behind catches up. A new [incarnation](crate::Incarnation) takes the time of its peers before it
+//! gives them its own. No wall clock is involved.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64};

@@ -1,16 +1,8 @@
-//! One incarnation of a node: performs what [`Membership`] decides and reports events to it.
+//! One [incarnation](crate::Incarnation) of a node: performs what [`Membership`] decides and
+//! reports events to it.
 //!
-//! An *incarnation* is one membership of a node; a restart or a rejoin begins a new one.
-//! `thread.rs` runs one driver for each, on the cluster's own thread. `Membership` has no I/O, so
-//! the driver owns the links, gossip and timers, and publishes the results in `Shared`.
-//!
-//! - The *register* is the key in the store that holds the view.
-//! - The *lease* is the time until which this node may act as an owner. It rests on *promises*: a
-//!   peer that answers a ping promises not to vote for the sender's removal for some seconds.
-//! - An impaired node *withdraws*: it gives up its slots. A node's *share* is the percentage of its
-//!   slots that it takes.
-//! - The *grace* is extra time that a node short of processor time gives to silent peers.
-//! - A `Remote` is the link to one peer.
+//! `thread.rs` runs one driver for each incarnation, on the cluster's own thread. `Membership` has
+//! no I/O, so the driver owns the links, gossip and timers, and publishes the results in `Shared`.
 
 mod gossiping;
 mod register_calls;
@@ -411,7 +403,7 @@ impl<'a> MembershipDriver<'a> {
         let shared = &self.resources.shared;
         let view = self.membership.view();
 
-        // `>= Slow` includes `Stalled`. Only members that are up or draining count (`is_active`).
+        // `>= Slow` includes `Stalled`. Only active members count.
         let is_slow = |it: &GossipReport| {
             it.alive
                 && it.fitness >= Fitness::Slow

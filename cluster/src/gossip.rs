@@ -2,8 +2,7 @@
 //! changes and decides nothing. Only this file and its transport use chitchat.
 //!
 //! chitchat is a library that spreads each node's key-value pairs over UDP. `driver/gossiping.rs`
-//! calls `publish` and `reports` four times a second. An *incarnation* is one membership of a node;
-//! a restart or a rejoin begins a higher one.
+//! calls `publish` and `reports` four times a second.
 
 mod encryption;
 mod fanout;

@@ -26,9 +26,9 @@
 //! The driver calls `FitnessMeter::tick` and then `Health::advise` every 100 ms, and passes the
 //! advice to `Membership`, which proposes the view.
 //!
-//! The *register* is the key in the store that holds the view. A node's *delay* is the time for
-//! which the work of its online users waits. `thread_millicores` is the processor time that its
-//! slowest thread gets while it has work, so it measures the node's speed.
+//! A node's *delay* is the time for which the work of its online users waits. `thread_millicores`
+//! is the processor time that its slowest thread gets while it has work, so it measures the node's
+//! speed.
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -498,9 +498,9 @@ impl Peers {
     /// Whether, for each role of this node, more than half of the running peers with that role are
     /// up and satisfy `accepts`. A role without a running peer gives `false`.
     ///
-    /// A peer is running if the view has it as up or draining (`is_active`). A peer that is joining
-    /// or down is running only while gossip reports it as alive. So a peer that has withdrawn, and
-    /// still gossips, counts in the total but is never accepted.
+    /// A peer is running if the view has it as active. A peer that is joining or down is running
+    /// only while gossip reports it as alive. So a peer that has withdrawn, and still gossips,
+    /// counts in the total but is never accepted.
     ///
     /// A peer can take over sessions or rooms only if it can own slots (`can_own`), which needs a
     /// weight above zero. The edge role accepts client connections and needs no slots.
@@ -561,8 +561,7 @@ impl Peers {
                 && (fitness != Fitness::Slow || is_faster(seen.load().unwrap_or_default()))
         };
 
-        // A voter is a member that counts for majorities. If one is unreachable already, this
-        // withdrawal would be a second fault.
+        // If a voter is unreachable already, this withdrawal would be a second fault.
         let has_lost_voter = self
             .status
             .members

@@ -1,18 +1,19 @@
 //! How long this node may act as an owner. This module is pure: times are arguments, all by
 //! this node's own clock.
 //!
-//! A peer that answers a ping promises not to vote this node down for [`PROMISE`] from then on.
+//! A peer that answers a ping *promises* not to vote this node down for [`PROMISE`] from then on.
 //! This node acts only for [`LEASE`] from the time at which it *sent* pings that a majority of the
-//! voters has answered. The promise lasts longer than the lease, removing a node needs a majority,
-//! and two majorities share a member. So an owner stops before the next one starts. With an even
-//! number of voters the store gives one more vote, through a key that one node holds at a time.
+//! [voters](crate::Member::voter) has answered. The promise lasts longer than the lease, removing a
+//! node needs a majority, and two majorities share a member. So an owner stops before the next one
+//! starts. With an even number of voters the store gives one more vote, through a key that one node
+//! holds at a time.
 //!
 //! The key only extends a lease. After a gap, another node can have held the key and proposed a
 //! removal that is still on its way.
 //!
-//! A *voter* is a member that can own slots and has been up. The *key* is an expiring lock in the
-//! store. `Membership` passes views, answers to pings and the store's grants to `Lease`, and the
-//! driver publishes `until` after each input.
+//! The *store's key* is an expiring lock in the store, separate from the register. `Membership`
+//! passes views, answers to pings and the store's grants to `Lease`, and the driver publishes
+//! `until` after each input.
 
 use std::time::Duration;
 

@@ -1,12 +1,12 @@
 //! Decides when to propose a new view, what it contains, and which members count as dead. This
 //! module is pure: time and events are inputs, actions are outputs.
 //!
-//! A proposal becomes the current view when the register accepts it. To remove another member,
-//! the proposer also needs the votes of a majority of voters that have lost the member, too. With
-//! an even number of voters the store's key counts as one more vote. A voter that has voted
-//! against a member makes it no promises as long as the view is the same. So the lease of the
-//! removed owner has ended before its successor begins. The removed member learns of it from the
-//! view, and stops.
+//! A proposal becomes the current view when the [register](crate::ViewRegister) accepts it. To
+//! remove another member, the proposer also needs the votes of a majority of
+//! [voters](crate::Member::voter) that have lost the member, too. With an even number of voters the
+//! store's key counts as one more vote. A voter that has voted against a member makes it no
+//! promises as long as the view is the same. So the lease of the removed owner has ended before its
+//! successor begins. The removed member learns of it from the view, and stops.
 //!
 //! Only members that own slots vote, and one view removes members that fail together. Two cases
 //! need no waiting: a new process of the same node, and a machine that refuses connections to the
@@ -17,18 +17,8 @@
 //! or has the higher name.
 //!
 //! The driver (`driver.rs`) calls `Membership::handle` for each event and every 100 ms, and
-//! performs the effects.
-//!
-//! - An *incarnation* is one membership of a node. A restart or a rejoin begins a higher one.
-//! - A *voter* is a member that can own slots, from when it first goes up until it is down.
-//! - An *active* member is up or draining. A *stand-alone* node has no network.
-//! - The *register* is the key in the store that holds the view, and changes by compare-and-set.
-//! - The *store's key* is a separate, expiring lock that one node holds at a time.
-//! - A *promise* is an answer to a ping: its sender will not vote against the pinging node for
-//!   `PROMISE`. The promises of a majority form the *lease*, the time until which a node may
-//!   act as an owner.
-//! - The *advice* comes from `health.rs`, and says whether an impaired node should
-//!   give up its slots.
+//! performs the effects. `lease.rs` explains promises and the store's key. `health.rs` gives the
+//! advice whether an impaired node should give up its slots.
 
 mod proposal;
 mod suspicion;

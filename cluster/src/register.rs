@@ -1,5 +1,5 @@
-//! The view register: one key in the shared store that holds the current view. The store implements
-//! it and does not interpret the bytes.
+//! The view *register*: one key in the shared store that holds the current view. The store
+//! implements it and does not interpret the bytes.
 
 use std::time::Duration;
 

@@ -15,9 +15,9 @@
 //! A member with a partial share comes last in the lists of the slots outside that share. The order
 //! of the others stays.
 //!
-//! Each node computes the same table from each new view. A *role* is sessions or rooms. A
-//! member's *share* is the percentage of its slots that it takes; it is partial during a gradual
-//! handover. A *zone* is a configured failure domain, and a slot's two copies avoid sharing one.
+//! Each node computes the same table from each new view. A member's [share](crate::share_steps) is
+//! partial during a gradual handover. A *zone* is a configured failure domain, and a slot's two
+//! copies avoid sharing one.
 
 mod update;
 

@@ -5,9 +5,10 @@
 //! and replicas. It begins later while users wait.
 //!
 //! A node's *share* is the percentage of its slots that it takes. The driver calls `next` every 100
-//! ms, and the node proposes a view with the result. *Users wait* if a node reports a delay above
-//! `Load::DELAY_TARGET`. `status.register` says whether this node reaches the view in the store.
-//! An *owner* here is a member that is up and has a role and a weight with which it can own slots.
+//! ms, and the node proposes a view with the result. The reported delays of the nodes tell whether
+//! users [wait](crate::Load::DELAY_TARGET). `status.register` says whether this node reaches the
+//! view in the store. An *owner* here is a member that is up and has a role and a weight with which
+//! it can own slots.
 
 #[cfg(test)]
 mod tests;

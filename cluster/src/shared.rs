@@ -1,8 +1,6 @@
 //! State that the cluster's thread shares with the [`Cluster`](crate::Cluster) handle.
 //!
-//! The *lease* is the time until which this node may act as an owner. `remotes` are the links
-//! to peers, and `reports` are their entries in gossip. The *register* is the key in the store
-//! that holds the view.
+//! `remotes` are the links to peers, and `reports` are their entries in gossip.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};

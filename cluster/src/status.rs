@@ -139,7 +139,7 @@ impl Status {
     /// The voters that do not answer this node, if they are more than half of all voters. Otherwise
     /// the list is empty.
     ///
-    /// A voter is a member that counts for majorities. One whose link is stalled still answers.
+    /// A voter whose link is stalled still answers.
     pub fn missing_majority(&self) -> Vec<NodeId> {
         let voters = || self.members.iter().filter(|seen| seen.member.voter);
         let missing: Vec<_> = voters()

@@ -1,9 +1,8 @@
-//! The cluster's thread. It binds the sockets, then runs one incarnation after the other
-//! until it is stopped.
+//! The cluster's thread. It binds the sockets, then runs one [incarnation](crate::Incarnation)
+//! after the other until it is stopped.
 //!
-//! An *incarnation* is one membership of a node. After the others have removed it from the view,
-//! the node can rejoin as a higher incarnation, with the same sockets. `Cluster::start` calls
-//! `start`. The *register* is the key in the store that holds the view.
+//! After the others have removed the node from the view, it can rejoin as a higher incarnation,
+//! with the same sockets. `Cluster::start` calls `start`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,8 +1,5 @@
 //! The view: the members of the cluster and their states. It is pure data. A new view replaces the
 //! old one by compare-and-set on the epoch.
-//!
-//! An *incarnation* is one membership of a node; a restart or a rejoin begins a higher one.
-//! A *voter* is a member that counts for majorities.
 
 use std::net::SocketAddr;
 
@@ -92,8 +89,8 @@ pub struct Member {
     pub roles: Roles,
     /// The state of the member.
     pub state: State,
-    /// Whether the member counts for majorities: from its first [`State::Up`] until
-    /// [`State::Down`], also over restarts. Only members that own slots count.
+    /// Whether the member is a *voter*, which counts for majorities: from its first [`State::Up`]
+    /// until [`State::Down`], also over restarts. Only members that own slots count.
     #[serde(default)]
     pub voter: bool,
     /// The address of its link listener. None for a node without a network.
@@ -155,7 +152,7 @@ impl Member {
         }
     }
 
-    /// Whether the member is up or draining.
+    /// Whether the member is *active*: up or draining.
     pub fn is_active(&self) -> bool {
         matches!(self.state, State::Up | State::Draining)
     }

@@ -1,12 +1,11 @@
 //! Finds out which members of the view are alive, without a link to them.
 //!
 //! The asking process raises a request number beside the stored view, and keeps the epoch. Every
-//! node polls the register, and stores the number as its answer. Both sides repeat a write that was
-//! overwritten. An idle node writes nothing. The next view has no probe.
+//! node polls the [register](crate::ViewRegister), and stores the number as its answer. Both sides
+//! repeat a write that was overwritten. An idle node writes nothing. The next view has no probe.
 //!
-//! The *register* is the key in the store that holds the view. The *probe* is the request number
-//! with its answers. Starting nodes and the recovery of a cluster ask; running nodes answer in
-//! `driver/register_calls.rs`.
+//! The *probe* is the request number with its answers. Starting nodes and the recovery of a cluster
+//! ask; running nodes answer in `driver/register_calls.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

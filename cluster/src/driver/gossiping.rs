@@ -2,8 +2,8 @@
 //!
 //! Gossip spreads each node's *report* over UDP: its epoch, load, fitness (whether it can do its
 //! work), number of missing links, and whether it reaches the store. The driver starts the task
-//! when an incarnation, one membership of the node, begins. *Seeds* are the configured addresses of
-//! other nodes. To *greet* an address is to begin one gossip exchange with it.
+//! when an [incarnation](crate::Incarnation) begins. *Seeds* are the configured addresses of other
+//! nodes. To *greet* an address is to begin one gossip exchange with it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

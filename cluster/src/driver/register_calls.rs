@@ -1,7 +1,7 @@
-//! Calls to the register, translated into inputs of [`Membership`](crate::membership::Membership).
+//! Calls to the [register](crate::ViewRegister), translated into inputs of
+//! [`Membership`](crate::membership::Membership).
 //!
-//! The *register* is the key in the store that holds the view. The driver spawns each call when
-//! `Membership` asks for it; `load` runs about once a second.
+//! The driver spawns each call when `Membership` asks for it; `load` runs about once a second.
 
 use std::sync::Arc;
 use std::time::Duration;

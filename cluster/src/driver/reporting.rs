@@ -1,8 +1,7 @@
 //! Metrics and log lines about the view, the lease and the links.
 //!
 //! The driver calls `update_metrics` at each tick, and `log_changes` and `report` for each new
-//! view. The *lease* is the time until which this node may act as an owner. It holds while a
-//! majority answers the node's pings.
+//! view.
 
 use super::MembershipDriver;
 use crate::{Epoch, Fitness, Incarnation, NodeId, Role, RoutingTable, State, View, metrics};

@@ -1,13 +1,13 @@
 //! The accepting side of links. Peers that fail to authenticate are refused, counted, and
 //! logged once a minute.
 //!
-//! A *link* is two TLS connections between two nodes: one for control frames, and the *lane* for
-//! application messages. The node with the lower name dials both. It sends a hello on the first;
-//! this side answers with a welcome and a random key, with which the lane must begin.
+//! The node with the lower name dials both connections of a [link](crate::link). It sends a hello
+//! on the one for control frames; this side answers with a welcome and a random key, with which the
+//! lane must begin.
 //!
-//! A *permit* is a place among the limited number of unauthenticated connections. The *turn* is
-//! the lock that allows one link to a peer at a time. A `Remote` exists for each peer in the
-//! view that is not down.
+//! A *permit* is a place among the limited number of unauthenticated connections. A `Remote` exists
+//! for each peer in the view that is not down. A link needs the turn of that remote: see
+//! [`link_lock`](crate::link::Remote::link_lock).
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

@@ -1,9 +1,8 @@
 //! An established link, until it breaks or is reset: the connection for control
 //! frames, and its lane.
 //!
-//! The *lane* is the link's second connection, which carries the application's messages. `dial.rs`
-//! and `accept.rs` call `run` after the handshake. An *outbox* queues the frames for one of the two
-//! connections, and keeps messages until the peer confirms them.
+//! `dial.rs` and `accept.rs` call `run` after the handshake. Each of the two connections has an
+//! [outbox](crate::link::outbox).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -284,9 +283,8 @@ fn handle_received(
             heartbeat::handle_pong(context, remote, sent);
         }
         Control::Known { epoch } => {
-            // The peer reports the epoch of its view. While that is above this node's
-            // epoch, the peer's answers to pings do not extend this node's lease (its
-            // permission to act as an owner).
+            // The peer reports the epoch of its view. While that is above this node's epoch, the
+            // peer's answers to pings do not extend this node's lease.
             remote.known_epoch.store(epoch.0, Ordering::Relaxed);
             context.report(Event::Control(remote.peer.incarnation, control));
         }

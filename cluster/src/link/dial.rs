@@ -2,9 +2,8 @@
 //! the other node probes: it connects briefly. A probe makes the first node dial, and shows whether
 //! a process listens there.
 //!
-//! A link is two TLS connections: one for control frames, and the *lane* for application messages.
-//! An *incarnation* is one membership of a node, and the driver spawns `maintain` for each other
-//! one in the view. The *turn* is the lock that allows one link to a peer at a time.
+//! The driver spawns `maintain` for each other [incarnation](crate::Incarnation) in the view. A
+//! link needs the turn of its remote: see [`link_lock`](crate::link::Remote::link_lock).
 
 use std::pin::pin;
 use std::sync::Arc;

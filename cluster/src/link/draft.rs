@@ -1,9 +1,8 @@
-//! The draft of a link: a message that the application can extend until the lane writes. So related
-//! messages share their bytes without a further delay. A message that is sent directly follows a
-//! draft with urgent content, which keeps their order.
+//! The *draft* of a link: a message that the application can extend until the lane writes. So
+//! related messages share their bytes without a further delay. A message that is sent directly
+//! follows a draft with urgent content, which keeps their order.
 //!
-//! The *lane* is the connection that carries application messages to one peer, and the *outbox* is
-//! its queue of encoded frames. To *flush* a draft is to encode it into the outbox.
+//! To *flush* a draft is to encode it into the [outbox](crate::link::outbox) of the lane.
 
 use std::any::Any;
 use std::fmt;

@@ -1,8 +1,8 @@
 //! The handshake of two nodes. It decides without I/O which nodes may link.
 //!
 //! The dialling node sends a *hello*, and the accepting node answers with a *welcome* or a refusal.
-//! The hello names the *incarnation* that it expects, which changes when a node restarts or
-//! rejoins. `accept.rs` calls `check_hello` after TLS has verified the peer's certificate.
+//! The hello names the [incarnation](crate::Incarnation) that it expects. `accept.rs` calls
+//! `check_hello` after TLS has verified the peer's certificate.
 
 use crate::wire::{Hello, Refusal, VERSION_MAX, VERSION_MIN, Welcome};
 use crate::{Incarnation, NodeId, Peer};

@@ -2,12 +2,11 @@
 //! clusters pings are rarer and answers travel with the next ping, because the number of pings
 //! grows with the square of the number of nodes.
 //!
-//! A pong normally contains a *promise*: its sender will not vote for the removal of the pinging
-//! node for some seconds. The promises of a majority form that node's *lease*, its permission to
-//! act as an owner. A node withholds the promise from a peer that it has voted against.
+//! A pong normally contains a [promise](crate::lease). The promises of a majority form the lease of
+//! the pinging node. A node withholds the promise from a peer that it has voted against.
 //!
-//! Pings use the link's control connection. Messages use its second connection, the *lane*, which
-//! can be stuck while pings pass.
+//! Pings use the link's control connection. Messages use its lane, which can be stuck while pings
+//! pass.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

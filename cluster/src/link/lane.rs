@@ -1,12 +1,10 @@
-//! The lane of a link: the connection that carries application messages. It runs on the
-//! application's threads, so a message passes no additional thread, and control frames do not
-//! wait behind messages.
+//! The lane of a [link](crate::link). It runs on the application's threads, so a message passes no
+//! additional thread, and control frames do not wait behind messages.
 //!
-//! `connection::run` starts the lane after the handshake. The *turn* is the lock that
-//! allows one link to a peer at a time. The *outbox* keeps frames until the peer confirms
-//! them, and the *draft* is a batch that the application has not yet encoded.
-//! `remote.received` counts frames; a new connection resumes after that number.
-//! `remote.gone` is set when a view has removed the peer.
+//! `connection::run` starts the lane after the handshake. The lane holds the turn of its remote:
+//! see [`link_lock`](crate::link::Remote::link_lock). It writes the frames of its
+//! [outbox](crate::link::outbox), and the [draft](crate::Draft). `remote.received` counts frames; a
+//! new connection resumes after that number. `remote.gone` is set when a view has removed the peer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

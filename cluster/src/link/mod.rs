@@ -1,10 +1,10 @@
-//! Links. Two nodes share two TLS connections: one for control frames, and one, the lane, for
-//! application messages. Messages arrive in order and exactly once while both incarnations live.
+//! A *link* is two TLS connections between two nodes: one for control frames, and one, the *lane*,
+//! for application messages. Messages arrive in order and exactly once while both
+//! [incarnations](crate::Incarnation) live.
 //!
-//! An *incarnation* is one membership of a node; a restart or a rejoin begins a new one. The driver
-//! keeps a `Remote` for each peer in the view, and that state outlives broken connections. Answers
-//! to pings carry *promises* not to vote against the pinging node, from which it derives
-//! its *lease*: the permission to act as an owner.
+//! The driver keeps a `Remote` for each peer in the view, and that state outlives broken
+//! connections. Answers to pings carry the [promises](crate::lease) from which the pinging node
+//! derives its lease.
 
 mod accept;
 mod closures;
@@ -199,7 +199,7 @@ pub(crate) struct Remote {
     reset: Notify,
     /// Ends the pause before the next attempt to connect.
     dial_now: Notify,
-    /// Allows only one link to the peer at a time. Its guard is called the turn.
+    /// Allows only one link to the peer at a time. Its guard is called the *turn*.
     link_lock: Arc<Mutex<()>>,
 }
 

@@ -1,9 +1,9 @@
-//! The queue of messages to one peer. Frames stay in it until the peer has confirmed them, so a
-//! link can break and be replaced without a lost or repeated message.
+//! The *outbox*: the queue of messages to one peer. Frames stay in it until the peer has confirmed
+//! them, so a link can break and be replaced without a lost or repeated message.
 //!
 //! Any thread pushes frames, and the writer of the current connection calls `take`. Frames have
-//! consecutive numbers, and the peer confirms the number that it has received. The *draft* is a
-//! batch that the application has not yet encoded; flushing it pushes its frames here.
+//! consecutive numbers, and the peer confirms the number that it has received. Flushing the
+//! [draft](crate::Draft) pushes its frames here.
 
 use std::collections::VecDeque;
 use std::time::Duration;

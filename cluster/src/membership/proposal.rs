@@ -1,18 +1,14 @@
 //! Chooses the next view that this node wants, and the node that writes it: this node, or a peer if
-//! this node cannot reach the register.
+//! this node cannot reach the [register](crate::ViewRegister).
 //!
-//! `Membership::handle` calls `act` after each input. The *register* is the key in the store
-//! that holds the view. The *store's key* is an expiring lock that breaks a tie between an
-//! even number of voters.
+//! `Membership::handle` calls `act` after each input.
 //!
-//! A *promise* is an answer to a ping: this node will not vote against the pinging node for some
-//! seconds. That node's right to act as an owner rests on such promises, and members in
-//! `voted_against` get none. The *advice* comes from `health.rs`: which *share*, a percentage, of
-//! its slots this node should take, or that it should give them up.
+//! The lease of a peer rests on [promises](crate::lease), and members in `voted_against` get none.
+//! The [advice](crate::health::Advice) says which [share](crate::share_steps) of its slots this
+//! node should take, or that it should give them up.
 //!
-//! A *voter* is a member that can own slots, from when it first goes up until it is down. Methods
-//! of `View` such as `with`, `with_state` and `next` change nothing: they return a view with the
-//! next epoch.
+//! Methods of `View` such as `with`, `with_state` and `next` change nothing: they return a view
+//! with the next epoch.
 
 use std::time::Duration;
 
@@ -270,8 +266,8 @@ impl Membership {
             theirs.missing > 0 && peer.state == State::Up && (leaves || mine > its)
         };
 
-        // Active members are those that are up or draining. `missing` lists those that gossip
-        // considers alive, but that this node has not heard for that time.
+        // `missing` lists the active members that gossip considers alive, but that this node has
+        // not heard for that time.
         let acting = self.view.members.iter().filter(|m| m.is_active()).count();
         acting > 2
             && self

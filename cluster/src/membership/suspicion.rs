@@ -5,10 +5,9 @@
 //! al., 2018). Its late ticks add a *grace* to each time limit. Otherwise the nodes of an
 //! overloaded machine would remove each other, faster than they repair their replicas.
 //!
-//! A *suspect* is a peer whose process is dead, or whose link has been lost for too long. A *voter*
-//! is a member that counts for majorities. By answering a ping, this node *promises* not to vote
-//! against the sender for `PROMISE`, because the sender acts as an owner meanwhile. The *key* is an
-//! expiring lock in the store that breaks a tie. An *active* member is up or draining.
+//! A *suspect* is a peer whose process is dead, or whose link has been lost for too long. This node
+//! does not vote against a peer while its [promise](crate::lease) lasts, because that peer acts as
+//! an owner meanwhile.
 //!
 //! `Membership` reports views, link events and votes to `Suspicion`. It calls `verdict` whenever it
 //! could propose a view and has no other change to make.

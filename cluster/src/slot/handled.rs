@@ -1,8 +1,7 @@
 //! The numbers of one sender that a receiver has handled. This module is pure, and knows no clock.
 //!
-//! Each message names the *watermark* of its sender: all messages with lower numbers are
-//! confirmed. The receiver keeps each number until a watermark has passed it. So a late message is
-//! never taken for a duplicate.
+//! Each message names the watermark of its sender, as `PROTOCOL.md` explains. The receiver keeps
+//! each number until a watermark has passed it. So a late message is never taken for a duplicate.
 //!
 //! An entity's delivery tracker keeps such a set for a sender, to recognise inputs that are
 //! repeated after a failover. The *window* is a bitmap of the 64 numbers below the highest one.

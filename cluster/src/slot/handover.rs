@@ -9,10 +9,9 @@
 //! `PROTOCOL.md` explains the whole protocol.
 //!
 //! `actors/src/handover/` keeps one `Handover` for each moving slot. It reports views and answers,
-//! calls `next`, performs the returned action, and calls `finish`. A message is *parked* if it
-//! waits at the new owner until the slot's entities have arrived. An `Incarnation` identifies one
-//! membership of a node. An *active* member is up or draining. A member *acknowledges* a view after
-//! it has sent all messages that it routed by older views.
+//! calls `next`, performs the returned action, and calls `finish`. The new owner parks a message
+//! until the slot's entities have arrived. A member *acknowledges* a view after it has sent all
+//! messages that it routed by older views.
 
 use std::collections::VecDeque;
 

@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 
 pub use slot::{Slot, hash64};
 
-/// One run of a node's process: microseconds since 1970 at its start, below 2^53, higher at each
-/// start. No node has the default value.
+/// One membership of a node. A restart, or a rejoin after a removal from the view, begins a higher
+/// incarnation. The value is the microseconds since 1970 at that start, and is below 2^53. No node
+/// has the default value.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
