@@ -1,9 +1,8 @@
 //! State that all actors of a node share. Actors call it directly, so no single actor
 //! handles all stanzas.
 //!
-//! A *link* is the connection to another node, and an `Incarnation` names one membership of a node.
-//! The *copy* of a connection has the changes that its entity has sent to the socket's node instead
-//! of the backup node. The next owner reads it after a failover.
+//! `connection/copies.rs` describes the copy of a connection, which the next owner reads after a
+//! failover.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};

@@ -1,7 +1,6 @@
 //! The interface to the other sites of a domain. The crate `muster-sites` implements it.
 //!
-//! A *site* is one of several clusters that serve the same domains. Each account and room runs at
-//! one site, its *home*. An *outbox* is the entity that queues stanzas and orders for another site.
+//! Stanzas and orders for another site wait in [its outbox](muster_proto::site::outbox).
 
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, Ordering};

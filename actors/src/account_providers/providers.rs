@@ -1,9 +1,10 @@
 //! The single entry point for accounts. It selects the provider of the domain, and keeps the
 //! credential cache current.
 //!
-//! A *provider* keeps the accounts of a domain, and is usually the store. A *source* is an external
-//! system, such as an LDAP directory, whose users the store *mirrors* as accounts without keys. A
-//! `share` names a client's domain and network, so that queues can serve them in turn.
+//! A *provider* keeps the accounts of a domain, and is usually the store. The store also
+//! [mirrors](muster_proto::accounts::mirror) the users of each
+//! [source](crate::account_providers::AccountSource). A `share` names a client's domain and
+//! network, so that queues can serve them in turn.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -4,9 +4,8 @@
 //! password or a bearer token asks a source, so messages, rosters, FAST tokens and local accounts
 //! never wait for one.
 //!
-//! A mirrored account is a stored account without keys, with a marker that names its source.
-//! An *unclaimed* account has no user yet, as after an import. The first user with that name
-//! at a source gets it.
+//! A mirrored account has a marker that names its source. An *unclaimed* account has no user yet,
+//! as after an import. The first user with that name at a source gets it.
 
 use std::sync::Arc;
 use std::time::Duration;

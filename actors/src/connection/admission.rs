@@ -1,9 +1,10 @@
 //! Takes an accepted connection through the [admission queue](crate::overload::admission). Its
 //! actor starts only afterwards, and reports the progress of the login to its turn.
 //!
-//! The queue limits the processor time of logins. A *turn* permits a TLS handshake within a short
-//! time, and a limited number of bytes. A login that needs more waits for another turn. Until a
-//! connection has a session, a newer one can *evict* it when too many such connections are open.
+//! The queue limits the processor time of logins. It gives a connection a turn, which covers a TLS
+//! handshake within a short time, and a limited number of bytes. A login that needs more waits for
+//! another turn. Until a connection has a session, a newer one can
+//! [evict](crate::overload::NetworkLimit) it when too many such connections are open.
 
 use std::io::Write;
 use std::os::fd::{AsFd, BorrowedFd};

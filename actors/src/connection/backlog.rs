@@ -4,9 +4,8 @@
 //! memory. They are written after the client has read earlier data. The connection is closed if the
 //! client reads nothing for a while, or if too much data waits.
 //!
-//! A client is *managed* if it uses stream management (XEP-0198). After it has sent stored
-//! messages, the session sends `ReportWritten` to learn when they have been written. That request
-//! waits in order with the stanzas.
+//! After it has sent stored messages, the session sends `ReportWritten` to learn when they have
+//! been written. That request waits in order with the stanzas.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,7 +1,8 @@
 //! Checks the bearer token of a client within the limits for failed logins.
 //!
-//! A bearer token comes from an OAuth or OpenID provider. An *attempt* reserves capacity in those
-//! limits, and uses it up only if the token is invalid.
+//! A bearer token comes from an OAuth or OpenID provider. An
+//! [attempt](crate::overload::failed_logins::Attempt) reserves capacity in those limits, and uses
+//! it up only if the token is invalid.
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use muster_cluster::hash64;

@@ -7,9 +7,8 @@
 //! A waiting socket reads nothing and keeps its session. So it holds no more than an open
 //! connection, and counts for the same limits.
 //!
-//! An *event* is a stanza or a stream management element that the socket sends to its session. It
-//! is *safe* when the death of a node cannot lose its effects. The session then confirms it, which
-//! raises `events_handled`.
+//! The session confirms an [event](crate::connection::unacked_events) when it is safe, which raises
+//! `events_handled`.
 
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //! whether a key is valid.
 //!
 //! An *attempt* tries the *targets* of a domain, which are its hosts and ports, one after another.
-//! A remote domain has one or more entities, its *partitions*, and each asks for its own
+//! Each [partition of a remote domain](muster_proto::external::partition) asks for its own
 //! connection. A *share* is the part of the concurrent attempts that one local sender may use.
 //!
 //! A *claim* is an incoming server's statement that it speaks for a domain. This node checks

@@ -1,16 +1,14 @@
 //! Performs the effects of a stream.
 //!
-//! The *stream* is the protocol logic of a connection, without I/O. The socket feeds it inputs,
-//! such as bytes or the result of a lookup. The stream answers with *effects*, such as a write
-//! or a password check.
+//! The socket feeds its [stream](muster_proto::stream::Stream) inputs, such as bytes or the result
+//! of a lookup. The stream answers with effects, such as a write or a password check.
 //!
-//! A *turn* is the permission from the admission queue to run a login. It also measures
-//! the cost and the waits of that login. A *login attempt* reserves capacity in the limits
-//! for failed logins. The field `attempt` is unrelated: it is set for an outgoing
-//! connection to another server.
+//! The turn from the [admission queue](crate::overload::admission) measures the cost and the waits
+//! of a login. A [login attempt](crate::overload::failed_logins::Attempt) reserves capacity in the
+//! limits for failed logins. The field `attempt` is unrelated: it is set for an outgoing connection
+//! to another server.
 //!
-//! A stanza of the peer is *safe* when the death of a node cannot lose its effects. The session
-//! confirms that to the socket.
+//! The session tells the socket when a stanza of the peer is safe.
 
 use std::task::{Poll, Waker};
 

@@ -1,4 +1,5 @@
-//! Keeps the events of a connection in order while its session fails over.
+//! Keeps the [events](crate::connection::unacked_events) of a connection in order while its session
+//! fails over.
 //!
 //! A socket runs on another thread than the change of the routing table, and learns of that change
 //! later. A new event would reach the new owner before those that the dead owner did not confirm.
@@ -6,10 +7,6 @@
 //!
 //! The registry counts the failovers of each slot, and each socket counts those that it has
 //! handled. While the two numbers differ, the socket holds its events back.
-//!
-//! An *event* is a stanza or a stream management element that the socket sends to its
-//! session. The socket keeps it until the session confirms it. A *slot* is a group of
-//! addresses that one node owns.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

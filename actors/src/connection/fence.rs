@@ -1,9 +1,7 @@
 //! Clients of a node that has lost its lease. Their requests wait for a while, because the lease
 //! may return. Then their connections are closed, so that they resume at another node.
 //!
-//! The *lease* is a node's permission to act as an owner, which a majority of the cluster renews. A
-//! node without it is *fenced*. The *grace* is extra time that the cluster allows while a member
-//! lacks processor time.
+//! `cluster/src/membership/suspicion.rs` explains the grace for members that lack processor time.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -6,8 +6,7 @@
 //! server waits for the client. A login with a token waits for no limit.
 //!
 //! Each limit is a token bucket, and a failed attempt takes one token. An attempt that has released
-//! its reserved tokens is *suspended*. A *turn* is the connection's permission from the admission
-//! queue to run its login.
+//! its reserved tokens is *suspended*.
 //!
 //! An `Attempt` ends its reservation when it is dropped. It takes the tokens if `is_failure` is
 //! set, and otherwise releases them. The tokens of a bucket are unrelated to a login token

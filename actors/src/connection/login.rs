@@ -4,12 +4,12 @@
 //! and not yet bound a resource has no session. Therefore its credentials are checked again
 //! when it asks for one.
 //!
-//! A *source* is an external system that manages users, such as an LDAP directory. Its user gets an
-//! account in the store at the first login. The *revision* is a counter that rises whenever any
-//! node changes any credentials. If it has not risen since the lookup, the second check is skipped.
+//! The user of a [source](crate::account_providers::AccountSource) gets an account in the store at
+//! the first login. The *revision* is a counter that rises whenever any node changes any
+//! credentials. If it has not risen since the lookup, the second check is skipped.
 //!
-//! A *verifier* is a check value for a password, which a session keeps so that its client can
-//! resume while the source is unavailable. A *share* names the client's domain and network.
+//! A session keeps a [verifier](muster_proto::sasl::verifier), so that its client can resume while
+//! the source is unavailable. A *share* names the client's domain and network.
 
 use std::time::Duration;
 

@@ -6,16 +6,16 @@
 //!
 //! The *stream* is the protocol logic, without I/O. The socket *feeds* it inputs and performs its
 //! effects. After the login, the socket is *attached* to a session, which can run on another node.
-//! The socket sends it numbered *events*, and repeats the unconfirmed ones after a failover.
+//! The socket sends it numbered [events](crate::connection::unacked_events), and repeats the
+//! unconfirmed ones after a failover.
 //!
-//! A *turn* is the permission from the admission queue to run a login. With several sites, a client
-//! can connect to another site than the *home* of its account. That *visited* site then *relays*
-//! the bytes to a socket at the home.
+//! A login needs a turn from the [admission queue](crate::overload::admission). With several sites,
+//! a client can connect to another site than the home of its account. That site then
+//! [relays](muster_proto::stream::relay) the bytes to a socket at the home.
 //!
 //! The peer can also be another server or a component. Its session is then the entity of its
-//! domain, and `Stream::account` is that domain. An event is *safe*, and gets confirmed, when the
-//! death of a node cannot lose its effects. A *planned close* waits for the last acknowledgements
-//! before the stream ends.
+//! domain, and `Stream::account` is that domain. An event gets confirmed when it is safe. A
+//! *planned close* waits for the last acknowledgements before the stream ends.
 
 mod ack_coalescing;
 mod ack_requests;

@@ -1,18 +1,17 @@
 //! Takes input from the peer when the [`ReadGate`](crate::overload::read_gate::ReadGate) allows it.
 //! The I/O loop of the socket calls `take_input` in each round.
 //!
-//! The stream parses a client's input in *batches* of a few stanzas. A client that sends only one
-//! batch is read at once. Each further batch of a burst needs *credit* from the pacer, which admits
-//! work only as fast as the node completes it.
+//! The stream parses a client's input in batches of a few stanzas. A client that sends only one
+//! batch is read at once. Each further batch of a burst needs credit from the
+//! [pacer](crate::overload::pacer), which admits work only as fast as the node completes it.
 //!
-//! The *window* limits the stanzas that the session has not handled yet. A client is *managed* if
-//! it uses stream management (XEP-0198). A stream is *relayed* if this site only passes its bytes
-//! to the *home* site of the account.
+//! The [window](crate::connection::unacked_events) limits the stanzas that the session has not
+//! handled yet. A stream can also be [relayed](muster_proto::stream::relay) to the home of its
+//! account.
 //!
-//! The *read gate* holds the reasons for which a socket may not read. On an overloaded thread,
-//! it lets sockets read in *turns* of a few stanzas. These are unrelated to the turns of
-//! logins in the admission queue. A *planned close* waits for the last acknowledgements
-//! before the stream ends.
+//! The read gate holds the reasons for which a socket may not read. On an overloaded thread, it
+//! lets sockets read in [turns](crate::overload::read_gate). These are unrelated to the turns of
+//! logins in the admission queue.
 
 use std::task::Poll;
 use std::time::Duration;

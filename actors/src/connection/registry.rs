@@ -1,12 +1,7 @@
 //! The connections of this node by number, distributed over the actor threads.
 //!
-//! The registry also keeps the *copy* of each connection. A session does not replicate some
-//! steps, such as presence, to its backup node. The node of the client's socket keeps their
-//! output instead. After a failover, the new owner reads the copy and *seals* it against late
-//! output of the dead owner.
-//!
-//! A change is *safe* when the death of a node cannot lose it. An *event* is a stanza or a stream
-//! management element that a socket sends to its session, and repeats after a failover.
+//! The registry also keeps the [copy](crate::connection::copies) of each connection. After a
+//! failover, the new owner reads the copy and *seals* it against late output of the dead owner.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

@@ -1,12 +1,11 @@
 //! Handles messages from the session to its connection.
 //!
 //! The session runs on the node that owns the account, and sends `ToSocket` messages. In the other
-//! direction, the socket sends numbered *events*, and keeps them until the session confirms them. A
-//! client is *managed* if it uses stream management (XEP-0198).
+//! direction, the socket sends numbered [events](crate::connection::unacked_events), and keeps them
+//! until the session confirms them.
 //!
 //! For another server or a component, the session is the entity of its domain. Such a peer always
-//! gets its session by `Resumed`, and its stanzas always have numbers. An event is *safe* when the
-//! death of a node cannot lose its effects.
+//! gets its session by `Resumed`, and its stanzas always have numbers.
 
 use std::num::NonZeroU64;
 use std::time::Duration;

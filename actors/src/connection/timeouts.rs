@@ -1,12 +1,9 @@
 //! Time limits of clients: for silence, and for the login. Time in which the client waits for this
 //! server does not count.
 //!
-//! This file also has the time limits for outgoing connections to other servers. A *target* is a
-//! host and port of the remote domain, usually from an SRV record. `Socket::attempt` is set only
-//! for such connections.
-//!
-//! An *event* is a stanza or a stream management element that the socket sends to its session.
-//! The *window* limits the events that the session has not confirmed.
+//! This file also has the time limits for outgoing connections to the
+//! [targets](crate::connection::dialer) of other servers. `Socket::attempt` is set only for such
+//! connections.
 
 use std::time::Duration;
 

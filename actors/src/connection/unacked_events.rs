@@ -5,11 +5,10 @@
 //! the rest. It gets the client's last acknowledgement too, which its replica can lack.
 //!
 //! An *event* is a stanza of the peer or a stream management element. The socket numbers its
-//! events, and stops reading when too many are unhandled. That limit is the *window*. A client
-//! is *managed* if it uses stream management (XEP-0198).
+//! events, and stops reading when too many are unhandled. That limit is the *window*.
 //!
-//! The session *confirms* an event when it is *safe*: the death of a node can no longer lose its
-//! effects. The session of another server or a component is the entity of its domain.
+//! The session confirms an event when it is safe. The session of another server or a component is
+//! the entity of its domain.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -154,7 +153,8 @@ fn completes(response: &Stanza, request: &Stanza, account: &BareJid) -> bool {
 
 impl Socket {
     /// The address of the entity of this connection, which has authenticated as `account`. A remote
-    /// domain or a component can have several entities, its *partitions*, to spread its load.
+    /// domain or a component can have several [partitions](muster_proto::external::partition) to
+    /// spread its load.
     pub(super) fn entity_address<'a>(&self, account: &'a BareJid) -> Cow<'a, BareJid> {
         match self.partition {
             0 => Cow::Borrowed(account),

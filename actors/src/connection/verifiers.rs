@@ -1,9 +1,5 @@
-//! Keeps and finds the verifiers that let clients resume while the source of their
-//! account is unavailable.
-//!
-//! A *source* is an external system that checks passwords, such as an LDAP directory. A login that
-//! the source has confirmed leaves a *verifier*, a check value for the password, with its session.
-//! A later login that matches the verifier may only resume.
+//! Keeps and finds the [verifiers](muster_proto::sasl::verifier) that let clients resume while the
+//! source of their account is unavailable.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,9 +4,9 @@
 //! input, and the next owner derives the stanza again. Only the socket knows of the first copy,
 //! so it drops the second.
 //!
-//! A *key* identifies a stanza by the input that caused it: the source of that input and its
-//! number. The *watermark* of a key is the number below which all inputs of the source are safe, so
-//! older keys can be forgotten. A `DeliveryTracker` serves here as a bounded set of keys.
+//! A [key](crate::delivery::completion::IdempotencyKey) identifies a stanza by the input that
+//! caused it: the source of that input and its number. Keys below the watermark of their source can
+//! be forgotten. A `DeliveryTracker` serves here as a bounded set of keys.
 
 use muster_proto::machine::StanzaKey;
 

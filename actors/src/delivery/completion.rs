@@ -6,18 +6,17 @@
 //! keep the completion open, because all nodes can die at once.
 //!
 //! The effects of a step without changes derive their idempotency keys from the input. Those of a
-//! replicated step get keys of the tracker. A repetition can meet other state, and change the
-//! machine although its first attempt did not. Two rules keep the keys equal:
+//! replicated step get keys of the [tracker](crate::delivery::tracker). A repetition can meet other
+//! state, and change the machine although its first attempt did not. Two rules keep the keys equal:
 //!
 //! 1. A step that passes its input on or answers a query
 //!    [keeps the key of the input](super::exactly_once::inherited_key) in both cases.
 //! 2. A step that refuses a message or a change is
 //!    [always replicated](super::exactly_once::must_replicate). So no repetition runs.
 //!
-//! Work is *safe* when the death of a node cannot lose it: it is replicated, stored or answered.
-//! To *settle* a completion is to declare its part of the work safe. The *tracker* of an entity
-//! records the keys of its handled inputs. A *continuation* is a later step of the same input, for
-//! example after an answer of the store.
+//! To *settle* a completion is to declare its part of the work safe. When all clones of the
+//! completion are settled, the input is confirmed to its sender. A *continuation* is a later step
+//! of the same input, for example after an answer of the store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +39,10 @@ const UNCONFIRMED_MAX: u32 = 1 << 29;
 /// Covers the rounding to seconds, and the difference between the cluster times of two nodes.
 const CLOCK_MARGIN_SECONDS: u32 = 2;
 
-/// Identifies a message. A repeated message has the same key, and its receiver drops it.
+/// Identifies a message. A repeated message has the same key, and its receiver drops it. A key has
+/// a source, a number and a watermark. The *source* is one sender's sequence of keys. The
+/// *watermark* says that all messages of the source with lower numbers are safe, and will not be
+/// repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct IdempotencyKey {
     /// The hash of the source.

@@ -1,11 +1,9 @@
 //! How an actor treats each input, for all kinds of entities: its order and its repetition.
 //!
-//! Sockets and nodes repeat unconfirmed inputs after a failover. A *managed stream* uses stream
-//! management (XEP-0198), which numbers its stanzas. A *bundle* is several stanzas for one
-//! entity in one input.
+//! Sockets and nodes repeat unconfirmed inputs after a failover. A managed stream numbers its
+//! stanzas. An input can also be a bundle (`router/bundles.rs`).
 //!
-//! An effect is *safe* when the death of a node cannot lose it. `Facts::RESULT` marks a result of
-//! an archive query (XEP-0313).
+//! `Facts::RESULT` marks a result of an archive query (XEP-0313).
 
 use jid::BareJid;
 use muster_proto::classify::{Content, classify};
@@ -103,7 +101,7 @@ pub fn routed(input: &Input) -> &[Stanza] {
     }
 }
 
-/// Whether the input has routed stanzas that [must be delivered](must_be_delivered).
+/// Whether the input is *owed*: it has routed stanzas that [must be delivered](must_be_delivered).
 pub fn is_owed(input: &Input) -> bool {
     routed(input).last().is_some_and(must_be_delivered)
 }
@@ -194,7 +192,8 @@ pub fn is_response(stanza: &Stanza) -> bool {
     matches!(stanza.kind, Kind::Iq(IqType::Result | IqType::Error))
 }
 
-/// Whether the stanza is a private message or a request of one client or occupant.
+/// Whether the stanza is *direct*: a chat message, a normal message or an IQ request from a full
+/// JID, so from one client or occupant.
 pub fn is_direct(stanza: &Stanza) -> bool {
     (matches!(
         stanza.kind,

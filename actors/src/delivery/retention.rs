@@ -1,4 +1,4 @@
-//! The time for which a receiver remembers a silent source of inputs.
+//! The *retention*: the time for which a receiver remembers a silent source of inputs.
 //!
 //! A client can repeat its stanzas for as long as it can resume. A fault delays repetitions, so its
 //! duration is added. The sender can be on any node, so the fault of any member counts.
@@ -38,7 +38,6 @@ pub fn delays_repetitions(status: &MemberStatus) -> bool {
             && (report.missing > 0 || report.load.arriving > 0)
     };
 
-    // An active member is up or draining.
     status.member.is_active()
         && (status.link == LinkStatus::Lost || status.gossip.as_ref().is_some_and(has_fault))
 }

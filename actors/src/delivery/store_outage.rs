@@ -3,8 +3,8 @@
 //! During an outage of the store, messages are delivered but stay unconfirmed. Nodes report the
 //! states of their queues to each other, so that no node assumes that these messages are lost.
 //!
-//! The *window* of a socket limits its unconfirmed inputs. During an outage a socket may *read
-//! ahead* beyond it, so that its client can go on sending.
+//! During an outage a socket may *read ahead* beyond its window (`connection/unacked_events.rs`),
+//! so that its client can go on sending.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;

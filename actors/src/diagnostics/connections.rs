@@ -1,8 +1,8 @@
 //! Sorted lists of this node for administrators: the accounts that are online, other
 //! servers and components.
 //!
-//! An *external domain* is another server or a component. It is divided into *partitions*, each an
-//! entity with its own connections.
+//! An *external domain* is another server or a component. Each of its
+//! [partitions](muster_proto::external::partition) has its own connections.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -139,7 +139,7 @@ impl PeerStatus {
         clocks: Clocks,
     ) -> Option<(String, Self)> {
         // Several partitions can share one socket. The partition that has it counts the connection
-        // and the relayed stanzas, so the others skip it. A queue that is not *attached* has no
+        // and the relayed stanzas, so the others skip it. A queue that is not attached has no
         // connection, and counts as waiting.
         let counted = domain
             .connections

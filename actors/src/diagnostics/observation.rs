@@ -4,10 +4,9 @@
 //! An event takes only the head of a stanza. Of the content it takes the condition of an error, and
 //! the text only if this step has written it.
 //!
-//! An administrator starts a *trace* to see what happens to the stanzas of one address. While any
-//! trace runs, an entity calls `Observation::begin` before each step and `Observation::finish`
-//! after it. In between, the observation collects *findings*: the outcomes of stanzas. Each becomes
-//! an event in the traces that cover its addresses.
+//! While any [trace](crate::diagnostics::Trace) runs, an entity calls `Observation::begin` before
+//! each step and `Observation::finish` after it. In between, the observation collects *findings*:
+//! the outcomes of stanzas. Each becomes an event in the traces that cover its addresses.
 
 use std::sync::Arc;
 

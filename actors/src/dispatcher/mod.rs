@@ -1,9 +1,9 @@
 //! Receives the messages of other nodes, and passes each at once to an entity, a socket, a replica
 //! or the handover. The links of `muster_cluster` call it on their threads.
 //!
-//! A node is *dead* if the view lists it as down, or no longer lists it. Its process can still run
-//! and send. `call_if_running` drops a call if this node has no entity at the address, whereas
-//! `call` routes it to the owner.
+//! The process of a [dead](crate::runtime::membership::Membership::is_dead) node can still run and
+//! send. `call_if_running` drops a call if this node has no entity at the address, whereas `call`
+//! routes it to the owner.
 
 mod unreadable;
 

@@ -2,7 +2,7 @@
 //! inputs are not safe yet.
 //!
 //! The early answer counts only safe inputs. The request keeps waiting, and gets a second answer
-//! when all are safe. An input is *safe* when the death of a node can no longer lose its effects.
+//! when all are safe.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Decides by the archive whether a repeated message is a duplicate, if the tracker of the
-//! account cannot know it.
+//! Decides by the archive whether a repeated message is a duplicate, if the
+//! [tracker](crate::delivery::tracker) of the account cannot know it.
 //!
 //! That happens when the account has lost both its copies, or has removed the source of the
 //! message from its tracker.
@@ -9,8 +9,7 @@
 //! further repetition of that message needs a search too. An input that no archive keeps, such as a
 //! chat state, proves nothing. Its source stays *unverified*, although the tracker now has it.
 //!
-//! The *tracker* records the idempotency keys of handled inputs, and a *source* is one sender's
-//! sequence of keys. The input waits in `questions` during the search.
+//! The input waits in `questions` during the search.
 //!
 //! A tracker's records are complete only from a certain time on. `is_before_records` is true for a
 //! repetition whose first attempt is not later than that. `may_have_missed` also requires that the

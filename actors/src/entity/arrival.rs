@@ -1,9 +1,9 @@
 //! The end of a step whose input has come from another site.
 //!
-//! Sites send stanzas to each other as *entries* of a log. The stored id of an entry lets the
-//! entity recognise a repetition after a restart. A *backlog* consists of entries that have waited,
-//! and can arrive faster than clients read them. `observed_step` calls this module before it
-//! replicates the step.
+//! Sites send stanzas to each other as [entries](muster_proto::site::entry) of a log. The stored id
+//! of an entry lets the entity recognise a repetition after a restart. A
+//! [backlog](muster_proto::site) can arrive faster than clients read it. `observed_step` calls this
+//! module before it replicates the step.
 
 use jid::BareJid;
 use muster_proto::machine::Out;

@@ -1,9 +1,7 @@
 //! Backpressure for rooms. One input of a room can cause many messages, and a link holds a limited
-//! number. A room postpones its inputs while its links are loaded or while it waits for the pacer.
-//! Then it serves their senders in turn, so a flood slows down its own senders most.
-//!
-//! A *link* is the connection to another node. The *pacer* gives out credit only as fast as the
-//! nodes complete their work. A *fan-out* is an effect that sends one stanza to many receivers.
+//! number. A room postpones its inputs while its links are loaded or while it waits for the
+//! [pacer](crate::overload::pacer). Then it serves their senders in turn, so a flood slows down its
+//! own senders most.
 //!
 //! "Room" stands for each kind with `FANS_OUT`, which includes publish-subscribe nodes. A link
 //! is *loaded* if its queue is half full. It also counts as loaded if the unconfirmed deliveries to

@@ -1,14 +1,11 @@
 //! Inputs of clients: handled in order, and reported as handled when all of their effects are safe.
 //!
 //! `unacked` has the inputs that are not safe yet. A socket keeps each input until it gets the
-//! report, and repeats it after a failover. Its *window* limits these inputs. The *tracker*
-//! recognises a repetition by its idempotency key.
+//! report, and repeats it after a failover. Its window limits these inputs. The
+//! [tracker](crate::delivery::tracker) recognises a repetition by its idempotency key.
 //!
-//! An input's *turn* is the moment at which it may run: see `Turn`. A *relocation* is the order
+//! An input runs at its [turn](crate::delivery::exactly_once::Turn). A *relocation* is the order
 //! that ends the streams of an account, for example before it moves to another site.
-//!
-//! An input is *safe* when its effects are replicated, stored or answered, so that the death of a
-//! node cannot lose them. Settling its completion confirms it to its sender.
 //!
 //! `feed` passes an input to the machine. If its third argument is `true`, the same step first
 //! counts the safe inputs of all clients, because this input can change their sessions.
@@ -179,8 +176,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
 
         if treatment != Treatment::Skip {
-            // The effects derive their keys from this key. Its *watermark* tells receivers which
-            // earlier inputs are confirmed, so it must not pass effects that are still pending.
+            // The effects derive their keys from this key. Its watermark must not pass effects that
+            // are still pending, because receivers take those inputs as confirmed.
             if let Some(stanza) = passing {
                 delivery.routed = exactly_once::routed_input(stanza, M::IS_ACCOUNT);
                 delivery.key = Some(self.limit_watermark(key));

@@ -15,9 +15,7 @@
 //! A write that replaces data is followed by its removal from the replica, for which
 //! later effects wait.
 //!
-//! The *lease* is this node's permission to act as an owner. Without it the node is *fenced*. An
-//! `Lsn` is the number of a change in the entity's replication. A change is *committed* when the
-//! backup node has confirmed it, or when no replica that lacks it can take over.
+//! The [replication](crate::replication::sender) decides when a change is committed.
 
 use std::collections::VecDeque;
 

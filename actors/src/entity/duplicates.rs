@@ -3,9 +3,8 @@
 //! The entity does not know which work belongs to that attempt. So the repetition waits for all
 //! work that is open when it arrives.
 //!
-//! That work consists of *continuations*, which are steps that wait for an answer, and of *pending
-//! effects*, which their receivers or the store have not confirmed. Settling the completion of an
-//! input confirms it to its sender.
+//! That work consists of [continuations](crate::delivery::completion) and of [pending
+//! effects](crate::delivery::tracker).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -96,9 +95,6 @@ struct RepeatedEvent {
 impl<M: EntityKind> EntityActor<M> {
     /// The key of an input, with a watermark that passes no pending effects of its source.
     /// Only the effects of a former owner matter, because this owner keeps their inputs unsafe.
-    ///
-    /// The *watermark* tells receivers that all earlier inputs of the source are confirmed, and
-    /// will not be repeated.
     pub(super) fn limit_watermark(&self, key: IdempotencyKey) -> IdempotencyKey {
         let last_inherited = self
             .duplicates

@@ -1,16 +1,16 @@
 //! Performs the effects of an entity's machine after its changes are committed.
 //!
-//! The *pending effects* of a replicated step stay in the entity's *tracker* until they are safe.
-//! This file also starts a machine that comes from another owner, and repeats those effects.
+//! The pending effects of a replicated step stay in the entity's
+//! [tracker](crate::delivery::tracker) until they are safe. This file also starts a machine that
+//! comes from another owner, and repeats those effects.
 //!
 //! Each effect gets a `DeliveryContext`. Its idempotency key lets the receiver drop a repetition,
-//! and its completion is settled when the effect is safe. A *long fan-out* is a stanza for hundreds
-//! of occupants. The `Bundler` joins stanzas for one entity into one input.
+//! and its completion is settled when the effect is safe. The `Bundler` joins stanzas for one
+//! entity into one input.
 //!
-//! An effect is *safe* when its receiver or the store has confirmed it. A completion is done when
-//! all its clones are settled. `EffectNumbering` counts the effects of a step for each receiver. An
-//! effect's key derives from that count, so a repeated step gives the same keys.
-//! `Item::receiver_of` is `Some` for routed stanzas, fan-outs and orders.
+//! `EffectNumbering` counts the effects of a step for each receiver. An effect's key derives from
+//! that count, so a repeated step gives the same keys. `Item::receiver_of` is `Some` for routed
+//! stanzas, fan-outs and orders.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -414,9 +414,8 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Starts a machine that comes from another owner, and tries again until that succeeds. The
-    /// start waits until this node has its lease, without which it is *fenced* and must not
-    /// act. It also waits for the *copies*: changes that the replica lacks, and that the nodes
-    /// of its sockets have.
+    /// start waits until this node has its lease. It also waits for the copies on the nodes of its
+    /// sockets, because they have changes that the replica lacks.
     pub(super) fn take_over(&mut self, since: Instant, ctx: &mut Context<Self>) {
         self.try_take_over(ctx);
         if !matches!(self.state, State::Inherited(..)) {

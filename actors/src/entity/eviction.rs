@@ -1,9 +1,8 @@
 //! Removes an entity whose state is no longer valid: after a move to another site or a loss of
-//! commits, or before a maintenance.
+//! commits, or before a [maintenance](muster_proto::maintenance).
 //!
-//! The entity drops its machine at once, and then *revokes* its replicas: it makes their holders
-//! drop them. Inputs wait meanwhile for its *successor*, a new entity that loads from the store. In
-//! a *maintenance*, an import or a restore writes the records of the address.
+//! The entity drops its machine at once, and then [revokes](muster_cluster::ReplicaSet) its
+//! replicas. Inputs wait meanwhile for its *successor*, a new entity that loads from the store.
 
 use actix::Context;
 use muster_proto::machine::Input;

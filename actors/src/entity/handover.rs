@@ -1,13 +1,11 @@
 //! Moves an entity's machine to the new owner of its slot. Older replicas stay until the
 //! new backup has one.
 //!
-//! The *tracker* moves with the machine. It has the handled inputs, and the *pending effects*,
-//! which are not safe yet. The destination `STORE` means that the last nodes of a cluster are
-//! stopping, and store their entities.
+//! The [tracker](crate::delivery::tracker) moves with the machine. The destination `STORE` means
+//! that the last nodes of a cluster are stopping, and store their entities.
 //!
-//! Work is *safe* when the death of a node cannot lose it. `report_left` tells the handover of the
-//! slot that it need not wait for this entity any more. `release_later` sets a timer that calls
-//! `try_leave` again.
+//! `report_left` tells the handover of the slot that it need not wait for this entity any more.
+//! `release_later` sets a timer that calls `try_leave` again.
 
 use std::time::Duration;
 
@@ -103,7 +101,7 @@ impl<M: EntityKind> EntityActor<M> {
 
         self.report_all_safe(ctx);
         // The deadline does not end these waits: for writes that could land after those of the next
-        // owner, and for an input that cannot be forwarded. Nor does it end the wait for a *quiet*
+        // owner, and for an input that cannot be forwarded. Nor does it end the wait for a quiet
         // replica, for which no snapshot or revocation is on its way. A late one would replace the
         // replica of the next owner.
         if self.awaits_writes(to) || self.holds_local_input() {

@@ -4,8 +4,7 @@
 //! A room without a record asks its *registrar*, the site that decides which site gets the name.
 //! Its inputs wait in order meanwhile. So every room in memory has its name.
 //!
-//! A *sleeping* account has devices that stay in rooms without a session. The registry keeps it
-//! as compressed data.
+//! The registry keeps a [sleeping account](muster_proto::session::sleeping) as compressed data.
 //!
 //! `retire_or_reload` ends an entity that was not loaded, and returns its calls. If further calls
 //! are in the mailbox, it returns none, and the load begins again.

@@ -1,15 +1,15 @@
 //! Removes an idle entity from memory.
 //!
 //! An idle entity stays while a sender can still repeat an input, because only its tracker
-//! recognises the repetition. That time is the *retention*. Before it ends, the entity *revokes*
-//! its replicas: it makes their holders drop them.
+//! recognises the repetition. That time is the [retention](crate::delivery::retention). Before it
+//! ends, the entity [revokes](muster_cluster::ReplicaSet) its replicas.
 //!
-//! A *sleeping* account has devices that stay in rooms without a session. After its entity ends,
-//! the registry keeps it as compressed data.
+//! After the entity of a [sleeping account](muster_proto::session::sleeping) ends, the registry
+//! keeps that account as compressed data.
 //!
-//! The replica is *quiet* when no snapshot and no revocation is unconfirmed. The tracker
-//! is *settled* when no effect waits for its confirmation. `unacked` is *clear* when no input of a
-//! client waits for that.
+//! The entity ends only when its replica is [quiet](muster_cluster::ReplicaSet::is_quiet), and its
+//! tracker has no pending effects. `unacked` is *clear* when no input of a client waits for its
+//! confirmation.
 
 use std::any::Any;
 use std::time::Duration;

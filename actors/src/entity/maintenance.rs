@@ -242,8 +242,8 @@ impl<M: EntityKind> EntityActor<M> {
         delivery.completion.settle();
     }
 
-    /// Whether no other node can have this entity, or can send it here.
-    /// A *fenced* node has no lease, so another node may have taken its slots.
+    /// Whether no other node can have this entity, or can send it here. If this node is fenced,
+    /// another node may have taken its slots.
     fn is_only_owner(&self) -> bool {
         !self.context.is_fenced()
             // `awaits` is true while the slot is still moving to this node.

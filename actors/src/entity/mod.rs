@@ -12,15 +12,12 @@
 //! Begin with three modules. [`lifecycle`] has the states of an entity. [`inbox`] says why an input
 //! waits, and in which order inputs continue. [`commits`] says the same for effects.
 //!
-//! A *call* is any message to the actor, and an *input* is a call for the machine. The *tracker*
-//! records the idempotency keys of handled inputs, and the effects that a new owner must repeat.
-//! The *quarantine* has the fingerprints of inputs that have crashed a node, and these are refused.
-//! An *awaited* stanza was sent through the API, whose caller waits for the outcome.
+//! An *input* is a [call](crate::message::call::Call) for the machine. The
+//! [tracker](crate::delivery::tracker) recognises repeated inputs, and the
+//! [quarantine](crate::poison) refuses those that have crashed a node. An *awaited* stanza was sent
+//! through the API, whose caller waits for the outcome.
 //!
-//! Work is *safe* when it is replicated, stored or answered, so that the death of a node cannot
-//! lose it. Settling the *completion* of an input confirms it to its sender, once all clones are
-//! settled. To *revoke* a replica is to make its holder drop it. `release` performs the effects
-//! whose changes are committed by now.
+//! `release` performs the effects whose changes are committed by now.
 
 mod ack_requests;
 mod archive_lookup;

@@ -4,14 +4,14 @@
 //! The entity loses nothing, and its replica stays valid. Its next call or timer
 //! starts a new actor.
 //!
-//! The *transient* state of a machine is the part that its snapshot lacks. A *sleeping* account has
-//! devices that stay in rooms without a session. Its *summary* decides which stanzas need an actor.
+//! The *transient* state of a machine is the part that its snapshot lacks. The summary of a
+//! [sleeping account](muster_proto::session::sleeping) decides which stanzas need an actor.
 //!
-//! A machine is a *candidate* if its kind allows compression in its present state, and it has
-//! not too many records. An account with a session is no candidate. A machine is *idle* if it could
-//! be loaded from the store without a difference. An entity is *at rest* if it has no
-//! sessions and no unfinished work. A replica is at rest if nothing must be sent to the
-//! backup node or confirmed by it.
+//! A machine is a *candidate* if its kind allows compression in its present state, and it has not
+//! too many records. An account with a session is no candidate. A machine is *idle* if it could be
+//! loaded from the store without a difference. An entity is *at rest* if it has no sessions, no
+//! occupants and no unfinished work. A replica is at rest if nothing must be sent to the backup
+//! node or confirmed by it.
 
 use std::any::Any;
 use std::time::Duration;

@@ -1,9 +1,4 @@
 //! Keeps poison messages away from the machine of an entity: see [`crate::poison`].
-//!
-//! A *poison message* is an input whose handling ends the process. Its sender would repeat it to
-//! each new owner. So after a death, nodes record the *fingerprint*, a hash, of the work in
-//! progress. The *quarantine* has the fingerprints of work that has crashed a node. It is *active*
-//! while nodes record their work.
 
 use actix::Context;
 

@@ -5,9 +5,9 @@
 //! A held input counts as still in the mailbox: nothing is changed, replicated or acknowledged. So
 //! its sender repeats it after a failover, and the next owner asks again with the same id.
 //!
-//! A *filter* is an external service that a rule asks about a message. The archive is asked if the
-//! entity cannot tell whether a repeated message is a duplicate; such a message is *uncertain*.
-//! A *share* is the part of the open questions that one group of senders may use.
+//! The archive is asked if the entity cannot tell whether a repeated message is a duplicate; such a
+//! message is *uncertain*. A *share* is the part of the open questions that one group of senders
+//! may use.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -1,9 +1,8 @@
 //! Keeps the replica of an entity current between its steps.
 //!
-//! The *tracker* is replicated with the machine. It has the keys of handled inputs, and
-//! the *pending effects*, which a new owner would repeat. A *batch* has changes that wait for the
-//! next message to the backup node. A *deferred* change has its second copy on the nodes of
-//! sockets. The replica is *stale* if too much is deferred.
+//! The [tracker](crate::delivery::tracker) is replicated with the machine. Changes that the backup
+//! node lacks are [unsent](crate::replication::unsent), and the replica becomes stale if too many
+//! of them are deferred.
 //!
 //! A step is *changed* if its input has changed the machine, and *counted* if it has first raised
 //! the numbers of handled stanzas of clients. A step with neither is not replicated.
@@ -32,9 +31,6 @@ const BATCH_WAIT_MAX: Duration = Duration::from_millis(10);
 impl<M: EntityKind> EntityActor<M> {
     /// Removes pending effects that have become safe. The replica learns that later, and forgets
     /// them too.
-    ///
-    /// Effects are *safe* when their receivers or the store have confirmed them, so a new owner
-    /// need not repeat them.
     pub(super) fn on_effects_safe(&mut self, number: u32, ctx: &mut Context<Self>) {
         self.tracker.done(number);
         // A repeated input is confirmed to its sender only after the effects that were pending at

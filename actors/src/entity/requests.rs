@@ -1,9 +1,9 @@
 //! Keeps the [open requests](OpenRequest) of a machine in its tracker, and brings responses to
 //! clients without stream management.
 //!
-//! An *open request* is an IQ request that needs further steps before its response. The replica has
-//! a record of it, so a new owner runs it again. The *tracker* holds these records beside the
-//! effects that are not safe yet.
+//! The replica has a record of each open request, so a new owner runs it again. The
+//! [tracker](crate::delivery::tracker) holds these records beside the effects that are not safe
+//! yet.
 
 use actix::Context;
 use muster_proto::machine::{
@@ -39,11 +39,11 @@ pub(super) fn finish_step<M: EntityKind>(
     let has_own_changes = step.out.changed;
     // Anybody can write to many addresses that do not exist.
     let exists = || M::HAS_HOME && machine.exists() && !machine.is_unknown_account();
-    // Another site (a cluster that shares the domains) sends its inputs as numbered *entries*, and
-    // repeats them after a failover. A new owner drops the repetitions that the replica knows. If
-    // the replica did not know an ignored entry, the new owner could accept it after later ones. A
-    // client could then be told that it has left a room that it has just entered. Only accounts
-    // with client sessions replicate such a step.
+    // Another site sends its inputs as numbered entries, and repeats them after a failover. A new
+    // owner drops the repetitions that the replica knows. If the replica did not know an ignored
+    // entry, the new owner could accept it after later ones. A client could then be told that it
+    // has left a room that it has just entered. Only accounts with client sessions replicate such a
+    // step.
     let is_ignored =
         || exactly_once::ignores_site_entry(delivery, &step.out.effects) && machine.sessions() > 0;
     // `must_replicate` is true for three kinds of steps: one answers a client's request and has

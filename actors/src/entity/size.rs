@@ -4,8 +4,7 @@
 //! At a limit the entity postpones its inputs, because pending effects usually end soon. Then it
 //! refuses stanzas that add to it.
 //!
-//! An entity *fans out* if one input can cause many messages, as in a room. Its snapshot includes
-//! the tracker with the *pending effects*, which their receivers have not confirmed.
+//! The snapshot includes the [tracker](crate::delivery::tracker) with the pending effects.
 
 use std::time::Duration;
 

@@ -7,7 +7,7 @@
 //! sockets. Its input is then repeated, and skips the clients whose keys are known.
 //!
 //! Such a step is *deferred*. A *holder* is a socket whose node keeps a *copy*: its part of the
-//! deferred steps. Only *managed* clients, which use stream management, can be holders.
+//! deferred steps. Only managed clients can be holders.
 
 use actix::Context;
 use muster_backoff::Backoff;

@@ -1,6 +1,5 @@
 //! Keeps the idempotency keys of an entity through a [maintenance], so that a repeated input has
-//! the outcome of its first attempt. In a maintenance, an import or a restore *marks* the records
-//! of an address and writes them. The entity has no machine meanwhile.
+//! the outcome of its first attempt. The entity has no machine during a maintenance.
 //!
 //! The keys are always in a replica or in the store, so the owner can die at any moment:
 //!

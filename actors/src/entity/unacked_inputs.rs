@@ -1,15 +1,15 @@
 //! Inputs of clients that are not safe yet, in their order.
 //!
-//! The session entity adds each input of a socket here. When the oldest inputs are safe, the
-//! entity *reports* that: the socket drops its copies, and the client can get an acknowledgement.
-//! The *window* of a socket limits the inputs that it has sent without a report.
+//! The session entity adds each input of a socket here. When the oldest inputs are safe, the entity
+//! *reports* that: the socket drops its copies, and the client can get an acknowledgement. The
+//! window of a socket (`connection/unacked_events.rs`) limits the inputs without a report.
 //!
 //! An `origin` is a socket and its number for the input. A `number` is that of stream
 //! management (XEP-0198). A request for an acknowledgement *waits* in the queue until the
 //! earlier inputs are safe.
 //!
-//! An input is *safe* when the death of a node can no longer lose its effects. A report is *due* if
-//! the socket should get it at once; other reports wait for a later step or a timer.
+//! A report is *due* if the socket should get it at once; other reports wait for a later step or a
+//! timer.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,16 +1,15 @@
 //! Keeps the order between the stanzas of replicated steps and those of steps without
 //! changes (RFC 6120 §10.1).
 //!
-//! A successor repeats the pending effects of its replica at once. It gets the input of a step
-//! without changes only later, from its sender. So an archived message would overtake an earlier
-//! chat state, or a room's message an earlier private one.
+//! A successor repeats the [pending effects](crate::delivery::tracker) of its replica at once. It
+//! gets the input of a step without changes only later, from its sender. So an archived message
+//! would overtake an earlier chat state, or a room's message an earlier private one.
 //!
 //! The owner therefore remembers the stanzas of such a step until its input is safe. If a
 //! replicated step sends a stanza meanwhile, they become pending effects before it. They keep the
 //! key of their input, so their receivers drop the sender's repetition.
 //!
-//! *Pending effects* are those that the replica has until they are safe. An input is *open* until
-//! all its effects are safe, which means that their receivers or the store have confirmed them.
+//! An input is *open* until all its effects are safe.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

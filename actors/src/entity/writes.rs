@@ -9,11 +9,11 @@
 //! replica has dropped it.
 //!
 //! Each write has an epoch as its *fencing token*. The store refuses it as `Stale` if a newer owner
-//! has written to the slot. A node without its lease is *fenced*, and must not act as an owner.
+//! has written to the slot. A fenced node must not act as an owner.
 //!
 //! The queue of the store has four states, in rising order. It is `Normal` while the store takes
 //! writes, and `Stalled` while it does not. It is `Full` at its limit, and `Overfull` at twice that
-//! limit. To *settle* a completion means to report that this part of an input's work is done.
+//! limit.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

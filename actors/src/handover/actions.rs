@@ -1,9 +1,9 @@
 //! Performs the actions of the state machines of moving slots. Slots that need the same
 //! action share its work.
 //!
-//! A *parked* call waits on this node until its slot has finished moving. A *flush* is a round of
-//! messages which proves that all nodes have this node's earlier messages. Each active member
-//! also *acknowledges* a view when it has applied it. A member is *active* if it is up or draining.
+//! The actions handle [parked calls](crate::state::moving_slots), and the two
+//! [barriers](crate::state::moving_slots::barriers): flushes and view acknowledgements. Each
+//! [active](muster_cluster::Member::is_active) member acknowledges a view when it has applied it.
 
 use std::collections::BTreeMap;
 

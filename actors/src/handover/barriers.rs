@@ -1,9 +1,5 @@
 //! The messages of the two [barriers](crate::state::moving_slots::barriers) of a handover. A
-//! barrier waits for a message from each *active* member, which is one that is up or draining.
-//!
-//! A *view acknowledgement* tells this node that no message of an older view is on its way here.
-//! A *flush* tells this node that its own messages have arrived, so that those of the next owner
-//! cannot overtake them.
+//! barrier waits for a message from each [active](muster_cluster::Member::is_active) member.
 //!
 //! A barrier does not wait for a member that is still joining. Such a member has no entities
 //! and no connections.

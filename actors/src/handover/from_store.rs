@@ -29,7 +29,6 @@ pub(crate) fn has_draining_owner(table: &RoutingTable) -> bool {
 /// the store has none.
 pub(super) fn expect(context: &NodeContext, old: &RoutingTable, new: &RoutingTable) -> bool {
     let stops = &context.lifecycle.stops;
-    // A member is active if it is up or draining.
     let was_active = old
         .member_of(context.membership.me())
         .is_some_and(Member::is_active);

@@ -3,9 +3,6 @@
 //! If one view removes both nodes, every node sees the loss in its table. But while the
 //! [`Redundancy`] is reduced, the table can name a backup node that may have all replicas, some, or
 //! none. Only the next owner knows which, so it reports the entities that it has.
-//!
-//! A member is *active* if it is up or draining. A *role* is sessions or rooms, and each role has
-//! its own slots.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -4,10 +4,9 @@
 //! Each moving slot has a state machine, a [`muster_cluster::handover::Handover`], which makes all
 //! decisions. This module turns views into its events, and [`actions`] performs its actions.
 //!
-//! A slot *arrives* at its new owner and *departs* from its old one. Calls for it are *parked*
-//! meanwhile. If the old owner is dead, its replicas are *promoted*: they become running entities.
-//!
-//! A member is *active* if it is up or draining. It is *dead* once a view has removed it.
+//! A slot *arrives* at its new owner and *departs* from its old one. Calls for it are
+//! [parked](crate::state::moving_slots) meanwhile. If the old owner is dead, its replicas are
+//! *promoted*: they become running entities.
 
 mod actions;
 mod barriers;
@@ -179,8 +178,8 @@ impl HandoverDriver<'_> {
     /// with its dead owner.
     ///
     /// A dead owner may have reported that it had all its entities, and that its backup nodes had
-    /// all replicas. It then counts as *settled*. If this node was its backup node, that is the
-    /// usual failover, and it waits for no other node.
+    /// all replicas. It then counts as settled. If this node was its backup node, that is the usual
+    /// failover, and it waits for no other node.
     fn expect_slots(
         &self,
         old: &RoutingTable,

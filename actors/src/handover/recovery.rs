@@ -5,9 +5,9 @@
 //! new owner repeats its question until then. A live previous owner gets the same question, because
 //! it may have missed the view that moved the slot.
 //!
-//! An *orphan* is a replica of a dead owner. To *promote* it means to start the entity from it. A
-//! member is *active* if it is up or draining. A `Transfer` is the extent of a question and of its
-//! answer: all from before the view of an epoch, and perhaps also the replicas of a dead owner.
+//! An *orphan* is a replica of a dead owner. The new owner promotes it. A `Transfer` is the extent
+//! of a question and of its answer: all from before the view of an epoch, and perhaps also the
+//! replicas of a dead owner.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,8 +2,8 @@
 //! remove this node from the view.
 //!
 //! A handover moves slots to another node. It waits for the nodes that it has asked for slots, and
-//! for its *barriers*: rounds of messages that every active member must answer. A member
-//! is *active* if it is up or draining.
+//! for its [barriers](crate::state::moving_slots::barriers), which every
+//! [active](muster_cluster::Member::is_active) member must answer.
 
 use std::time::Duration;
 

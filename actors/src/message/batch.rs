@@ -4,9 +4,8 @@
 //! receiver restores the single messages in their order, so keys, numbers and views apply
 //! as without a batch.
 //!
-//! An *output* is a message for a socket. A *delivery* is a numbered message for an entity, which
-//! its receiver confirms. `draft.rs` fills a batch, and the dispatcher of the other node unpacks
-//! it. A delivery is *safe* when its effects are replicated, stored or answered.
+//! An *output* is a message for a socket. `router/deliveries.rs` describes deliveries. `draft.rs`
+//! fills a batch, and the dispatcher of the other node unpacks it.
 
 use jid::BareJid;
 use muster_cluster::Epoch;

@@ -4,8 +4,8 @@
 //! A sender encodes the body from references, directly into the frame. A receiver decodes it
 //! directly from the frame.
 //!
-//! The *tracker* of an entity has its unconfirmed effects and the keys of its recent inputs. An
-//! *orphan* is the replica of a dead owner, which its holder sends to the new owner.
+//! A body can contain the [tracker](crate::delivery::tracker) of an entity. A body can also be an
+//! [orphan](crate::handover::recovery), which its holder sends to the new owner.
 
 use std::any::Any;
 

@@ -13,7 +13,7 @@ use crate::message::ReplicaError;
 /// A function that reads the state of a machine.
 pub type Inspector = Arc<dyn Fn(&dyn Any) + Send + Sync>;
 
-/// A call to an entity.
+/// A *call*: any message for an entity, usually an input of its state machine.
 #[allow(clippy::large_enum_variant, reason = "nearly every call is an input")]
 pub enum Call {
     /// An input for its machine.

@@ -1,8 +1,7 @@
 //! Collects the next [`Batch`] of each link until its lane writes.
 //!
-//! The *lane* is the connection of a link that carries messages. A *draft* is the batch that is
-//! still being filled. An urgent entry makes the lane send the draft soon. Other entries wait for a
-//! later message, or at most 200 ms.
+//! An urgent entry makes the lane send the [draft](muster_cluster::Draft) soon. Other entries wait
+//! for a later message, or at most 200 ms.
 
 use jid::BareJid;
 use muster_cluster::{Cluster, Draft, DraftLink, Incarnation};

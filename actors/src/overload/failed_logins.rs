@@ -12,9 +12,9 @@
 //! Other users need those two shared counters too. So the more often a device has failed, the more
 //! tokens it must leave in them.
 //!
-//! A *device* is one address together with one secret. A *branch* is a site other than the primary
-//! site; it can relay logins and names their addresses itself. Familiar addresses are also stored,
-//! so that all nodes know them. A new login key invalidates them, in the store and in memory.
+//! A *device* is one address together with one secret. A [branch](muster_proto::site::trust) can
+//! relay logins and names their addresses itself. Familiar addresses are also stored, so that all
+//! nodes know them. A new login key invalidates them, in the store and in memory.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;

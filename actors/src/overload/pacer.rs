@@ -1,9 +1,9 @@
 //! Admits work only as fast as it is completed, so that mailboxes and links stay short. The
 //! pacer refuses nothing.
 //!
-//! Work costs credit. When the credit of a round is spent, producers wait in order while a barrier
-//! passes the queues. The delay of the barrier determines the credit of the next round. Two classes
-//! of work have separate credit:
+//! Work costs *credit*. When the credit of a round is spent, producers wait in order while a
+//! barrier passes the queues. The delay of the barrier determines the credit of the next round. Two
+//! classes of work have separate credit:
 //!
 //! | class | work | credit belongs to | barrier passes | protects |
 //! |---|---|---|---|---|

@@ -1,8 +1,8 @@
 //! The limits for the connections without a session of each address, and for its new accounts.
 //!
-//! A connection holds a *permit* from its acceptance until it has a session. Near the limit, a new
-//! connection can *evict* an older one, which must then close. A *turn* is the permission from the
-//! admission queue to begin the login.
+//! A connection holds a permit from its acceptance until it has a session. Near the limit, a new
+//! connection can [evict](crate::overload::NetworkLimit) an older one, which must then close. Each
+//! login begins with a turn from the [admission queue](crate::overload::admission).
 
 use std::collections::HashMap;
 use std::net::IpAddr;

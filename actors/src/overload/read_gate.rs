@@ -1,17 +1,17 @@
 //! Decides whether a socket takes more input, and counts each wait by its reason. Input that waits
 //! stays in the kernel, so TCP slows down the sender.
 //!
-//! On an overloaded thread, sockets read in *turns*. A wait must not cause further work, or the
-//! overload would sustain itself:
+//! On an overloaded thread, sockets read in *turns*: each is the permission for one socket to read
+//! a little. A wait must not cause further work, or the overload would sustain itself:
 //!
 //! - A turn covers a few stanzas, and all acknowledgements between them. So an ordinary client
 //!   waits for one turn.
 //! - Acknowledgements (XEP-0198 §4) do not wait. A session keeps and replicates the stanzas whose
 //!   acknowledgement is unread.
 //!
-//! The *pacer* admits work only as fast as the node completes it, by handing out *credit*. A turn
-//! costs read credit. A *batch* is a few stanzas that are parsed in one step. If a client sends
-//! more than its turn covers, that is a *burst*, and each further batch costs *bulk* credit.
+//! A turn costs read credit of the [pacer](crate::overload::pacer). A *batch* is a few stanzas that
+//! are parsed in one step. If a client sends more than its turn covers, that is a *burst*, and each
+//! further batch costs *bulk* credit.
 
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};

@@ -12,8 +12,8 @@
 //! recorded a fatal signal, or the kernel has counted a kill for lack of memory. A process also
 //! blames an input whose step hangs.
 //!
-//! An entry has the *fingerprint*, a hash, of the input that its thread is handling. The quarantine
-//! refuses an input that two deaths *blame*.
+//! An entry has the [fingerprint](crate::poison::Fingerprint) of the input that its thread is
+//! handling. The quarantine refuses an input that two deaths *blame*.
 
 use std::cell::Cell;
 use std::collections::HashMap;

@@ -1,10 +1,11 @@
-//! Contains poison messages: inputs whose handling ends the process, for example by
-//! exhausting its memory.
+//! Contains *poison messages*: inputs whose handling ends the process, for example by exhausting
+//! its memory.
 //!
 //! Sockets, nodes, trackers, clients and other servers all repeat inputs that a dead owner has not
-//! confirmed. The quarantine ends that. After a death, each node records which inputs it is
-//! handling. A restarted node publishes that record, if its predecessor has ended by itself. So a
-//! killed process, a lost machine and a planned stop blame no input.
+//! confirmed. The *quarantine*, which is the set of inputs that nodes refuse, ends that. After a
+//! death, each node records which inputs it is handling. A restarted node publishes that record, if
+//! its predecessor has ended by itself. So a killed process, a lost machine and a planned stop
+//! blame no input.
 
 mod crash_log;
 mod fingerprint;

@@ -2,9 +2,9 @@
 //! through the store.
 //!
 //! A *death* is the end of any node without a drain. It makes the quarantine *active* for a while:
-//! each thread then records the *fingerprint*, a hash, of the input that it is handling. A *crash*
-//! lists the fingerprints that a process had recorded when it failed or hung. An input that two
-//! recent crashes list is *poison*, and is refused.
+//! each thread then records the [fingerprint](crate::poison::Fingerprint) of the input that it is
+//! handling. A *crash* lists the fingerprints that a process had recorded when it failed or hung.
+//! An input that two recent crashes list is refused as poison.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! The work of a node as a backup: it passes on and drops replicas.
 //!
-//! To *promote* a replica means to start the entity from it after its owner has died. An
-//! owner *revokes* a replica, which drops it, before it commits a change without it.
+//! A node drops a replica when the owner [revokes](muster_cluster::ReplicaSet) it, and promotes a
+//! replica after the owner has died.
 
 use jid::BareJid;
 use muster_cluster::map::HashSet;
@@ -18,7 +18,7 @@ impl NodeContext {
     /// which the link had no room.
     /// Called when the successor asks for these slots.
     ///
-    /// The successor starts the entities from these *orphans*. A replica that was sent is removed
+    /// The successor starts the entities from these orphans. A replica that was sent is removed
     /// here, as is one that can never be sent, for example because it is too large.
     pub fn send_orphans(
         &self,

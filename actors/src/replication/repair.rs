@@ -1,9 +1,8 @@
 //! Entities that lost their replica and wait for another. The number of snapshots that are sent at
 //! once is limited, so that other messages are not delayed.
 //!
-//! A *snapshot* is the whole state of an entity, from which the backup node makes a replica. It
-//! is *in flight* until that node confirms it. `Call::Replicate` makes an entity send its snapshot,
-//! or queue itself if too many are in flight.
+//! A [snapshot](muster_cluster::ReplicaSet) is *in flight* until the backup node confirms it.
+//! `Call::Replicate` makes an entity send its snapshot, or queue itself if too many are in flight.
 //!
 //! `missing` lists all entities that lack a replica, by slot. `waiting` is the queue of those that
 //! have found no room for their snapshots.

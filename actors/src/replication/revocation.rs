@@ -1,11 +1,11 @@
 //! The messages with which an owner revokes a replica before it commits without it: see
 //! [`muster_cluster::ReplicaSet`].
 //!
-//! To *revoke* a replica means to make its holder drop it. Otherwise a failover could start the
-//! entity from a copy that lacks committed changes.
+//! Without a revocation, a failover could start the entity from a copy that lacks committed
+//! changes.
 //!
 //! `send_essential` sends a message that even a full link takes. It is lost only if one of the two
-//! nodes is no longer a member. A node is *dead* if the view lacks it or lists it as down.
+//! nodes is no longer a member.
 
 use jid::BareJid;
 use muster_cluster::{Incarnation, reached};

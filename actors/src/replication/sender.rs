@@ -13,16 +13,15 @@
 //! with its next owner.
 //!
 //! The entity's actor calls these methods after its steps, and for the answers of the backup node.
-//! The *holder* is the node that gets the changes, and an `Lsn` is the number of a change.
-//! A *frame* is one message with changes. A *batch* has changes whose effects wait for the next
-//! frame. A *deferred* change has its second copy on the node of a socket, so nothing waits for it.
+//! Here the holder is the node that gets the changes. A *frame* is one message with changes. An
+//! [unsent](crate::replication::unsent) change is either in a batch, whose effects wait for the
+//! next frame, or deferred, so that nothing waits for it.
 //!
-//! The *delta* of a step has its handled input and its *pending effects*, which a new owner
-//! would repeat. To *revoke* a replica means to have it dropped, so that no failover
-//! promotes an outdated copy.
+//! The *delta* of a step has its handled input and its [pending effects](crate::delivery::tracker).
 //!
-//! A change is *committed* when its effects may be released. The log is *in sync* when the holder
-//! has confirmed its snapshot, and no other node has a replica. A *former* holder gets no further
+//! A change is *committed*, and its effects may be released, when the backup node has confirmed it,
+//! or when no replica that lacks it can take over. The log is *in sync* when the holder has
+//! confirmed its snapshot, and no other node has a replica. A *former* holder gets no further
 //! changes, and blocks all commits until its replica is revoked. `state` is the address, the
 //! machine and the delivery tracker of the entity, from which a snapshot is made.
 

@@ -1,13 +1,11 @@
 //! Changes that the owner has applied, and that the next frame to the backup will carry.
 //!
-//! A *deferred* change has its second copy elsewhere, or needs none. A *batch* has the steps that
-//! ran while an earlier frame was unconfirmed, or while further inputs waited. Their effects wait
-//! for the backup as usual (group commit).
+//! A deferred change has its second copy elsewhere (`entity/socket_copies.rs`), or needs none. A
+//! *batch* has the steps that ran while an earlier frame was unconfirmed, or while further inputs
+//! waited. Their effects wait for the backup as usual (group commit).
 //!
-//! A *frame* is one message with changes. *Pending effects* are those that a new owner would
-//! repeat, until they are *safe*: confirmed by their receivers or by the store. A replica
-//! is *stale* if it still has stanzas that a client has acknowledged, or lacks the idempotency keys
-//! of handled inputs.
+//! A replica is *stale* if it still has stanzas that a client has acknowledged, or lacks the
+//! idempotency keys of handled inputs.
 
 use crate::delivery::completion::IdempotencyKey;
 use crate::delivery::tracker::{PendingEffects, TrackerDelta};

@@ -1,11 +1,7 @@
-//! Sends requests to the nodes of this cluster, and matches the responses. Nodes are named by
-//! their incarnations.
-//!
-//! An *incarnation* identifies one membership of a node: a node that joins again gets a new one.
-//! A *link* is the ordered connection between two nodes. An *active* member is up or draining.
+//! Sends requests to the nodes of this cluster, and matches the responses. Nodes are named by their
+//! [incarnations](muster_cluster::Incarnation).
 //!
 //! `Membership::others` lists the other members that are not down, so it includes joining ones.
-//! Each `Executor` is one thread of actors.
 
 use std::sync::Arc;
 use std::time::Duration;

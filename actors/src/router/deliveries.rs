@@ -3,13 +3,12 @@
 //!
 //! Such a message is a *delivery*. Its receiver keeps it *open* until its work is safe, and then
 //! confirms it. The confirmation settles the sender's completion. The idempotency key of a delivery
-//! lets the entity recognise a repetition. Its *first epoch* is that of the view by which it was
-//! first routed.
+//! lets the entity recognise a repetition. A delivery also has a [first
+//! epoch](crate::delivery::completion::DeliveryContext::first_epoch).
 //!
-//! Work is *safe* when it is replicated, stored or answered. `RoutedMessage::must_be_delivered` is
-//! false only for single stanzas whose senders can repeat them after an error: IQ requests, and
-//! chat or normal messages other than archive results. A full link refuses their first
-//! attempts, and all other messages wait in the queue `unsent`.
+//! `RoutedMessage::must_be_delivered` is false only for single stanzas whose senders can repeat
+//! them after an error: IQ requests, and chat or normal messages other than archive results. A full
+//! link refuses their first attempts, and all other messages wait in the queue `unsent`.
 
 use std::sync::Arc;
 

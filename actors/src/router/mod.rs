@@ -1,18 +1,17 @@
 //! Routes stanzas and calls to the owners of their addresses, on this node or another. The router
 //! is a shared handle, not an actor.
 //!
-//! A *call* is a message for an entity, usually an input of its state machine. An *order* is an
-//! input that is no stanza: a command of the server itself. A `DeliveryContext` accompanies each
-//! input. It has the idempotency key, by which the receiver recognises a repetition, and the
-//! *completion*. Settling the completion tells the sender that this part of the work is safe.
+//! The router carries [calls](crate::message::call::Call), which include stanzas and
+//! [orders](muster_proto::machine::Order). A `DeliveryContext` accompanies each input. It has the
+//! idempotency key, by which the receiver recognises a repetition, and the
+//! [completion](crate::delivery::completion).
 //!
-//! A call is *parked* while its slot is moving to this node. Its *first epoch* is that of the view
-//! by which it was first routed, and restores the order of parked calls. A *site* is one of several
-//! clusters for the same domains, and an address runs only at its *home* site.
+//! A call is [parked](crate::state::moving_slots) while its slot is moving to this node. Its [first
+//! epoch](crate::delivery::completion::DeliveryContext::first_epoch) restores the order of parked
+//! calls. With several sites, an address runs only at its home.
 //!
-//! Work is *safe* when it is replicated, stored or answered. A completion that is dropped
-//! without being settled confirms nothing, so the sender repeats the input. `sites.others()` is
-//! `None` unless the node runs as a part of one of several sites.
+//! A completion that is dropped without being settled confirms nothing, so the sender repeats the
+//! input. `sites.others()` is `None` unless the node runs as a part of one of several sites.
 
 pub(crate) mod bundles;
 mod deliveries;

@@ -1,12 +1,10 @@
 //! Answers and reports the inputs that an entity cannot take, or that [`crate::poison`] refuses.
 //!
-//! An input is refused if, for example, a mailbox or a link is full. A *poison* input is one that
-//! was being handled when two processes crashed or hung. The *quarantine* is the set of these
-//! inputs, and an entity checks it before a step.
+//! An input is refused if, for example, a mailbox or a link is full. An entity checks the
+//! quarantine before a step.
 //!
-//! A *managed* stream uses stream management (XEP-0198), which numbers the client's stanzas.
-//! `delivery.origin` names the socket from which an input came. `too_busy` interrupts that
-//! connection, and its client can resume the session.
+//! A managed stream numbers the client's stanzas. `delivery.origin` names the socket from which an
+//! input came. `too_busy` interrupts that connection, and its client can resume the session.
 
 use std::sync::Arc;
 
@@ -120,8 +118,8 @@ impl NodeContext {
                     self.route_error(last, condition, delivery);
                 }
             }
-            // The entities that share the connections of another server or a component are
-            // its *partitions*. Only a stanza that one relays to another has a sender to inform.
+            // Among the partitions of another server or a component, only a stanza that one relays
+            // to another has a sender to inform.
             Input::Order(Order::Partition(message)) => {
                 if let PartitionMessage::Relay(_, _, stanza) = *message {
                     self.route_error(&stanza, condition, delivery);

@@ -1,8 +1,7 @@
 //! The table of owners by which this node acts, and the place of this node in it. Nodes are named
-//! by their incarnations.
+//! by their [incarnations](muster_cluster::Incarnation).
 //!
-//! An *incarnation* identifies one membership of a node: a node that joins again gets a new one.
-//! Each slot has an owner for each *role*: sessions and rooms.
+//! Each slot has an owner for each [role](muster_cluster::Role).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -158,7 +157,7 @@ impl Membership {
             .collect()
     }
 
-    /// Whether that node is no member any more, by the current table.
+    /// Whether that node is *dead*: the current table lists it as down, or no longer lists it.
     pub fn is_dead(&self, node: Incarnation) -> bool {
         self.table()
             .member_of(node)

@@ -4,8 +4,9 @@
 //! A *barrier* is a request that a node answers after it has handled all earlier messages of the
 //! sender. The *write queue* of a node has the writes that wait for the store.
 //!
-//! An *active* member is up or draining. `Membership::others` also includes joining members.
-//! `sites.others()` is `None` unless the cluster is one of several sites.
+//! `Membership::others` includes joining members as well as
+//! [active](muster_cluster::Member::is_active) ones. `sites.others()` is `None` unless the cluster
+//! is one of several sites.
 
 use std::sync::Arc;
 use std::time::Duration;

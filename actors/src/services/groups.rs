@@ -1,9 +1,7 @@
-//! Keeps the node's copy of the shared groups and the delivery rules up to date, and tells running
-//! sessions and rooms about changes.
+//! Keeps the node's copy of the [shared groups](muster_proto::groups) and the [delivery
+//! rules](muster_proto::rules) up to date, and tells running sessions and rooms about changes.
 //!
-//! A *shared group* gives its members common contacts and rooms. *Delivery rules* decide who may
-//! write to whom, and each list of rules belongs to a domain or to all domains. A `Refresher`
-//! queues requests for the task that reads them.
+//! A `Refresher` queues requests for the task that reads the groups and the rules.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -4,12 +4,11 @@
 //! A login reads the store only if a limit blocks it. A background task stores the addresses of
 //! successful logins.
 //!
-//! An IP address is *familiar* to an account that has recently logged in from it. Most limits spare
-//! familiar addresses, so an attacker cannot lock the user out.
+//! Most limits spare familiar addresses, so an attacker cannot lock the user out.
 //!
-//! A limit is a bucket of *tokens*. A running attempt reserves a token, because it can still
-//! fail. `source` is the client's IP network, and `secret` says what is tested, such as the
-//! password of an account.
+//! A limit is a bucket of tokens. A running attempt reserves a token, because it can still fail.
+//! `source` is the client's IP network, and `secret` says what is tested, such as the password of
+//! an account.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,13 +1,12 @@
 //! Finds the entities of one kind. There is one shard for each arbiter, and all entities of a slot
 //! are in the same shard.
 //!
-//! An *arbiter* is a thread of actors. The router passes each *call*, a message for an entity, to
+//! An *arbiter* is a thread of actors. The router passes each [call](crate::message::call::Call) to
 //! the registry, which starts the entity if needed.
 //!
 //! An entity is in one of three forms. It has an actor with a mailbox, or it is *passive*:
-//! compressed and without an actor. Or it is a *sleeping account*, whose devices stay in rooms
-//! without a session. Such an account has no entity, only a *summary* that tells which stanzas it
-//! ignores.
+//! compressed and without an actor. Or it is a [sleeping account](muster_proto::session::sleeping).
+//! Such an account has no entity, only a summary that tells which stanzas it ignores.
 //!
 //! Some stanzas for an [unloaded] account start no entity.
 //!
@@ -261,8 +260,7 @@ impl EntityRegistry {
         let bound = match (&call, checks) {
             // The window of a connection bounds its stanzas.
             (Call::Input(input @ (Input::Stanza(_) | Input::Bundle(_)), it), Some((_, outage))) => {
-                // `fans_out` is true for rooms and similar kinds. An *owed* stanza is one that no
-                // sender would repeat after an error, such as a presence or an answer.
+                // `fans_out` is true for rooms and similar kinds.
                 let bound = match self.kind.fans_out && input::is_groupchat(input) {
                     true => GROUPCHAT_MAILBOX_MAX,
                     false if input::is_owed(input) => MAILBOX_MAX + MUST_DELIVER_MAX,

@@ -1,14 +1,14 @@
 //! The replicas that this node keeps as a backup, and its own entities that lack a replica.
 //!
-//! An owner sends a snapshot of an entity, and then its changes. The *LSN* (log sequence number)
-//! counts these entries. Beside the machine, a replica has the *tracker*: the effects that are not
-//! confirmed, and the keys of recent inputs. A new owner repeats these effects.
+//! An owner sends a snapshot of an entity, and then its changes. The [LSN](muster_cluster::Lsn)
+//! (log sequence number) counts these entries. Beside the machine, a replica has the
+//! [tracker](crate::delivery::tracker).
 //!
 //! A replica is *stale* when the view no longer requires it here. It is kept for a while, because
 //! another node may still need it.
 //!
-//! A replica is *quiet* when it has had no change for `QUIET_TIME`. It is compressed then, if it is
-//! a *candidate*: its kind permits that in its present state, and it is not too large.
+//! A replica is *quiet* when it has had no change for `QUIET_TIME`. It is compressed then, if its
+//! kind permits that in its present state, and it is not too large.
 
 use std::any::Any;
 use std::collections::VecDeque;

@@ -13,9 +13,9 @@
 //! member. A node raises the store's epoch before it reads. So the store refuses a late write
 //! of a removed node.
 //!
-//! That epoch in the store is the *fence* of a record. An *incarnation* is one membership of a
-//! node. `system/stop.rs` writes these tables, and `system/restore.rs` reads them at the next
-//! start.
+//! That epoch in the store is the *fence* of a record: the lowest epoch with which the store still
+//! accepts writes to it. `system/stop.rs` writes these tables, and `system/restore.rs` reads them
+//! at the next start.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;

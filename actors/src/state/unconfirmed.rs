@@ -1,13 +1,12 @@
 //! The messages that other nodes have not confirmed yet. The router sends and repeats them.
 //!
 //! The messages to each node are numbered, and stay here until that node confirms that their work
-//! is safe. The confirmation settles the *completion* of a message, which informs its origin. A
-//! *receipt* is an entry without receivers. With it, an entity waits for the node of a socket to
-//! confirm an output.
+//! is safe. The confirmation settles the [completion](crate::delivery::completion) of a message,
+//! which informs its origin. A *receipt* is an entry without receivers. With it, an entity waits
+//! for the node of a socket to confirm an output.
 //!
-//! Work is *safe* when it is replicated, stored or answered. `messages` has one place for
-//! each number from `first` on. A confirmed message leaves an empty place, until all earlier
-//! ones are gone too.
+//! `messages` has one place for each number from `first` on. A confirmed message leaves an empty
+//! place, until all earlier ones are gone too.
 
 use std::collections::{BTreeSet, VecDeque};
 

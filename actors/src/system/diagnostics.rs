@@ -1,6 +1,5 @@
-//! The login history, the traces and the failing app servers of this node, for administrators.
-//!
-//! A *trace* records the events of one address for a limited time, on all nodes.
+//! The login history, the [traces](crate::diagnostics::Trace) and the failing app servers of this
+//! node, for administrators.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;

@@ -29,10 +29,10 @@ impl System {
         };
 
         self.context.kinds.of::<Session>().call_each(close);
-        // A *sleeping* account has devices that stay in rooms without a session. It needs no
-        // entity, so the calls above can miss it. `reload_sleeping` discards its summary in memory,
-        // and makes the hourly check due now. That check later loads the account and sends it a
-        // request. The account then sees the inactive domain, and its devices leave their rooms.
+        // A sleeping account needs no entity, so the calls above can miss it. `reload_sleeping`
+        // discards its summary in memory, and makes the hourly check due now. That check later
+        // loads the account and sends it a request. The account then sees the inactive domain, and
+        // its devices leave their rooms.
         self.context
             .kinds
             .of::<Session>()

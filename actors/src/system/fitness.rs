@@ -1,9 +1,8 @@
 //! Tests the threads of this node and its access to the store. The cluster decides from the result
 //! whether the node withdraws.
 //!
-//! The result is the node's *fitness*. `Proven` is the best value, and greater values are worse. A
-//! node that *withdraws* gives its slots to the other nodes. A *probe* is a test write to the
-//! store.
+//! The result is the node's [fitness](muster_cluster::Fitness). `Proven` is the best value, and
+//! greater values are worse. A *probe* is a test write to the store.
 
 use std::time::Duration;
 

@@ -2,11 +2,10 @@
 //! process has replaced it.
 //!
 //! That orderly end is a *drain*. It moves the slots, closes the connections, and then waits until
-//! no other node needs this node's messages or replicas. A node is *fenced* while it lacks its
-//! lease. *Gossip* is the load report that each node spreads to the others.
+//! no other node needs this node's messages or replicas. *Gossip* is the load report that each node
+//! spreads to the others.
 //!
-//! `membership.table()` is the view that this node has *applied* and acts by. `cluster.table()` is
-//! the newest view, which can be ahead of it.
+//! The [applied view](crate::system) of this node can be older than the newest view.
 //!
 //! A drain sets three flags in order. `leaving` makes the node not ready. `draining` refuses new
 //! connections, except those of other servers. `closing` refuses those too.

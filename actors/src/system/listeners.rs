@@ -1,9 +1,9 @@
 //! When a node takes new connections. Otherwise its ports refuse them, so that programs try the
 //! next address (RFC 6120 §3.2.1).
 //!
-//! A node *drains* when it hands its slots and clients over before a stop. It is *withdrawn* when
-//! it has given up its slots because of an impairment. The *fence* of the sockets closes when the
-//! node has lacked its lease for too long.
+//! A node can [drain](crate::system::leaving) before a stop, or withdraw because of its
+//! [fitness](muster_cluster::Fitness). The *fence* of the sockets closes when the node has lacked
+//! its lease for too long.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,8 +28,8 @@ impl System {
                 .member_of(self.cluster.incarnation())
                 .is_some_and(Member::is_active)
         };
-        // `is_active` means up or draining. `started` stays set until this node is removed from the
-        // view, so a short loss of the lease does not close the ports.
+        // `started` stays set until this node is removed from the view, so a short loss of the
+        // lease does not close the ports.
         if self.cluster.is_ready() && is_active() {
             lifecycle.started.store(true, Ordering::Relaxed);
         }

@@ -4,13 +4,11 @@
 //! confirmed, so the next owner continues.
 //!
 //! An import or a restore is a command that writes stored records while the nodes run. It first
-//! puts a *mark* on an address, which keeps the entity from loading these records. It then stores a
+//! puts a mark on an address, which keeps the entity from loading these records. It then stores a
 //! `Begin` request, and waits until the entity in memory has ended. After its last change it stores
 //! an `End` request. A node confirms a request by removing it.
 //!
-//! A node is *fenced* while it lacks its lease, and must not act as an owner then. An entity is *at
-//! rest* when it has no sessions, occupants or unfinished work. With several sites, the *home* of
-//! an address is the site that runs it.
+//! `entity/passivation.rs` says when an entity is at rest.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,13 +4,10 @@
 //! start, the readiness check, and the permanent tasks that follow the cluster. `leaving.rs` and
 //! `stop.rs` have the end of a node.
 //!
-//! An *incarnation* is one membership of a node: a node that restarts, or joins again after its
-//! removal, gets a new one. A node is *fenced* while it lacks its lease, and must not act as an
-//! owner then. To *drain* is to hand all slots and clients over to other nodes. An *arbiter* is a
-//! thread of actix, and an *executor* is a handle to one.
+//! An *executor* is a handle to an [arbiter](crate::state::registry).
 //!
 //! `membership.table()` is the view that this node has *applied* and acts by. `cluster.table()` is
-//! the newest view, which can be ahead of it. A member is *active* if it is up or draining.
+//! the newest view, which can be ahead of it.
 
 mod access_log;
 mod accounts;

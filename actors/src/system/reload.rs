@@ -12,8 +12,8 @@
 //! A *rollback* is such a loss of recent writes, as after a failover of the database. Each running
 //! node repeats its own writes then, but nobody repeats those of a node that has stopped.
 //!
-//! A *sleeping* account has devices that stay in rooms without a session. It needs no entity: its
-//! owner keeps a *summary* in memory.
+//! A [sleeping account](muster_proto::session::sleeping) needs no entity: its owner keeps a summary
+//! in memory.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -7,13 +7,11 @@
 //!
 //! While the store can have snapshots, each new slot of a node waits for a *pass*: one call of
 //! `restore`. The snapshots are divided by slot into *partitions*, each one record in the store. A
-//! *stop* is the record that a stopping node writes about itself. To *fence* a record is to make
-//! the store refuse writes of older epochs.
+//! *stop* is the record that a stopping node writes about itself.
 //!
-//! A waiting slot *starts* when the pass lets its handover continue. A node is *fenced* while it
-//! lacks its lease. A stopping node that has reached `Stage::Frozen` is storing its own entities,
-//! and restores none. An *incarnation* is one membership of a node: `me` changes if this node is
-//! removed and joins again.
+//! A waiting slot *starts* when the pass lets its handover continue. A stopping node that has
+//! reached `Stage::Frozen` is storing its own entities, and restores none. The incarnation `me`
+//! changes if this node is removed and joins again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -295,9 +293,8 @@ impl Restore<'_> {
     /// downtime by its wall clock.
     fn continue_time(&self) {
         let table = self.context.membership.table();
-        // This node is the first if no other member is up or draining (`is_active`). A
-        // later node gets the time from its peers. It passes the date zero, with which
-        // `time_at` adds no downtime.
+        // This node is the first if no other member is active. A later node gets the time from its
+        // peers. It passes the date zero, with which `time_at` adds no downtime.
         let is_first = table
             .view()
             .members

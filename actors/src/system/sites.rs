@@ -1,10 +1,9 @@
 //! The start and the end of a node as a part of a site.
 //!
-//! A *site* is one of several clusters that serve the same domains. Each account and room runs at
-//! one site, its *home*. The *home registry* lists the homes.
+//! The *home registry* lists the home of each account and room.
 //!
-//! A member is *active* if it is up or draining. `lacks_site_changes` is set while a node can have
-//! missed changes of sites and homes because it was joining.
+//! `lacks_site_changes` is set while a node can have missed changes of sites and homes because it
+//! was joining.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -3,9 +3,9 @@
 //! A slot is due once an hour. It is also due when this node gets it, because its accounts may have
 //! lost rooms or sessions in a restart.
 //!
-//! A *sleeping account* has devices that stay in rooms without a session. It needs no entity: its
-//! owner keeps a *summary* in memory. The check pings its rooms, or loads the account if a deadline
-//! has passed or the summary is missing.
+//! A [sleeping account](muster_proto::session::sleeping) needs no entity: its owner keeps a summary
+//! in memory. The check pings its rooms, or loads the account if a deadline has passed or the
+//! summary is missing.
 //!
 //! An *announced* account has sessions whose last events (`unavailable` and `disconnected`) are not
 //! written yet. The check loads the account, which then writes the events of the sessions that were

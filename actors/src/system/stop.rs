@@ -7,10 +7,6 @@
 //! be missing then. Such a stop stores the messages of its replicas, and ends with an
 //! [`IncompleteStop`].
 //!
-//! The *applied view* is the one by which this node acts, and can be older than the newest view. An
-//! *incarnation* is one membership of a node. The *fence* of a record is the lowest epoch with
-//! which the store still accepts writes to it.
-//!
 //! The stages are, in order:
 //!
 //! - `Closed`: the connections are closed, and the timers of entities wait.
@@ -19,7 +15,7 @@
 //! - `Stored`: the store has all snapshots of the node.
 //! - `Ending`: the node takes no more entities of an unfinished handover.
 //!
-//! Before `Closed`, the number of the stage is 0. A member is *active* if it is up or draining.
+//! Before `Closed`, the number of the stage is 0.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Tasks that keep a copy of stored data. They read a change when they are told, and compare all
 //! data at an interval.
 //!
-//! The supervisor repeats the *step* of such a task, which is one call of its `read` function. A
-//! task that is restricted to the *owner* of a name runs on only one node of the cluster.
+//! The supervisor repeats the step of such a task, which calls its `read` function. A task that is
+//! restricted to the owner of a name runs on only one node of the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;

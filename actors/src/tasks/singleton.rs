@@ -1,7 +1,7 @@
 //! Tasks that run on one node of the cluster for each name, such as the name of a domain.
 //!
-//! The *owner* of a name is usually the node that owns the slot to which the name hashes.
-//! An *instance* is the loop that repeats the task's *step* for one name.
+//! The *owner* of a name is usually the node that owns the slot to which the name hashes. An
+//! *instance* is the loop that repeats the task's step for one name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

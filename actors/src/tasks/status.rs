@@ -1,8 +1,8 @@
 //! Records the successes and failures of tasks for the log, the metrics and the API.
 //!
-//! A *step* is one run of a task's function. A task can have several *instances* with one name,
-//! for example one for each domain. An `Outage` limits the log to one line when failures begin and
-//! one when they end.
+//! A *step* is one run of a task's function. A task can have several instances with one name, for
+//! example one for each domain. An `Outage` limits the log to one line when failures begin and one
+//! when they end.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;

@@ -1,8 +1,5 @@
-//! The home's side of a relay. Its socket has a link to the visited site in place of a
-//! connection to the client.
-//!
-//! The *home* is the site that has the account. The *visited* site is another site to which the
-//! client has connected, and which passes its bytes on in frames.
+//! The home's side of a [relay](muster_proto::stream::relay). Its socket has a link to the visited
+//! site in place of a connection to the client.
 
 use std::future::poll_fn;
 use std::sync::Arc;

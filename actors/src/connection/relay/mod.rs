@@ -4,10 +4,7 @@
 //! The socket at the visited site reads from one side only while it has nothing to
 //! write to the other.
 //!
-//! With several sites, each account lives at one *home* site. A client can connect to another one,
-//! the *visited* site. That site ends TLS, and passes the login to the home. After a successful
-//! login it passes on all bytes unread. The two sockets exchange *frames* over a connection of
-//! their own, the *link*.
+//! The two sockets exchange *frames* over a connection of their own, the *link*.
 
 mod home;
 mod link;

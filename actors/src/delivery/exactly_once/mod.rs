@@ -6,19 +6,15 @@
 //! replica has the response, or it has the [open request](muster_proto::machine::OpenRequest),
 //! which the next owner runs again.
 //!
-//! The *tracker* of an entity records the idempotency keys of handled inputs. It also has
-//! the *pending effects*: those that are not safe yet, and that a new owner repeats. An input
-//! is *routed* if it comes from another entity and not from a socket. A *continuation* is a later
-//! step of the same input, for example after an answer of the store. `delivery.replies` counts
-//! these steps, and `delivery.origin` names the socket that has sent the input.
+//! The decisions read the [tracker](crate::delivery::tracker) of the entity. An input is *routed*
+//! if it comes from another entity and not from a socket. `delivery.replies` counts the
+//! [continuations](crate::delivery::completion) of an input, and `delivery.origin` names the socket
+//! that has sent the input.
 //!
-//! A *deferred* step has its second copy on the nodes of its sockets. A *derived* key marks an
-//! effect of an input or a fact about it: see `KeySource`.
+//! `entity/socket_copies.rs` describes deferred steps. A *derived* key marks an effect of an input
+//! or a fact about it: see `KeySource`.
 //!
-//! Work is *safe* when the death of a node cannot lose it: it is replicated, stored or answered.
-//! The *watermark* of a key is the number below which all inputs of its source are safe.
-//! A *managed* stream uses stream management (XEP-0198), and its stanzas are `SmStanza`. A *direct*
-//! stanza is a chat message, a normal message or an IQ request from a full JID.
+//! The stanzas of a managed stream are `SmStanza`.
 //!
 //! `delivery.is_request` marks an IQ request from one of the entity's own connections, and
 //! `delivery.is_query` such a request of type `get`. `delivery.routed` is the result of
@@ -54,7 +50,7 @@ pub enum Connection {
     InOrder,
 }
 
-/// The place of an input in the order of an entity's work.
+/// The *turn* of an input: its place in the order of an entity's work, which says when it may run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Turn {
     /// The input waits behind the order that ends the streams of a moving account.
@@ -506,9 +502,9 @@ pub fn must_replicate<M: Machine>(
 /// That site repeats all entries after the stored cursor. The next owner would drop the later ones,
 /// and could accept this one in their state.
 ///
-/// An *entry* is an item of the log in which another site sends its stanzas, and `delivery.arrival`
-/// names it. The *cursor* is the position up to which this site has confirmed that log. A step
-/// ignores the entry if it is its first step and has no effects.
+/// `delivery.arrival` names the [entry](muster_proto::site::entry). The *cursor* is the position up
+/// to which this site has confirmed the log of these entries. A step ignores the entry if it is its
+/// first step and has no effects.
 pub fn ignores_site_entry<M: Machine>(delivery: &DeliveryContext, effects: &[Effect<M>]) -> bool {
     delivery.arrival.is_some()
         && delivery.key.is_some()

@@ -1,20 +1,19 @@
-//! The delivery tracker of an entity: inputs that it has handled, and effects that are not safe
+//! The delivery *tracker* of an entity: inputs that it has handled, and effects that are not safe
 //! yet. The backup holds a copy.
 //!
-//! Each input has an idempotency key: a *source*, such as a client's stream, and a number.
-//! Its *watermark* says that all lower numbers of the source are safe. The tracker remembers a
-//! source until it has been silent for the *retention* time. *Adjacent* sources differ only in
-//! their lowest bits, and can share an entry.
+//! Each input has an [idempotency key](crate::delivery::completion::IdempotencyKey), which names a
+//! source, such as a client's stream. The tracker remembers a source until it has been silent for
+//! the [retention time](crate::delivery::retention). *Adjacent* sources differ only in their lowest
+//! bits, and can share an entry.
 //!
 //! The *pending effects* of a step stay until their receivers or the store confirm them. A
 //! new owner repeats them. The entity's actor changes the tracker at each step, and sends
 //! a `TrackerDelta` to the backup node. A *long fan-out* is a stanza of a room for
 //! hundreds of receivers.
 //!
-//! An effect is *safe* when the death of a node cannot lose it. A *direct* stanza is a chat
-//! message, a normal message or an IQ request from a full JID. An *open request* is an IQ request
-//! that has no response yet, and that a new owner runs again. An entity *fans out* if it sends
-//! stanzas to many receivers, as a room does.
+//! The tracker also has the [open requests](muster_proto::machine::OpenRequest). A *fan-out* is an
+//! effect that sends one stanza to a list of receivers. An entity *fans out* if one input can cause
+//! many messages, as in a room.
 
 mod receivers;
 mod stored;

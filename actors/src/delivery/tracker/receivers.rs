@@ -4,8 +4,8 @@
 //! So the backup node gets the address of an occupant once, and a pending message has the same size
 //! in a room of any size.
 //!
-//! A *fan-out* sends one stanza to a list of receivers. The tracker keeps it as *pending* until all
-//! have confirmed, so that a new owner can repeat it.
+//! The tracker keeps a fan-out as pending until all its receivers have confirmed, so that a new
+//! owner can repeat it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -138,7 +138,6 @@ impl ReceiverLog {
     }
 
     /// Marks the fan-outs of this step as safe. Safe lists at the front are merged into `base`.
-    /// A fan-out is *safe* when all its receivers have confirmed it.
     pub(super) fn done(&mut self, number: u32) {
         for (step, _) in &mut self.entries {
             if *step == Some(number) {

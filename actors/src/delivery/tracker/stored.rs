@@ -2,8 +2,7 @@
 //! [maintenance](muster_proto::maintenance) stores them.
 //!
 //! A maintenance ends an entity while an import or a restore writes its records. The next entity
-//! needs the keys to recognise repeated inputs. A *source* is one sender's sequence of keys, and
-//! the *retention* is the time for which a silent source is remembered.
+//! needs the keys to recognise repeated inputs.
 
 use muster_cluster::Incarnation;
 use muster_proto::machine::Timestamp;

@@ -7,11 +7,9 @@
 //! | online users wait, here or at the busier peers | a third |
 //! | admitted logins form a [backlog](super::backlog) | one part in 32 |
 //!
-//! The node measures what a turn costs, and gives as many turns as the share pays for. So no
-//! rate is configured.
-//!
-//! A *turn* is the permission for one connection to run its TLS handshake and its login. Online
-//! users *wait* if the queueing delay of their work exceeds `Load::DELAY_TARGET`.
+//! The node measures what a [turn](crate::overload::admission) costs, and gives as many turns as
+//! the share pays for. So no rate is configured. [The delay
+//! target](muster_cluster::Load::DELAY_TARGET) says when online users wait.
 
 use std::time::Duration;
 

@@ -1,14 +1,15 @@
-//! The turn of an admitted connection, which lasts until the connection has a session. It measures
-//! the cost of the login.
+//! The [turn](crate::overload::admission) of an admitted connection, which lasts until the
+//! connection has a session. It measures the cost of the login.
 //!
 //! A turn holds nothing that other connections need, so a silent peer delays nobody. But an
 //! attacker could collect turns, and use them all at once. So the first read and the TLS handshake
 //! must happen within [`TURN_TIME`], and a turn covers only [`TURN_BYTES`] of input. A connection
 //! that needs more waits for another turn.
 //!
-//! The admission queue uses the measured cost to decide how many turns fit into its *budget* of
-//! processor time. It gives fewer turns while many admitted logins wait for this server, which is
-//! the *backlog*. Each turn also takes a *token* from the rate limit of its IP address.
+//! The admission queue uses the measured cost to decide how many turns fit into its
+//! [budget](crate::overload::admission::budget) of processor time. It gives fewer turns while
+//! admitted logins form a [backlog](crate::overload::admission::backlog). Each turn also takes a
+//! token from the rate limit of its IP address.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};

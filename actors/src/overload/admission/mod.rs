@@ -9,11 +9,11 @@
 //! each address is [limited](peers) too. A connection enters the queue when its peer has sent
 //! something. One that closes leaves the queue at no cost.
 //!
-//! A *turn* is the permission to pass a gate. Each gate has a token bucket, and each turn takes
-//! one token. A `Path` is the class, the network and the address of a login. The *backlog*
-//! consists of the admitted logins that wait for this server. *Strangers* are networks whose
-//! connections rarely log in. Online users *wait* if the queueing delay of their work exceeds
-//! `Load::DELAY_TARGET`, at this node or at its busier peers.
+//! A *turn* is the permission for one connection to pass a gate. At the first gate, it lets the
+//! connection run its TLS handshake and its login. Each gate has a token bucket, and each turn
+//! takes one token. The queue also watches its [backlog], and the networks of
+//! [strangers](crate::overload::admission::peers). Online users can
+//! [wait](muster_cluster::Load::DELAY_TARGET) at this node or at its busier peers.
 
 mod backlog;
 mod budget;

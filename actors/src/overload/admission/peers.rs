@@ -1,16 +1,14 @@
 //! The use of the admission queue by each network and each address. Times are arguments.
 //!
-//! - Each turn takes a token of its address, and a login gives it back. So the rate limit slows
-//!   only peers that do not log in. A connection that leaves before its turn has taken nothing.
+//! - Each [turn](crate::overload::admission) takes a token of its address, and a login gives it
+//!   back. So the rate limit slows only peers that do not log in. A connection that leaves before
+//!   its turn has taken nothing.
 //! - A network whose turns rarely lead to a login consists of *strangers*. Their waiting is no
 //!   sign that the node lacks capacity. Neither is the waiting of a network in which an address
 //!   uses up its tokens.
 //! - The repeated logins of one account count as failures, because a loop is no crowd of users.
 //! - A network without a login yet is judged by the first turns of all such networks. So an
 //!   attacker gains nothing from fresh addresses.
-//!
-//! A *turn* is the queue's permission for one connection to log in. A `Path` names the class, the
-//! network and the address of that connection.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -5,12 +5,11 @@
 //! it. The rate follows its effect, the delay of online users. A resumption causes no such work,
 //! and does not wait for this rate.
 //!
-//! The rate grows while sessions wait for it and online users do not wait. Otherwise it shrinks to
-//! its initial value. A long delay also divides the rate at once. So very costly sessions get less
-//! than the initial rate.
+//! The rate grows while sessions wait for it and online users do not
+//! [wait](muster_cluster::Load::DELAY_TARGET). Otherwise it shrinks to its initial value. A long
+//! delay also divides the rate at once. So very costly sessions get less than the initial rate.
 //!
-//! Online users *wait* if the queueing delay of their work exceeds `Load::DELAY_TARGET`. The
-//! *utilization* is the busy share of the busiest thread, or the used share of the CPU quota.
+//! The *utilization* is the busy share of the busiest thread, or the used share of the CPU quota.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Logins with the token of an identity provider.
 //!
-//! The *mirror* of a directory's user is that user's account in the store. With several sites, only
-//! the *home* site of an account logs it in.
+//! The user of a directory logs in to its [mirrored](muster_proto::accounts::mirror) account. With
+//! several sites, only the home site of an account logs it in.
 
 use muster_proto::accounts::single_sign_on::{self, Identity};
 use muster_proto::options::Options;

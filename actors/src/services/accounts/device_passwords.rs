@@ -1,7 +1,7 @@
 //! Generates device passwords.
 //!
-//! A device password is an additional password of an account, for one client. A *source* is a
-//! system, such as a directory, that has the account's main keys.
+//! A device password is an additional password of an account, for one client. A
+//! [source](crate::account_providers::AccountSource) can have the account's main keys.
 
 use std::time::Duration;
 

@@ -3,9 +3,10 @@
 //! `muster_proto` has the logic of each operation, and calls `AccountService` for all I/O. A
 //! command of the command line uses the service without a node.
 //!
-//! A *provider* has the accounts of a domain. A *source*, such as a directory, manages users
-//! elsewhere, and the store has a *mirror* of each. With several sites, a site must *claim* the
-//! name of a new account, and becomes its *home*.
+//! The accounts of a domain are at its [provider](crate::account_providers::Accounts), and the
+//! store [mirrors](muster_proto::accounts::mirror) the users of each
+//! [source](crate::account_providers::AccountSource). With several sites, a site must *claim* the
+//! name of a new account, and becomes its home.
 
 pub mod api_tokens;
 mod bearer;
@@ -109,8 +110,8 @@ impl AccountService {
 
     /// Whether a node has made this site the home of a new name, for an import or a restore.
     ///
-    /// Such a command first puts a *mark* on the address. `is_new` says that the address did not
-    /// exist then. `me` is the id of this site.
+    /// Such a command first puts a [mark](muster_proto::maintenance) on the address. `is_new` says
+    /// that the address did not exist then. `me` is the id of this site.
     async fn is_claimed_for_maintenance(
         &self,
         address: &BareJid,

@@ -1,9 +1,9 @@
 //! Passes an operation on an account to the site that has its data.
 //!
-//! `Operation::location` names that site. It is the account's *home* site for its password, state
-//! and removal, and the *primary* site for settings and rights. `RevokeRights` removes a closed
-//! account of another site from its groups and from the administrators, so only the account's
-//! home may request it.
+//! `Operation::location` names that site. It is the account's home site for its password, state and
+//! removal, and the primary site for settings and rights. `RevokeRights` removes a closed account
+//! of another site from its groups and from the administrators, so only the account's home may
+//! request it.
 
 use std::sync::Arc;
 use std::time::Duration;

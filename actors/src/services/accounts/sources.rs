@@ -1,14 +1,13 @@
 //! Logins at the sources of accounts, which update the mirror in the store.
 //!
-//! A *source* is a system that manages users, such as a directory. The *mirror* of a user is a
-//! stored account without keys, so messages and rosters never wait for the source. An account is
-//! *unclaimed* while no user of a source is linked to it. `share` names the party, usually a
-//! network, in whose turn an expensive check runs.
+//! Each user of a [source](crate::account_providers::AccountSource) has a
+//! [mirrored](muster_proto::accounts::mirror) account, so messages and rosters never wait for the
+//! source. `share` names the party, usually a network, in whose turn an expensive check runs.
 //!
 //! `providers.scram_keys` reads the stored account, from a cache during an outage of the store.
-//! `sources_of` gives all sources of the domain for an unknown or unclaimed name, the account's
-//! own source for a mirror, and none for a local account. An `External` has what a source
-//! reports about one user.
+//! `sources_of` gives all sources of the domain for an unknown or
+//! [unclaimed](crate::account_providers::sources) name, the account's own source for a mirror, and
+//! none for a local account. An `External` has what a source reports about one user.
 
 use jid::BareJid;
 use muster_proto::accounts::{AccountEnvironment, AccountError, mirror};

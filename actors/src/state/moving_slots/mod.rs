@@ -1,13 +1,12 @@
 //! The state of the slots that move to or from this node. The router reads it, and
 //! [`crate::handover`] advances it.
 //!
-//! A call for a slot that is still arriving is *parked* until the slot starts. Its *first epoch* is
-//! that of the view by which it was first routed. A message of another node is *early* if its
-//! sender had a newer view than this node.
+//! A call for a slot that is still arriving is *parked* until the slot starts. The call keeps its
+//! [first epoch](crate::delivery::completion::DeliveryContext::first_epoch). A message of another
+//! node is *early* if its sender had a newer view than this node.
 //!
-//! To *promote* a replica means to start the entity from it after its owner has died. Each slot has
-//! a queue of *moves*, arrivals and departures, because several views can move it before the first
-//! move has finished.
+//! Each slot has a queue of *moves*, arrivals and departures, because several views can move it
+//! before the first move has finished.
 
 pub mod barriers;
 pub mod parked;
@@ -248,8 +247,7 @@ impl Handovers {
         }
 
         // A call of an older view can have had its effect, so it must get no error. The queue of
-        // its sender bounds such calls. An *owed* input is a stanza that no sender would repeat
-        // after an error, such as a presence or an answer.
+        // its sender bounds such calls.
         let parked_max = if input::is_owed(input) {
             PARKED_MAX + MUST_DELIVER_MAX
         } else {

@@ -25,7 +25,7 @@ impl ParkedCall {
     /// The node from which the call came, if others repeat the call after the death of that node.
     ///
     /// `None` for a call that has begun on this node, and for one without a lasting idempotency
-    /// key. A *volatile* key was made up by the sending node, and only that node repeats the call.
+    /// key. Only the sending node repeats a call with a volatile key.
     pub(super) fn replaceable_sender(&self) -> Option<Incarnation> {
         let Call::Input(_, delivery) = &self.call else {
             return None;
