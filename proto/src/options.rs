@@ -409,8 +409,9 @@ impl Options {
         self.host(domain).is_none() && self.component(domain).is_none()
     }
 
-    /// The name under which quotas count a sender. Another server can invent users and subdomains,
-    /// so they all count together.
+    /// The *origin* of a sender: the name under which quotas count it. That is the account for a
+    /// local user, and the parent domain for a user of another server. Another server can invent
+    /// users and subdomains, so they all count together.
     pub fn quota_key<'a>(&self, jid: &'a Jid) -> &'a str {
         if self.is_foreign(jid) {
             parent_domain(jid.domain().as_str())

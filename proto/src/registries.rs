@@ -41,7 +41,7 @@ impl Registries {
         }
     }
 
-    /// A number that rises with each change of the groups or the rules.
+    /// The *generation*: a number that rises with each change of the groups or the rules.
     pub(crate) fn generation(&self) -> u64 {
         self.groups.generation() + self.rules.generation()
     }

@@ -1,4 +1,5 @@
-//! Shared groups: their members are each other's contacts, members of rooms, and holders of a role.
+//! *Shared groups* are lists of users that an administrator defines. Their members are each other's
+//! contacts, members of rooms, and holders of a role.
 //!
 //! The store has each group, its members, and the groups of each account. The operations here
 //! change them, with or without a cluster. Each node keeps a copy of all groups ([`LiveGroups`]),

@@ -120,7 +120,7 @@ pub enum SessionRequest {
 /// Tells whether the session of an account, or a room, is lost.
 pub type LostAddresses = std::sync::Arc<dyn Fn(&BareJid) -> bool + Send + Sync>;
 
-/// Orders for an entity.
+/// An *order*: an input that is no stanza, but a command of the server itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {
     /// The account was removed: close every stream and forget it.

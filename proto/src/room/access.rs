@@ -126,7 +126,7 @@ impl Room {
 
     /// Whether the room is listed, and every user who finds it and is not banned can enter it.
     ///
-    /// A new room is *locked* until its owner has configured it (§10.1).
+    /// A new room is still locked (§10.1).
     pub fn is_open_to_all(&self) -> bool {
         !self.locked
             && self.is_findable()

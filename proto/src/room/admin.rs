@@ -5,8 +5,7 @@
 //! new affiliations to the store. Only after that write does the room apply the items and tell the
 //! occupants (`apply_items`).
 //!
-//! A *version* is a hash of the affiliation lists, by which clients keep their copies current
-//! (XEP-0463, `versions.rs`).
+//! A change of the lists also changes their version (XEP-0463, `versions.rs`).
 //!
 //! `own_affiliation` comes from the room's lists and shared groups. `affiliation` is the same,
 //! except that administrators of the service and the server itself count as owners. An address

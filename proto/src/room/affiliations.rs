@@ -1,8 +1,8 @@
 //! Affiliations and roles (XEP-0045 §5). A user keeps an affiliation; an occupant has a
 //! role until it leaves.
 //!
-//! A user can also be a member without an entry in the room, because a shared group that the
-//! operator manages *grants* the room to its members (`is_granted`, `shared_groups.rs`).
+//! A user can also be a member without an entry in the room, because a [shared
+//! group](crate::groups) grants the room to its members (`is_granted`, `shared_groups.rs`).
 
 use std::collections::BTreeMap;
 

@@ -3,9 +3,6 @@
 //!
 //! Each message of an occupant ends with an `<x/>` that has the real JID. The room decides at each
 //! query who gets it.
-//!
-//! `sees_jids(Role::None)` asks whether everybody sees real JIDs, so it is true if the room is
-//! not anonymous. The *history* is the recent messages that the room keeps in memory.
 
 use memchr::memmem;
 use minidom::Element;

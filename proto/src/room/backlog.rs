@@ -1,6 +1,5 @@
-//! The pace at which a room takes the *backlog* of another site: the stanzas that have waited
-//! there, for example while the link between the sites was down. A room does not know the queues of
-//! its occupants, so it uses a fixed rate that clients can read.
+//! The pace at which a room takes the [backlog](crate::site) of another site. A room does not know
+//! the queues of its occupants, so it uses a fixed rate that clients can read.
 
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! Presence that the room sends to its occupants, with affiliation, role and status codes
 //! (XEP-0045 §7.2.2).
 //!
-//! In a very large room, later occupants are *hidden*: they get only their own presence, and nobody
-//! else gets it (`hidden.rs`). All others are *visible*. Independently, the configuration can
-//! exclude whole roles from broadcasts (`Config::broadcasts`).
+//! In a very large room, later occupants are [hidden](crate::room::hidden). All others are
+//! *visible*. Independently, the configuration can exclude whole roles from broadcasts
+//! (`Config::broadcasts`).
 //!
 //! An occupant can have several connections (`sessions`). `Occupant::shown` is the one whose
 //! presence and real JID the others see.
@@ -202,7 +202,8 @@ impl Room {
         }
     }
 
-    /// Whether occupants of this role see real JIDs (XEP-0045 §7.2.3, §7.2.4).
+    /// Whether occupants of this role see real JIDs (XEP-0045 §7.2.3, §7.2.4). A room is
+    /// *anonymous* if only moderators see them, which `!sees_jids(Role::None)` tests.
     pub(super) fn sees_jids(&self, role: Role) -> bool {
         self.config.whois == Whois::Anyone || role == Role::Moderator
     }

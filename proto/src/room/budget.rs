@@ -1,16 +1,12 @@
 //! Limits the cost that one user causes for the others in a room. Presences and messages go to all
 //! occupants, so their cost grows with the room.
 //!
-//! A *budget* is a set of token buckets. Each user has one. All members also share a *common*
-//! budget, and all other users (*strangers*) share a second one, so strangers cannot exhaust
-//! that of the members.
+//! A *budget* is a set of [token buckets](crate::token_bucket::TokenBucket). Each user has one. All
+//! members also share a *common* budget, and all other users share a second one, so
+//! [strangers](crate::room::unaffiliated) cannot exhaust that of the members.
 //!
-//! The *origin* of a user (`quota_key`) is the account for a local user, and the parent domain
-//! for a user of another server. A refusal sets `budget_excess`, by which the entity reports
-//! the exceeded limit.
-//!
-//! Of a bucket's methods, `wait_time` only looks, `take` takes tokens if they are there, and
-//! `charge` takes them even into debt. A full bucket grants any request, also one above its size.
+//! Users count by their [origin](crate::options::Options::quota_key). A refusal sets
+//! `budget_excess`, by which the entity reports the exceeded limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -181,9 +177,8 @@ impl Budget {
 
     /// The budget for a stanza of a user, and the time at which it is charged.
     ///
-    /// Stanzas that have waited at another site (a *backlog*) arrive much faster than the
-    /// user wrote them. They use a separate budget, which is charged at the times when
-    /// they were written.
+    /// The stanzas of another site's [backlog](crate::site) arrive much faster than the user wrote
+    /// them. They use a separate budget, which is charged at the times when they were written.
     fn of_sender(&mut self, user: &BareJid, env: &Env<'_>) -> Option<(&mut UserBudget, Duration)> {
         match env.backlog_time() {
             Some(at) => Some((

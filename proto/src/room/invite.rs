@@ -4,7 +4,6 @@
 //! The room remembers the open invitations, so that it can forward a refusal to the inviter. They
 //! are part of the room's stored document, which `persist_document` writes.
 //!
-//! A room is *anonymous* if only moderators see real JIDs; `!sees_jids(Role::None)` tests that.
 //! `own_affiliation` is a user's affiliation without administrative roles. It includes memberships
 //! through shared groups and bans of whole domains.
 

@@ -1,17 +1,15 @@
 //! Entering, presence and changes of nickname (XEP-0045 §7.2, §7.6, §7.7).
 //!
 //! An occupant can have several clients under one nickname. In a very large room, later occupants
-//! are *hidden* and exchange no presence with others (`hidden.rs`). `charge_presence` applies the
-//! room's rate limit (`budget.rs`).
+//! are [hidden](crate::room::hidden). `charge_presence` applies the room's rate limit
+//! (`budget.rs`).
 //!
-//! Some steps only matter with several sites. After the link between two sites was down, a room and
-//! the accounts of its occupants send each other *checks*: probes that find out whether both still
-//! agree that a client is in the room (`site_repair.rs`).
+//! Some steps only matter with several sites. After a cut, a room and the accounts of its occupants
+//! send each other [checks](crate::site::repair).
 //!
-//! A *locked* room is new, and waits for its creator's configuration (`unlock.rs`). `affiliation`
-//! treats an administrator of the service as a room owner. `sees_jids(Role::None)` means that the
-//! room shows real JIDs to everybody. The *presence of an occupant* is that of its client which
-//! sent presence last (`shown`).
+//! A new room is [locked](crate::room::unlock). `affiliation` treats an administrator of the
+//! service as a room owner. The *presence of an occupant* is that of its client which sent presence
+//! last (`shown`).
 
 use jid::nickname::Nickname;
 use jid::{BareJid, FullJid};

@@ -7,8 +7,8 @@
 //! Such a session is *kept*. Its account asks for that with a `<keep/>` request, and the room
 //! stores one field for each session.
 //!
-//! A *local* user has an account in a domain that this service hosts. With several sites, that
-//! account can run at another site (`is_here` is then false).
+//! With several sites, the account of a local user can run at another site (`is_here` is then
+//! false).
 
 use std::collections::BTreeMap;
 

@@ -1,18 +1,15 @@
-//! A persistent room accepts the backlog of its occupants at other sites, also after a restart or a
-//! recovery of its own site.
+//! A persistent room accepts the [backlog](crate::site) of its occupants at other sites, also after
+//! a restart or a recovery of its own site.
 //!
 //! The room stores the nickname and the role of each such session. After a restart these
 //! sessions are *lost*: they are no occupants, but their clients do not know that yet. A record
 //! ends when the client leaves, enters again or learns of its removal. Those stanzas follow the
 //! backlog of the client.
 //!
-//! The *backlog* is the stanzas that have waited at the other site, for example while this site was
-//! down. A *replay* is a stanza that the other site sends again after this site was recovered,
-//! although this site had handled it before.
+//! After the recovery of this site, the backlog can contain [replays](crate::site::replay).
 //!
-//! `is_local` means an account of a hosted domain, at any site. `is_here` means that this site
-//! runs it. `has_moved` means that the address is moving between sites, or has begun a move since
-//! this node started.
+//! `is_local` means an account of a hosted domain, at any site. `has_moved` means that the address
+//! is moving between sites, or has begun a move since this node started.
 
 use std::collections::BTreeMap;
 

@@ -2,12 +2,10 @@
 //! (XEP-0045 §7.4, §7.5, §8.1).
 //!
 //! The *reflection* of a message is the copy that the room sends to its occupants. `events::rooms`
-//! writes events for external receivers, such as webhooks. A *journal* is a receiver that must miss
-//! no event, so a message is refused while the journal's queue is full.
+//! writes events for external receivers, such as webhooks. A [journal](crate::events::journal) must
+//! miss no event, so a message is refused while the journal's queue is full.
 //!
-//! A *locked* room is new, and only its owners can enter it (`unlock.rs`). The room is *busy* while
-//! it waits for the store before a change. A room is *anonymous* if only moderators see real JIDs;
-//! `!sees_jids(Role::None)` tests that.
+//! `unlock.rs` says when a room is locked, and `persist.rs` when it is busy.
 
 use jid::{FullJid, Jid};
 use minidom::Element;

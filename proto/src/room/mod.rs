@@ -4,13 +4,12 @@
 //! passes a stanza to the module for its kind. Replicated state changes through `commit`, which
 //! records a `Change` for the backup node and applies it.
 //!
-//! A *persistent* room is also in the store, and a *temporary* room ends with its last
-//! occupant. A new room is *locked* until its creator has configured it. While the store writes
-//! a change of the configuration or the affiliations, the room is *busy*, and further such
-//! requests wait (`persist.rs`).
+//! A *persistent* room is also in the store, and a *temporary* room ends with its last occupant. A
+//! new room is locked (`unlock.rs`). While the store writes a change of the configuration or the
+//! affiliations, further such requests wait (`persist.rs`).
 //!
-//! A *journal* is an external receiver of events that must miss none. The room numbers its events
-//! for each journal, and stores the *head*, which identifies the newest one.
+//! The room numbers its events for [each journal](crate::events::journal), and stores the head,
+//! which identifies the newest one.
 
 mod access;
 pub mod admin;

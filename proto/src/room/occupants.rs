@@ -1,7 +1,6 @@
 //! The occupants of a room by nickname, each with its sessions (XEP-0045 §7.2.8).
 //!
-//! A *session*, or connection, is one client of an occupant. An occupant who entered a very large
-//! room is *hidden* and exchanges no presence with others (`hidden.rs`). Hidden occupants have
+//! A *session*, or connection, is one client of an occupant. Hidden occupants (`hidden.rs`) have
 //! their own map, so that a broadcast of presence does not visit them.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,9 +1,8 @@
 //! Configuration and destruction of a room (XEP-0045 §10.1, §10.2, §10.9).
 //!
 //! A persistent room writes each change to the store first, and applies it afterwards
-//! (`store_then`). A new room is *locked* until its first configuration (`unlock.rs`).
-//! `Settings` are the form fields that features add. The *listing* is the room's entry in the
-//! list of rooms of its domain.
+//! (`store_then`). A new room is [locked](crate::room::unlock) until its first configuration.
+//! `Settings` are the form fields that features add.
 //!
 //! `affiliation` treats an administrator of the service, and the server itself, as a room owner.
 //! `is_held` means a *legal hold*: the operator forbids the deletion of the room's data.

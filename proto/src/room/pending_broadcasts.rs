@@ -2,8 +2,8 @@
 //! square of their number. The room broadcasts the first changes at once, and the rest in steps.
 //!
 //! Callers pass their changes to `announce`, and the room's timer calls `announce_more` for the
-//! rest. The queue is replicated state, so a failover does not lose it. *Hidden* occupants of a
-//! very large room take no part in presence (`hidden.rs`).
+//! rest. The queue is replicated state, so a failover does not lose it.
+//! [Hidden](crate::room::hidden) occupants take no part in presence.
 //!
 //! The configuration can also keep the presence of a role from the others. `Config::broadcasts`
 //! tells whether they get it, and `send_presence` checks that itself. `Room::hide` sends the others

@@ -2,12 +2,11 @@
 //! the same time, so a message needs no decision for each receiver. Neither of them reads the
 //! history of the other.
 //!
-//! Delivery rules are the operator's lists of who may exchange stanzas with whom. Users whom all
-//! rules treat alike form a *class*, so a join is compared with one user of each class.
-//! The *generation* is a number that changes when the rules or the shared groups change.
+//! Users whom all rules treat alike form a *class*, so a join is compared with one user of each
+//! class. The [generation](crate::registries::Registries::generation) tells when the rules or the
+//! shared groups have changed.
 //!
-//! `is_host_address` means the server itself, which no rule keeps out. The classes are in
-//! `granted.users`, next to the room's shared groups.
+//! The classes are in `granted.users`, next to the room's shared groups.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

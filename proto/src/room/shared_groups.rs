@@ -1,17 +1,15 @@
 //! Memberships that shared groups grant.
 //!
-//! A *shared group* is a list of users that the operator manages. A group can *grant* a room,
-//! which makes all its users members of that room. These memberships are not stored with the
-//! room: it reads them from its node's copy of the groups. An affiliation in the room's own
-//! lists takes precedence.
+//! A [shared group](crate::groups) can *grant* a room, which makes all its users members of that
+//! room. These memberships are not stored with the room: it reads them from its node's copy of the
+//! groups. An affiliation in the room's own lists takes precedence.
 //!
-//! With the setting `archive.inbox`, a private room also notifies its absent members of
-//! messages. A *version* is a hash of the affiliation lists, by which clients keep their copies
-//! current (`versions.rs`).
+//! With the setting `archive.inbox`, a private room also notifies its absent members of messages.
+//! Clients keep their copies of the affiliation lists current by their
+//! [version](crate::room::versions).
 //!
-//! The *generation* is a number that changes when the groups or the delivery rules change. The room
-//! is *busy* while it waits for the store before a change. It is *restricted* if it is
-//! members-only, moderated or has a password. `is_host_address` means the server itself.
+//! The [generation](crate::registries::Registries::generation) tells when the groups or the
+//! delivery rules have changed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,12 +1,10 @@
-//! The part of a room in the repair after a *cut*, a time in which two sites could not reach each
-//! other (`crate::site::repair`). A cut alone removes no occupant.
+//! The part of a room in the repair after a [cut](crate::site). A cut alone removes no occupant.
 //!
-//! Afterwards the room and the accounts of its occupants send each other *checks*: probes that ask
-//! whether the other side still knows the client as an occupant. Only a side that disagrees
-//! answers. The client then leaves with status 333, and can enter again.
+//! Afterwards the room and the accounts of its occupants [check](crate::site::repair) whether the
+//! other side still knows the client as an occupant. Only a side that disagrees answers. The client
+//! then leaves with status 333, and can enter again.
 //!
-//! `is_local` means an account of a hosted domain, at any site. `is_here` means that this site runs
-//! it. A *kept* session stays in a persistent room through a restart (`kept_sessions.rs`).
+//! [Kept sessions](crate::room::kept_sessions) stay in a persistent room through a restart.
 
 use std::collections::BTreeSet;
 

@@ -2,8 +2,8 @@
 //! exhaust the capacity for members.
 //!
 //! A *stranger* is a user whom no administrator and no shared group has made a member, and who does
-//! not administer the service. The *origin* of a user (`quota_key`) is the account for a local
-//! user, and the parent domain for a user of another server, which can invent addresses.
+//! not administer the service. Users count by their [origin](crate::options::Options::quota_key),
+//! because another server can invent addresses.
 
 use jid::BareJid;
 use minidom::Element;

@@ -1,7 +1,8 @@
 //! Unlocks a new room for other users (XEP-0045 §10.1).
 //!
-//! A new room is locked until its creator submits the configuration form, which may be empty. Many
-//! clients never submit it. For them the room opens with the default configuration in two cases:
+//! A new room is *locked*, so that only its owners can enter it, until its creator submits the
+//! configuration form, which may be empty. Many clients never submit it. For them the room opens
+//! with the default configuration in two cases:
 //!
 //! - The creator writes a message or sends an invitation.
 //! - The creator's client has not requested the form within [`FORM_REQUEST_TIMEOUT`].

@@ -1,8 +1,8 @@
 //! Versions of affiliations (XEP-0463): a client that has read the lists of a room, and knows their
 //! version, need not read them again when it enters.
 //!
-//! A version is a hash of the lists, so no version is stored. Changes name a version only in rooms
-//! where a client has requested one.
+//! A *version* is a hash of the lists, so no version is stored. Changes name a version only in
+//! rooms where a client has requested one.
 
 use jid::BareJid;
 use minidom::Element;

@@ -1,8 +1,8 @@
 //! Verifiers let a client resume its session (XEP-0198 §5) while the source of its
 //! account is unavailable.
 //!
-//! A login that a source has confirmed leaves a verifier with its session. A login that matches the
-//! verifier may only resume.
+//! A login that a source has confirmed leaves a *verifier*, a check value for the password, with
+//! its session. A login that matches the verifier may only resume.
 
 use std::fmt;
 

@@ -1,13 +1,11 @@
 //! Applies changes to a session. No other code modifies replicated state.
 //!
 //! The owner of the account applies each change when a step commits it, and the backup node applies
-//! the same change to its replica. A *managed* client uses stream management (XEP-0198). A *shared
-//! message* is one message with copies for several clients. All its copies have the same number,
-//! their `copy_group`.
+//! the same change to its replica. A *shared message* is one message with copies for several
+//! clients. All its copies have the same number, their `copy_group`.
 //!
-//! A client is *detached* while its session waits for a resumption without a connection. `h` is the
-//! client's count of received stanzas (XEP-0198). `anonymous` marks a guest, whose account ends
-//! with its last session.
+//! `h` is the client's count of received stanzas (XEP-0198). `anonymous` marks a guest, whose
+//! account ends with its last session.
 
 use super::{Change, Offline, Resource, Roster, Session};
 use crate::machine::SessionId;

@@ -1,21 +1,18 @@
-//! Limits the cost that one account causes for others: bytes of messages, and work. Each
-//! has a token bucket.
+//! Limits the cost that one account causes for others: bytes of messages, and work. Each has a
+//! [token bucket](crate::token_bucket::TokenBucket).
 //!
 //! An account that exceeds its budget is slowed down first: its connections are read less often. If
 //! that is not sufficient, its messages are refused, and its other stanzas wait in a bounded queue
 //! (`pacing.rs`). After thousands of refused stanzas its streams are closed.
 //!
 //! *Work* is measured in *points*, and every stanza other than a message or an IQ answer costs
-//! some. The *debt* of an account is the time until its bucket has recovered from an overdraft.
-//! `Session::handle_client` charges each stanza of a client before the filters see it. Costs that
-//! are known only afterwards, such as a broadcast, are charged by the other `charge_*` functions.
+//! some. The *debt* of an account is the time until its bucket has recovered from an overdraft,
+//! which `wait_time(0)` returns. `Session::handle_client` charges each stanza of a client before
+//! the filters see it. Costs that are known only afterwards, such as a broadcast, are charged by
+//! the other `charge_*` functions.
 //!
 //! `budget/reserve.rs` has an extra allowance for entering rooms. `budget/senders.rs` has the
 //! budgets that other users have at this account.
-//!
-//! For a `TokenBucket`, `wait_time(n)` is the time until `n` tokens are available, so
-//! `wait_time(0)` is the debt. `charge` takes tokens even if that causes a debt. `take` takes them
-//! only if they are available, and returns whether it did.
 
 mod reserve;
 mod senders;

@@ -4,9 +4,9 @@
 //! Such a session takes no new messages. A new session does not replace it before its connection
 //! has repeated these stanzas.
 //!
-//! A connection keeps each stanza of its client until the session entity confirms that it
-//! is *safe*: replicated, stored or answered. After a *takeover*, in which another node becomes the
-//! owner of the account, the connection repeats the unconfirmed stanzas to the new owner.
+//! A connection keeps each stanza of its client until the session entity confirms that it is safe.
+//! After a *takeover*, in which another node becomes the owner of the account, the connection
+//! repeats the unconfirmed stanzas to the new owner.
 
 use std::time::Duration;
 

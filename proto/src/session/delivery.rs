@@ -3,9 +3,8 @@
 //! An inbound stanza passes `receive`, `handle_inbound` and `filter_and_deliver`. Then `deliver`
 //! hands it to each chosen client.
 //!
-//! Some steps matter only with *sites*, which are several clusters that serve the same domains.
-//! `step.arrival` is set if the stanza comes from another site. A *replay* is a stanza that another
-//! site sends again, because this site was recovered and may have lost its effects.
+//! Some steps matter only with sites. `step.arrival` is set if the stanza comes from another site.
+//! Such a stanza can be a [replay](crate::site::replay).
 
 use super::hidden_presence::is_hidden_from;
 use super::withdrawal::left_room;
@@ -440,9 +439,9 @@ impl Session {
     ) -> Option<Vec<SessionId>> {
         let is_message = matches!(stanza.kind, Kind::Message(_));
 
-        // Stored messages can still be there although a reader is available, if the former owner
-        // died during their delivery. A *reader* is a client that takes messages to the bare JID.
-        // `retry_at` is set after a failed read of the store, and then the next read follows below.
+        // Stored messages can still be there although a reader (`offline_delivery.rs`) is
+        // available, if the former owner died during their delivery. `retry_at` is set after a
+        // failed read of the store, and then the next read follows below.
         if is_message && self.transient.delivery.retry_at.is_none() {
             self.deliver_offline(step);
         }

@@ -4,8 +4,7 @@
 //! `Resource::directed` lists these receivers for each client. A client joins a room by directed
 //! presence, so the list also has its occupant addresses, `room@service/nickname`.
 //!
-//! *Sites* are several clusters that serve the same domains. A *cut* is a network failure between
-//! two of them, after which `site_repair.rs` restores presence and rooms.
+//! After a [cut](crate::site) between two sites, `site_repair.rs` restores presence and rooms.
 
 use jid::Jid;
 

@@ -21,8 +21,8 @@ struct Rank {
     /// cannot evict all others.
     has_other_credential: bool,
     is_connected: bool,
-    /// Some stanzas of the client were received, but are not *safe* yet: their effects are not
-    /// replicated, stored or answered. The client would send them again in a new session.
+    /// Some stanzas of the client were received, but are not safe yet. The client would send them
+    /// again in a new session.
     has_pending_stanzas: bool,
     /// The expiry of a disconnected session, or the start of a client's silence. For all others it
     /// is the present time.

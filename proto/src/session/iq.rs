@@ -1,9 +1,9 @@
 //! Requests to the server, to the account and to the conference service, and the
 //! features that answer them.
 //!
-//! A request is *open* until it is answered, which can need a write to the store. If the
-//! owner of the account dies meanwhile, the new owner reverts the request's changes
-//! (`revert`) and runs it again.
+//! A request stays [open](crate::machine::OpenRequest) until it is answered, which can need a write
+//! to the store. If the owner of the account dies meanwhile, the new owner reverts the request's
+//! changes (`revert`) and runs it again.
 
 use jid::BareJid;
 

@@ -1,14 +1,14 @@
 //! The state machine of the session entity: one account in use, with its bound
 //! resources and its roster.
 //!
-//! The entity runs on the account's *owner* node. Each input or timer is one *step*. A step changes
+//! The entity runs on the account's owner node. Each input or timer is one step. A step changes
 //! replicated state only by committing a `Change`, which the backup node applies too. After a
-//! failover the backup node becomes the owner, and calls `on_takeover`. An *order* is an input from
-//! the server itself, such as the removal of the account.
+//! failover the backup node becomes the owner, and calls `on_takeover`. The server itself sends
+//! [orders](crate::machine::Order), such as the removal of the account.
 //!
 //! Every step ends with `finish_step` (`transient.rs`). It charges broadcasts to the account,
-//! delivers answers to the account's own clients, and counts open queries. *Deferred* stanzas are
-//! those that flow control holds back (`pacing.rs`).
+//! delivers answers to the account's own clients, and counts open queries. Flow control can defer
+//! stanzas (`pacing.rs`).
 
 mod apply;
 mod backlog;

@@ -5,10 +5,10 @@
 //! or until it was written to the connection of another client. If the client leaves before, the
 //! message waits again.
 //!
-//! A *managed* client uses stream management. For any other client, the connection sends
-//! a *report* when it has written the messages. A *reader* is an available client with a priority
-//! of at least zero. A message is *unwritten* while its write to the store is in progress, and it
-//! then also has a copy in memory.
+//! For a client that is not managed, the connection sends a *report* when it has written the
+//! messages. A *reader* is an available client with a priority of at least zero, so it takes
+//! messages to the bare JID. A message is *unwritten* while its write to the store is in progress,
+//! and it then also has a copy in memory.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;

@@ -2,16 +2,15 @@
 //! queries of archives.
 //!
 //! One login can cause tens of thousands of stanzas, which is more than any queue holds. So a
-//! client has a window of such requests in progress. The others wait in [`DeferredWork`] until
+//! client has a [window] of such requests in progress. The others wait in [`DeferredWork`] until
 //! answers have arrived and the client has read them. The connection is read meanwhile, so
 //! acknowledgements and messages do not wait.
 //!
 //! Requests and presence also wait there while the account is far over its rate limit for work.
 //!
-//! A *window* is the limited set of a client's requests whose answers have not arrived
-//! (`pacing/window.rs`). A *deferred* stanza counts as handled for the client, so it is replicated.
-//! If its session ends, it is still executed if it is *lasting*, such as a roster change. *Points*
-//! are the unit of the rate limit for work (`budget.rs`).
+//! A stanza that waits there is *deferred*. It counts as handled for the client, so it is
+//! replicated. If its session ends, it is still executed if it is *lasting*, such as a roster
+//! change. The [rate limit for work](crate::session::budget) counts in points.
 
 mod contacts;
 mod deferred;

@@ -33,8 +33,8 @@ impl Session {
         let mut messages = 0;
         let mut since = clocks.now;
 
-        // Only a client with stream management has a queue, oldest stanza first. It is *attached*
-        // while it has a connection. A message counts once for each client that has it queued.
+        // Only a client with stream management has a queue, oldest stanza first. A message counts
+        // once for each client that has it queued.
         for managed in self
             .resources
             .iter()

@@ -1,11 +1,10 @@
 //! Deletion of an account, and forced ends of its streams.
 //!
-//! These functions handle *orders*: inputs that the server sends to the account's entity. Some
-//! orders are stored as a `PendingOrder` and repeated until the entity writes their *confirmation*.
+//! These functions handle [orders](crate::machine::Order) for the account's entity. Some orders are
+//! stored as a `PendingOrder` and repeated until the entity writes their *confirmation*.
 //!
-//! A *move* transfers the account to another site. *Deferred* stanzas are requests that flow
-//! control still holds back. The normal end of a session executes them, so most forced ends refuse
-//! them first. A *sleeping device* stays in rooms without a session.
+//! A *move* transfers the account to another site. The normal end of a session executes its
+//! [deferred](crate::session::pacing) stanzas, so most forced ends refuse them first.
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
@@ -42,7 +41,7 @@ pub(super) fn generation(credentials: &Credentials) -> Option<FeatureChange> {
 impl Session {
     /// The account was created after this machine was loaded.
     ///
-    /// This marks it as existing, and records its *generation*, which distinguishes it from an
+    /// This marks it as existing, and records its generation, which distinguishes it from an
     /// earlier account with the same address.
     pub(super) fn created(&mut self, credentials: &Credentials, step: &mut Step<'_, Self>) {
         self.commit(Change::Exists, step);

@@ -1,12 +1,11 @@
 //! Stream management (XEP-0198): the events of managed clients, lost connections, and resumption.
 //!
-//! A *managed* client has enabled stream management. Its session is *attached* while it has a
-//! connection, and *detached* while it waits for a resumption. `h` is the XEP-0198 count of handled
-//! stanzas. A *guest* is an anonymous user.
+//! The session of a managed client is *attached* while it has a connection, and *detached* while it
+//! waits for a resumption. `h` is the XEP-0198 count of handled stanzas. A *guest* is an anonymous
+//! user.
 //!
-//! A client's stanza is first *received*. It counts as *handled* only when its effects are *safe*:
-//! replicated, stored or answered. A *failover* gives the account another owner node, while the
-//! connections stay open.
+//! A client's stanza is first *received*. It counts as *handled* only when its effects are safe.
+//! The connections stay open when a failover gives the account another owner node.
 
 use std::time::Duration;
 

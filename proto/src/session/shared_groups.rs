@@ -1,12 +1,11 @@
-//! Lets a session follow the shared groups: its clients get roster pushes, and presence starts and
-//! ends in both directions.
+//! Lets a session follow the [shared groups](crate::groups): its clients get roster pushes, and
+//! presence starts and ends in both directions.
 //!
 //! Each session acts for its own user. It probes new contacts, which brings their presence and last
 //! items. It sends unavailable presence to former contacts. Nodes learn of a change at different
 //! times, so a probe can wait until its receiver knows the sender.
 //!
-//! A *shared group* is defined by an administrator, and adds its members to rosters. Each node has
-//! a copy of the groups, whose *generation* changes when they do.
+//! Each node has a copy of the groups, whose generation changes when they do.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,14 +1,12 @@
 //! The part of an account in the repair after a cut: see [`crate::site::repair`]. Without sites,
 //! none of this state exists.
 //!
-//! *Sites* are several clusters that serve the same domains, and a *cut* is a network failure
-//! between two of them. A cut loses presence. Afterwards the node sends each account the
-//! steps of a `Repair`:
+//! A cut loses presence. Afterwards the node sends each account the steps of a `Repair`:
 //!
-//! - The account *doubts* the clients of the other site. They become unavailable unless their
+//! - The account doubts the clients of the other site. They become unavailable unless their
 //!   presence is repeated in time.
-//! - It *refreshes* the other site: it sends its presence again, and sends each room there
-//!   a *check*. A check is a probe that only a side which disagrees about the occupancy answers.
+//! - It *refreshes* the other site: it sends its presence again, and sends each room there a
+//!   [check](crate::site::repair).
 //! - It sends the probes that it has skipped during the cut.
 
 mod shown;

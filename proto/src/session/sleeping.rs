@@ -1,4 +1,4 @@
-//! Accounts with devices that stay in rooms without a session.
+//! *Sleeping* accounts, which have devices that stay in rooms without a session.
 //!
 //! Such an account has no timer, so its entity ends. Its owner keeps a [`Summary`] and a compressed
 //! snapshot, finds the account in [`SLEEPING`], and checks its rooms once an hour.

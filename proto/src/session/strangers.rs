@@ -2,8 +2,8 @@
 //! user and the contacts.
 //!
 //! A *stranger* is an address that is neither in the roster nor a receiver of directed presence.
-//! An *origin* is the name under which quotas count a sender (`Options::quota_key`). All users of
-//! another server have one origin, because that server can invent users.
+//! Quotas count a sender by its [origin](crate::options::Options::quota_key). All users of another
+//! server have one origin, because that server can invent users.
 
 use std::collections::BTreeMap;
 

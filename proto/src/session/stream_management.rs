@@ -37,7 +37,7 @@ pub enum SmEvent {
     /// this id were written to the connection. Clients without stream management report this too.
     Written(u64),
     /// The stream is about to end. Its connection waits until this event and all earlier ones are
-    /// *safe*: replicated, stored or answered.
+    /// safe.
     Closing,
 }
 

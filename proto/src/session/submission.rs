@@ -101,9 +101,8 @@ impl Session {
         Some(message.with_to(to))
     }
 
-    /// The newest client that is in a room, or else a device that sleeps there. A room knows
-    /// occupants only by full addresses.
-    /// A *sleeping* device stays in rooms without a session.
+    /// The newest client that is in a room, or else a device that
+    /// [sleeps](crate::session::sleeping) there. A room knows occupants only by full addresses.
     fn device_in(&self, room: &BareJid, env: &Env<'_>) -> Option<FullJid> {
         let client = self
             .resources

@@ -4,9 +4,9 @@
 //! overtakes them (RFC 6120 §10.1). Neither waits for the store.
 //!
 //! The state transitions are in `subscription.rs`. `persist_contact` commits the new roster item
-//! and the waiting request, pushes the item, and stores both. A *shared* contact comes from a group
-//! that an administrator has defined, and has presence in both directions regardless of
-//! the *personal* state here.
+//! and the waiting request, pushes the item, and stores both. A [shared
+//! contact](crate::session::roster) has presence in both directions regardless of the personal
+//! state here.
 
 use jid::BareJid;
 

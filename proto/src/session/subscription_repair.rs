@@ -3,12 +3,10 @@
 //!
 //! An account sends its state in a *comparison*. If the states disagree, the other account answers
 //! with its own state. The account at the site with the later recovery adopts that answer, unless
-//! its own state has changed meanwhile. A branch can only end a subscription in this way, because
-//! it could invent an approval.
+//! its own state has changed meanwhile. A [branch](crate::site::trust) can only end a subscription
+//! in this way, because it could invent an approval.
 //!
-//! *Sites* are several clusters that serve the same domains, and the *home* of an account is the
-//! site that runs it. A *recovery* restarts a site from older data, and raises its `generation`.
-//! A *branch* is a site other than the primary one. A *cut* is a network failure between sites.
+//! A *recovery* restarts a site from older data, and raises its `generation`.
 
 use jid::{BareJid, Jid};
 

@@ -1,10 +1,9 @@
 //! Unacknowledged stanzas of managed clients: their limits, and their delivery when the client does
 //! not return (XEP-0198 §4).
 //!
-//! A *managed* client uses stream management, and has a queue of the stanzas that it has not
-//! acknowledged. The copies of one message for several clients have the same `copy_group`, so the
-//! message is delivered again only if no client has it. A *stranger* is neither a contact nor a
-//! room of the user (`strangers.rs`).
+//! A managed client has a queue of the stanzas that it has not acknowledged. The copies of one
+//! message for several clients have the same `copy_group`, so the message is delivered again only
+//! if no client has it. `strangers.rs` has the shares of strangers.
 
 use std::collections::{BTreeSet, VecDeque};
 

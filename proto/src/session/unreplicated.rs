@@ -4,13 +4,12 @@
 //! The node of a connection can keep the second copy of its counters, and of the stanzas that end
 //! with the session. Contacts can repeat the presence that was held back for an inactive client.
 //!
-//! Normally a step sends its changes to the backup node in a *frame*, and waits for the
-//! confirmation. `actors/src/entity/socket_copies.rs` uses this module to skip that. It sends
-//! a *copy* to the node of the client's connection instead, and *defers* the changes until the next
-//! frame. After a failover, the new owner adds the copies to its replica.
+//! Normally a step sends its changes to the backup node in a frame, and waits for the confirmation.
+//! `actors/src/entity/socket_copies.rs` uses this module to skip that. It sends a copy to the node
+//! of the client's connection instead, and defers the changes until the next frame. After a
+//! failover, the new owner adds the copies to its replica.
 //!
-//! A *managed* client uses stream management. An *inactive* client has said that it is not
-//! in use (XEP-0352).
+//! An *inactive* client has said that it is not in use (XEP-0352).
 
 use std::collections::BTreeSet;
 

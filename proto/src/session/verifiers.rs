@@ -2,10 +2,6 @@
 //! requests in the name of the server.
 //!
 //! A verifier is replicated with its resource and ends with it. It is never stored.
-//!
-//! A *verifier* is a value that a login leaves with its session, and against which a later
-//! login can be checked. It lets a client resume its session while the external source of its
-//! account is unavailable.
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};

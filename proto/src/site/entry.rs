@@ -1,4 +1,5 @@
-//! The entries of the logs between sites, and the treatment of each class of entries during a cut.
+//! The *entries* of the logs in which sites send stanzas to each other, and the treatment of each
+//! class of entries during a cut.
 //!
 //! An entry has the same bytes in the store and on the link: its [`Header`] as JSON, a line feed,
 //! and its [`Content`] as JSON. The children of a stanza are XML text. Readers ignore unknown

@@ -6,13 +6,9 @@
 //! joins of rooms, queries to rooms, and queries of the archives of others, and only when the
 //! budget is too low.
 //!
-//! A *deferred* stanza waits in its session until flow control admits it (`pacing.rs`). If
-//! the session ends first, the deferred stanzas with a lasting effect are executed at
-//! once, and leave a debt.
-//!
-//! For a `TokenBucket`, `wait_time(n)` is the time until `n` tokens are available, and
-//! `wait_time(0)` is the *debt*: the time until an overdraft is paid. `charge` can cause a debt.
-//! `take` takes tokens only if they are available.
+//! If a session ends before [flow control](crate::session::pacing) has admitted all its stanzas,
+//! the deferred stanzas with a lasting effect are executed at once, and leave a
+//! [debt](crate::session::budget).
 
 use std::time::Duration;
 

@@ -6,13 +6,8 @@
 //! the account's publish-subscribe nodes (XEP-0163), and *last items* are their newest items, which
 //! a contact gets when it comes online. Work is measured in the points of `budget.rs`.
 //!
-//! *Contacts* are the roster, the user's own clients and the user's server. *Rooms* are other
-//! addresses to which a client has sent directed presence. Everybody else is a *stranger*,
-//! including the account's own bare JID, because strangers can cause its messages.
-//!
-//! For a `TokenBucket`, `wait_time(n)` is the time until `n` tokens are available, and
-//! `wait_time(0)` is its debt. `charge` can cause a debt. `take` takes tokens only if
-//! they are available.
+//! The account's own bare JID counts as a [stranger](crate::session::strangers), because strangers
+//! can cause its messages.
 
 use std::time::Duration;
 

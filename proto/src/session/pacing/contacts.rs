@@ -1,9 +1,9 @@
-//! Tells a client about changed shared contacts, as fast as it reads. A new member of a large group
-//! gets thousands of them.
+//! Tells a client about changed [shared contacts](crate::session::roster), as fast as it reads. A
+//! new member of a large group gets thousands of them.
 //!
-//! A *shared contact* is in the roster because both users are in a group that an administrator has
-//! defined. The contacts that a client does not know yet wait in its `DeferredWork`. The
-//! client's *window* limits how many of its probes and other requests are unanswered at once.
+//! The contacts that a client does not know yet wait in its `DeferredWork`. The client's
+//! [window](crate::session::pacing::window) limits how many of its probes and other requests are
+//! unanswered at once.
 
 use jid::BareJid;
 

@@ -2,8 +2,8 @@
 //! stanzas count as handled.
 //!
 //! Flow control (`pacing.rs`) defers joins, archive queries and probes while a client has too many
-//! in progress, and other requests while its account is far over its rate limit. *Points* are the
-//! unit of that limit.
+//! in progress, and other requests while its account is far over its rate limit. That
+//! [limit](crate::session::budget) counts in points.
 
 use std::collections::{BTreeMap, VecDeque};
 

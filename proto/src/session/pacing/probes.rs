@@ -1,8 +1,9 @@
 //! Probes of a client to its contacts (RFC 6121 §4.3.1). The contacts of a large roster get
 //! a probe in windows.
 //!
-//! A client's *window* limits its unanswered requests to `WINDOW` probes. With a larger roster, the
-//! probe waits in the client's `DeferredWork`, which remembers the last contact that got it.
+//! A client's [window](crate::session::pacing::window) limits its unanswered requests to `WINDOW`
+//! probes. With a larger roster, the probe waits in the client's `DeferredWork`, which remembers
+//! the last contact that got it.
 
 use std::collections::BTreeSet;
 

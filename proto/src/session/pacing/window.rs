@@ -72,9 +72,8 @@ impl Window {
     /// Adds a request to this address. A site that is cut off sends no answer, so it takes no
     /// part of the window.
     ///
-    /// *Sites* are several clusters that serve the same domains. `Location::At` names another
-    /// site. `Location::Here` holds for the addresses of this site and of other servers, and
-    /// always without sites.
+    /// `Location::At` names another site. `Location::Here` holds for the addresses of this site and
+    /// of other servers, and always without sites.
     pub(super) fn expect(&mut self, from: BareJid, expected: Expected, env: &Env<'_>) {
         let location = env.options.location(&from);
         if matches!(location, Location::At(site) if env.options.sites.is_down(site)) {

@@ -1,8 +1,8 @@
-//! The roster's own protocol (RFC 6121 §2): gets, sets, removals and pushes.
+//! The roster's own protocol (RFC 6121 §2): gets, sets, removals and pushes. They cover [personal
+//! items and shared contacts](crate::session::roster).
 //!
-//! A *personal* item is one that the account stores. A *shared* contact comes from a group that an
-//! administrator has defined (`shared.rs`). After a failover, the new owner runs an unanswered set
-//! again, and `step.is_repeating()` is then true.
+//! After a failover, the new owner runs an unanswered set again, and `step.is_repeating()` is then
+//! true.
 
 use std::collections::BTreeSet;
 

@@ -2,8 +2,7 @@
 //!
 //! A session with clients replicates the member lists, so its next owner can push the differences.
 //!
-//! A *shared group* is defined by an administrator, and a `MemberList` has its members.
-//! A *personal* item is one that the account stores itself. When the groups change,
+//! A `MemberList` has the members of a [shared group](crate::groups). When the groups change,
 //! `Session::follow_groups` commits the `updates`, and pushes the `differences` to the clients.
 
 use std::borrow::Cow;

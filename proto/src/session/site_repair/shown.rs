@@ -1,10 +1,9 @@
 //! The clients of other sites that an account shows as available. A cut can drop their
 //! unavailable presence.
 //!
-//! A *cut* is a network failure between two sites, and the *home* of an account is the site that
-//! runs it. The repair after a cut *doubts* the recorded clients of the other site. A new presence
-//! of such a client removes the doubt. Otherwise the user's clients get unavailable presence for it
-//! after `DOUBT_TIME`.
+//! The [repair](crate::site::repair) after a cut doubts the recorded clients of the other site. A
+//! new presence of such a client removes the doubt. Otherwise the user's clients get unavailable
+//! presence for it after `DOUBT_TIME`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
