@@ -31,6 +31,13 @@ pub(super) const FEATURES: &[Feature] = &[
         run: members,
     },
     Feature {
+        name: "room-inbox",
+        size: 190,
+        unit: "offline members",
+        runs_on: Kind::is_muster,
+        run: member_copies,
+    },
+    Feature {
         name: "room-list",
         size: 50,
         unit: "rooms",
@@ -73,15 +80,7 @@ fn occupants(bench: &mut Bench<'_>, size: usize) -> anyhow::Result<()> {
 }
 
 fn members(bench: &mut Bench<'_>, size: usize) -> anyhow::Result<()> {
-    let room = format!("{}@{ROOMS}", bench.name("club"));
-    let members = bench.addresses("member", size);
-    bench.seed(members.iter().map(User::new))?;
-    let mut clients = bench.clients("owner", 1)?;
-    let private = [
-        ("muc#roomconfig_membersonly", "1"),
-        ("muc#roomconfig_whois", "anyone"),
-    ];
-    create(&mut clients[0], &room, &private)?;
+    let (room, members, mut clients) = private_room(bench, size)?;
 
     // Prosody reads only the first item of a request.
     let per_request = match bench.server.subject.kind {
@@ -89,12 +88,7 @@ fn members(bench: &mut Bench<'_>, size: usize) -> anyhow::Result<()> {
         _ => MEMBERS_PER_REQUEST,
     };
     bench.time("add them", || {
-        let item = |member| format!("<item affiliation='member' jid='{member}'/>");
-        let request = |members: &[String]| {
-            let items: String = members.iter().cloned().map(item).collect();
-            format!("<query xmlns='{MUC}#admin'>{items}</query>")
-        };
-        clients[0].set_all(&room, members.chunks(per_request).map(request))
+        clients[0].set_all(&room, members.chunks(per_request).map(admission))
     });
 
     bench.time("20 messages", || {
@@ -106,6 +100,44 @@ fn members(bench: &mut Bench<'_>, size: usize) -> anyhow::Result<()> {
         (0..5).try_for_each(|_| ensure_count(&clients[0].get(&room, &query)?, "<item ", size))
     });
     Ok(())
+}
+
+/// With `archive.inbox`, a private room sends each message to the accounts of all members.
+fn member_copies(bench: &mut Bench<'_>, size: usize) -> anyhow::Result<()> {
+    bench.restart_with(&[("MUSTER_ARCHIVE__INBOX", "true")])?;
+    let (room, members, mut clients) = private_room(bench, size)?;
+    clients[0].set_all(&room, members.chunks(MEMBERS_PER_REQUEST).map(admission))?;
+
+    bench.time("first message", || say(&mut clients, &room, 0));
+    bench.time("20 more messages", || {
+        (1..=20).try_for_each(|number| say(&mut clients, &room, number))
+    });
+    Ok(())
+}
+
+/// Creates offline accounts and a private room. Returns the room, the accounts and its owner.
+fn private_room(
+    bench: &mut Bench<'_>,
+    accounts: usize,
+) -> anyhow::Result<(String, Vec<String>, Vec<Client>)> {
+    let room = format!("{}@{ROOMS}", bench.name("club"));
+    let accounts = bench.addresses("member", accounts);
+    bench.seed(accounts.iter().map(User::new))?;
+
+    let mut clients = bench.clients("owner", 1)?;
+    let private = [
+        ("muc#roomconfig_membersonly", "1"),
+        ("muc#roomconfig_whois", "anyone"),
+    ];
+    create(&mut clients[0], &room, &private)?;
+    Ok((room, accounts, clients))
+}
+
+/// The request that makes these accounts members.
+fn admission(accounts: &[String]) -> String {
+    let item = |account| format!("<item affiliation='member' jid='{account}'/>");
+    let items: String = accounts.iter().map(item).collect();
+    format!("<query xmlns='{MUC}#admin'>{items}</query>")
 }
 
 fn list(bench: &mut Bench<'_>, size: usize) -> anyhow::Result<()> {
