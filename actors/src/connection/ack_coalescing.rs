@@ -196,7 +196,7 @@ mod tests {
         (0..count).map(wait).collect()
     }
 
-    fn turn(coalescer: &mut AckCoalescer, is_busy: bool, after: Duration) {
+    fn pass(coalescer: &mut AckCoalescer, is_busy: bool, after: Duration) {
         coalescer.is_busy = is_busy;
         coalescer
             .take_due(coalescer.waiting[0].since + after)
@@ -214,17 +214,17 @@ mod tests {
     fn acknowledgements_leave_when_the_thread_is_idle_or_after_their_delay() {
         let mut coalescer = AckCoalescer::new();
         let first = waiting(&mut coalescer, 2);
-        turn(&mut coalescer, true, Duration::ZERO);
+        pass(&mut coalescer, true, Duration::ZERO);
         assert_eq!(woken(&first), [0, 0], "others are read");
         assert_eq!(
             coalescer.wait(first[0].0, Waker::noop()),
             first[0].0,
             "it waits on"
         );
-        turn(&mut coalescer, false, Duration::ZERO);
+        pass(&mut coalescer, false, Duration::ZERO);
         assert_eq!(woken(&first), [0, 1], "the first has another waker now");
         let second = waiting(&mut coalescer, 1);
-        turn(&mut coalescer, true, WAIT_MAX);
+        pass(&mut coalescer, true, WAIT_MAX);
         assert_eq!(woken(&second), [1]);
         assert_eq!(
             coalescer.wait(second[0].0, Waker::noop()),
@@ -238,7 +238,7 @@ mod tests {
         let mut coalescer = AckCoalescer::new();
         let all = waiting(&mut coalescer, 3);
         coalescer.entry(all[1].0).expect("it waits").waker = None;
-        turn(&mut coalescer, false, Duration::ZERO);
+        pass(&mut coalescer, false, Duration::ZERO);
         assert_eq!(woken(&all), [1, 0, 1]);
     }
 

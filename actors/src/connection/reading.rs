@@ -10,8 +10,7 @@
 //! account.
 //!
 //! The read gate holds the reasons for which a socket may not read. On an overloaded thread, it
-//! lets sockets read in [turns](crate::overload::read_gate). These are unrelated to the turns of
-//! logins in the admission queue.
+//! lets a socket read one [quantum](crate::overload::read_gate) at a time.
 
 use std::task::Poll;
 use std::time::Duration;
@@ -219,7 +218,7 @@ impl Socket {
 
         match read {
             Poll::Pending => {
-                self.gate.end_turn();
+                self.gate.end_quantum();
                 false
             }
             Poll::Ready(Ok(0)) => {
@@ -260,7 +259,7 @@ impl Socket {
         // credit of the pacer.
         let is_full = bytes.len() == READ_BYTES && self.sid.is_some() && self.stream.is_client();
         if is_full {
-            self.gate.end_turn();
+            self.gate.end_quantum();
         }
         if is_full || self.stream.has_unparsed() {
             self.gate.note_burst();

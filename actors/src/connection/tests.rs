@@ -439,7 +439,7 @@ async fn until_a_read_waits() {
     };
     timeout(PATIENCE, waits)
         .await
-        .expect("the input waits for a turn");
+        .expect("the input waits for a quantum");
 }
 
 #[actix::test]
@@ -457,7 +457,7 @@ async fn an_overloaded_thread_reads_acknowledgements_at_once_while_they_advance(
 }
 
 #[actix::test]
-async fn one_turn_covers_a_message_behind_many_acknowledgements() {
+async fn one_quantum_covers_a_message_behind_many_acknowledgements() {
     let (context, mut client) = client_in_overload().await;
     client.write_all(acks(1..100).as_bytes()).await.unwrap();
     until_a_read_waits().await;

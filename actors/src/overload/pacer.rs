@@ -9,7 +9,7 @@
 //! |---|---|---|---|---|
 //! | [`BULK`] | bursts of clients | the node | this node and others | ordinary users |
 //! | [`BULK`] | copies of busy rooms | each node that the room uses | that node | ordinary users |
-//! | [`READS`] | each [turn](super::read_gate) of a socket with a session | the thread | this node | logins and resumptions |
+//! | [`READS`] | each [quantum](super::read_gate) of a socket with a session | the thread | this node | logins and resumptions |
 //!
 //! Bulk work has the lower target delay, so it slows down first. A slow peer never delays the reads
 //! of ordinary users.
@@ -53,7 +53,7 @@ const BULK: WorkClass = WorkClass {
     growth_percent: 25,
 };
 // queue: Sockets with input, on an overloaded thread | one entry for each socket | FIFO; acknowledgements at once | – | Input waits in the kernel.
-/// One unit is one turn of a socket. Unread data stays in the kernel, where it delays nobody else.
+/// One unit is one quantum. Unread data stays in the kernel, where it delays nobody else.
 const READS: WorkClass = WorkClass {
     credit_min: 8,
     credit_max: 1024,
@@ -286,7 +286,7 @@ impl Pacer {
         Some(admitted)
     }
 
-    /// Takes credit for one turn of a socket, like [`Self::pace`]. The barrier starts when half of
+    /// Takes credit for one quantum, like [`Self::pace`]. The barrier starts when half of
     /// the credit is left, so no read waits on a node that keeps up.
     pub(super) fn pace_read(self: &Arc<Self>) -> Option<impl Future<Output = ()> + use<>> {
         let admitted = READ_ROUND.with_borrow_mut(|round| {
@@ -363,7 +363,7 @@ impl Pacer {
     }
 }
 
-/// Whether a socket of this thread can begin its turn at once.
+/// Whether a socket of this thread can begin its quantum at once.
 pub(super) fn has_read_credit() -> bool {
     READ_ROUND.with_borrow(|round| round.spent < round.credit)
 }
@@ -379,7 +379,7 @@ pub fn stop_reads() {
     READ_ROUND.with_borrow_mut(|round| (round.credit, round.is_running) = (0, true));
 }
 
-/// Gives the first waiting socket of this thread its turn.
+/// Gives the first waiting socket of this thread its quantum.
 #[cfg(test)]
 pub fn admit_one_read() {
     READ_ROUND.with_borrow_mut(|round| round.waiting.pop_front());

@@ -1,17 +1,17 @@
 //! Decides whether a socket takes more input, and counts each wait by its reason. Input that waits
 //! stays in the kernel, so TCP slows down the sender.
 //!
-//! On an overloaded thread, sockets read in *turns*: each is the permission for one socket to read
-//! a little. A wait must not cause further work, or the overload would sustain itself:
+//! A *quantum* is the permission for one socket to read a little. On an overloaded thread, sockets
+//! wait for it. A wait must not cause further work, or the overload would sustain itself:
 //!
-//! - A turn covers a few stanzas, and all acknowledgements between them. So an ordinary client
-//!   waits for one turn.
+//! - A quantum covers a few stanzas, and all acknowledgements between them. So an ordinary client
+//!   waits for one quantum.
 //! - Acknowledgements (XEP-0198 §4) do not wait. A session keeps and replicates the stanzas whose
 //!   acknowledgement is unread.
 //!
-//! A turn costs read credit of the [pacer](crate::overload::pacer). A *batch* is a few stanzas that
-//! are parsed in one step. If a client sends more than its turn covers, that is a *burst*, and each
-//! further batch costs *bulk* credit.
+//! A quantum costs read credit of the [pacer](crate::overload::pacer). A *batch* is a few stanzas
+//! that are parsed in one step. If a client sends more than its quantum covers, that is a *burst*,
+//! and each further batch costs *bulk* credit.
 
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
@@ -23,11 +23,11 @@ use muster_proto::token_bucket::{Rate, TokenBucket};
 use super::pacer::{Pacer, has_read_credit};
 use crate::runtime::metrics::WAIT_REASONS;
 
-/// The budget of a turn. Each read, batch and stanza costs one unit, and each new
+/// The budget of a quantum. Each read, batch and stanza costs one unit, and each new
 /// acknowledgement returns one.
-const TURN_UNITS: u8 = 8;
-/// The budget of a turn for acknowledgements. Its last read finds nothing.
-const ACK_TURN_UNITS: u8 = 2;
+const QUANTUM_UNITS: u8 = 8;
+/// The budget of a quantum for acknowledgements. Its last read finds nothing.
+const ACK_QUANTUM_UNITS: u8 = 2;
 /// The batches of a new session that need no credit for bulk work. Its client sends
 /// many requests at once.
 const FIRST_BATCHES: u8 = 32;
@@ -77,18 +77,18 @@ enum Credit {
     /// The next input is part of a burst.
     NeedsBulk,
     AwaitsBulk,
-    AwaitsTurn,
+    AwaitsQuantum,
 }
 
 /// The overload state of one socket.
 #[derive(Default)]
 pub struct ReadGate {
     credit: Credit,
-    /// The remaining budget of the present turn.
+    /// The remaining budget of the present quantum.
     units_left: u8,
     /// The rest of [`FIRST_BATCHES`].
     free_batches: u8,
-    /// The last turn without credit has brought no acknowledgement yet.
+    /// The last quantum without credit has brought no acknowledgement yet.
     owes_ack: bool,
     pause: Option<WaitReason>,
     /// The result of the last check.
@@ -131,17 +131,17 @@ impl ReadGate {
         reason
     }
 
-    /// Takes the pacer's credit for the next input: bulk credit during a burst, and then a new turn
-    /// if the last one is used up. Returns the reason if the socket must wait for either.
+    /// Takes the pacer's credit for the next input: bulk credit during a burst, and then a new
+    /// quantum if the last one is used up. Returns the reason if the socket must wait for either.
     fn take_credit(
         &mut self,
-        needs_turn: bool,
+        needs_quantum: bool,
         pacer: &Arc<Pacer>,
         spawn: impl FnOnce(Pin<Box<dyn Future<Output = ()>>>),
     ) -> Option<WaitReason> {
         match self.credit {
             Credit::AwaitsBulk => return Some(WaitReason::Burst),
-            Credit::AwaitsTurn => return Some(WaitReason::NodeOverload),
+            Credit::AwaitsQuantum => return Some(WaitReason::NodeOverload),
             Credit::Free => {}
             Credit::NeedsBulk => {
                 if let Some(admitted) = pacer.pace(1) {
@@ -153,13 +153,13 @@ impl ReadGate {
         }
 
         self.credit = Credit::Free;
-        if needs_turn && self.units_left == 0 {
+        if needs_quantum && self.units_left == 0 {
             if let Some(admitted) = pacer.pace_read() {
-                self.credit = Credit::AwaitsTurn;
+                self.credit = Credit::AwaitsQuantum;
                 spawn(Box::pin(admitted));
                 return Some(WaitReason::NodeOverload);
             }
-            self.units_left = TURN_UNITS;
+            self.units_left = QUANTUM_UNITS;
         }
 
         self.charge();
@@ -174,18 +174,18 @@ impl ReadGate {
 
     /// Ends a wait for the pacer.
     pub fn admit(&mut self) {
-        if std::mem::take(&mut self.credit) == Credit::AwaitsTurn {
-            self.units_left = TURN_UNITS;
+        if std::mem::take(&mut self.credit) == Credit::AwaitsQuantum {
+            self.units_left = QUANTUM_UNITS;
         }
     }
 
-    /// Begins a turn without credit if the socket would have to wait for one, and its input seems
-    /// to be only acknowledgements. The next such turn needs [`Self::note_ack`], so a client gets
-    /// at most one for each stanza that it receives.
+    /// Begins a quantum without credit if the socket would have to wait for one, and its input
+    /// seems to be only acknowledgements. The next such quantum needs [`Self::note_ack`], so a
+    /// client gets at most one for each stanza that it receives.
     pub fn admit_acks(&mut self, has_only_acks: impl FnOnce() -> bool) {
         let would_wait = self.units_left == 0 && self.credit == Credit::Free && !has_read_credit();
         if would_wait && !self.owes_ack && has_only_acks() {
-            self.units_left = ACK_TURN_UNITS;
+            self.units_left = ACK_QUANTUM_UNITS;
             self.owes_ack = true;
         }
     }
@@ -193,20 +193,20 @@ impl ReadGate {
     /// The peer has acknowledged further stanzas.
     pub fn note_ack(&mut self) {
         self.owes_ack = false;
-        self.units_left += u8::from(self.units_left > 0 && self.units_left < TURN_UNITS);
+        self.units_left += u8::from(self.units_left > 0 && self.units_left < QUANTUM_UNITS);
     }
 
-    /// Spends one unit of the turn.
+    /// Spends one unit of the quantum.
     pub fn charge(&mut self) {
         self.units_left = self.units_left.saturating_sub(1);
     }
 
-    /// Gives up the rest of the turn.
-    pub fn end_turn(&mut self) {
+    /// Gives up the rest of the quantum.
+    pub fn end_quantum(&mut self) {
         self.units_left = 0;
     }
 
-    /// Makes the next input cost credit for bulk work, unless the turn covers it or
+    /// Makes the next input cost credit for bulk work, unless the quantum covers it or
     /// the session is new. The socket calls this after a full read, and for the further batches of
     /// a read.
     pub fn note_burst(&mut self) {
@@ -231,7 +231,7 @@ impl ReadGate {
 
     /// Whether the socket waits for the end of a pause or for the pacer.
     pub fn is_closed(&self) -> bool {
-        self.pause.is_some() || matches!(self.credit, Credit::AwaitsBulk | Credit::AwaitsTurn)
+        self.pause.is_some() || matches!(self.credit, Credit::AwaitsBulk | Credit::AwaitsQuantum)
     }
 }
 
@@ -340,7 +340,7 @@ mod tests {
             None,
             "an ordinary read does not wait for bulk credit"
         );
-        gate.end_turn();
+        gate.end_quantum();
         gate.note_burst();
         assert_eq!(check(gate, batch), Some(WaitReason::Burst));
         gate.admit();
@@ -352,7 +352,7 @@ mod tests {
         );
         assert_eq!(check(gate, session), Some(WaitReason::NodeOverload));
         gate.admit();
-        for _ in 0..TURN_UNITS {
+        for _ in 0..QUANTUM_UNITS {
             assert_eq!(check(gate, session), None);
         }
         assert_eq!(check(gate, session), Some(WaitReason::NodeOverload));
