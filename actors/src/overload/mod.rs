@@ -14,6 +14,18 @@
 //! [`rate_limits`] and [`failed_logins`] apply some of them to IP addresses, with the values of
 //! [`address_limits`]. [`admission`] paces new connections and new sessions. `OVERLOAD.md`
 //! explains the whole design.
+//!
+//! Three queues have a fair order. They share no code, because each would serve the same arrivals
+//! in another order:
+//!
+//! | queue | next is | because |
+//! |---|---|---|
+//! | `FairQueue` | the oldest item of the earliest round | some inputs of a room must keep their place among all others |
+//! | [`FairSemaphore`] | the domain with the fewest permits, and its next account below its limit | permits are held for different times |
+//! | [`admission`] | the next class, network and address, and after a long wait its newest connection | old connections are about to give up |
+//!
+//! [`NetworkLimit`] has no queue. It evicts from the largest network, which it finds with the same
+//! ranking as [`Shares`] and [`EvictionOrder`](eviction::EvictionOrder).
 
 pub mod address_limits;
 pub mod admission;
