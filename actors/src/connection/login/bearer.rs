@@ -9,7 +9,7 @@ use muster_cluster::hash64;
 use muster_proto::sasl::bearer::{BearerCheck, BearerError, BearerVerdict, is_jwt};
 use muster_proto::stream::Input;
 
-use super::{Socket, State};
+use crate::connection::{Socket, State};
 use crate::diagnostics::RATE_LIMITED;
 use crate::overload::failed_logins::{Attempt, Secret};
 use crate::services::login_limits::{self, TooManyFailures};
@@ -18,7 +18,11 @@ impl Socket {
     /// Checks a bearer token. An opaque token must pass the limits for failed logins first,
     /// because it costs a request to its provider. This node checks a JWT by itself, so no
     /// limit applies to a JWT.
-    pub(super) fn verify_bearer(&mut self, check: BearerCheck, ctx: &mut Context<Self>) {
+    pub(in crate::connection) fn verify_bearer(
+        &mut self,
+        check: BearerCheck,
+        ctx: &mut Context<Self>,
+    ) {
         // The stream header can have named an account, whose password is not tested.
         // `cancel_attempt` releases what was reserved for that password, without
         // counting a failure.

@@ -6,12 +6,17 @@ use muster_proto::accounts::{AccountError, Change};
 use muster_proto::sasl::upgrade::NewKeys;
 use muster_proto::stream::Input;
 
-use super::Socket;
+use crate::connection::Socket;
 
 impl Socket {
     /// Adds keys to the credentials of the account that logs in.
     /// The stream then learns whether they were added, or that the store has failed.
-    pub(super) fn save_keys(&self, account: BareJid, keys: NewKeys, ctx: &mut Context<Self>) {
+    pub(in crate::connection) fn save_keys(
+        &self,
+        account: BareJid,
+        keys: NewKeys,
+        ctx: &mut Context<Self>,
+    ) {
         let providers = self.context.providers.clone();
         let saved = async move {
             match providers

@@ -12,13 +12,13 @@ use muster_proto::store::{Select, Store, StoreError};
 use muster_proto::stream::Input;
 use muster_proto::write_queue::QueueState;
 
-use super::Socket;
 use crate::account_providers::AccountProviders;
+use crate::connection::Socket;
 use crate::runtime::sabotage;
 
 /// The value of [`LAST_REVOCATION`] while the token of a login still existed.
 #[derive(Clone, Copy)]
-pub(super) struct GivenUp(pub(super) Option<u64>);
+pub(in crate::connection) struct GivenUp(pub(in crate::connection) Option<u64>);
 
 /// The outcome of [`save`].
 enum Outcome {
@@ -29,7 +29,7 @@ enum Outcome {
 
 impl Socket {
     /// Reads the tokens of a client that logs in with one.
-    pub(super) fn find_tokens(
+    pub(in crate::connection) fn find_tokens(
         &mut self,
         account: &BareJid,
         client: String,
@@ -41,7 +41,7 @@ impl Socket {
     }
 
     /// Reads the tokens that a client has given up, after its login with a token has failed.
-    pub(super) fn find_given_up_tokens(
+    pub(in crate::connection) fn find_given_up_tokens(
         &mut self,
         account: &BareJid,
         client: &str,
@@ -62,7 +62,7 @@ impl Socket {
 
     /// Stores the tokens of a client that has logged in.
     /// `None` removes them. The stream gets the outcome.
-    pub(super) fn save_tokens(
+    pub(in crate::connection) fn save_tokens(
         &mut self,
         account: BareJid,
         client: String,

@@ -18,14 +18,14 @@ use muster_proto::sasl::{Failure, Mechanism, Refusal};
 use muster_proto::store::StoreError;
 use muster_proto::stream::Input;
 
-use super::{Socket, State};
+use crate::connection::{Socket, State};
 use crate::diagnostics::RATE_LIMITED;
 use crate::overload::failed_logins::{Attempt, Secret};
 use crate::overload::read_gate::WaitReason;
 use crate::services::login_limits::{self, TooManyFailures};
 
 /// An attempt without a result yet.
-pub(super) struct OpenAttempt {
+pub(in crate::connection) struct OpenAttempt {
     account: BareJid,
     /// `None`: the attempt is suspended.
     reserved: Option<Attempt>,
@@ -36,7 +36,7 @@ impl Socket {
     ///
     /// The stream asks for this when its header names an account, and when a SASL exchange begins.
     /// `fetch_keys` gives the result to the stream.
-    pub(super) fn look_up(&mut self, account: BareJid, ctx: &mut Context<Self>) {
+    pub(in crate::connection) fn look_up(&mut self, account: BareJid, ctx: &mut Context<Self>) {
         // Forget which limit refused an earlier lookup, so that it is not logged for this one.
         self.take_limit();
         // The stream header can have named another account.
@@ -68,7 +68,7 @@ impl Socket {
     /// Whether the socket may read the next message of a SASL exchange. If that must wait for a
     /// limit, the socket is woken later. Reading continues then even if the limit has refused,
     /// because the stream has lost the keys and the login fails.
-    pub(super) fn may_read_response(&mut self, ctx: &mut Context<Self>) -> bool {
+    pub(in crate::connection) fn may_read_response(&mut self, ctx: &mut Context<Self>) -> bool {
         if !self.tests_password() || self.resume_attempt() {
             return true;
         }
@@ -119,7 +119,7 @@ impl Socket {
     /// Reserves the tokens of a suspended attempt, without waiting. Returns whether the stream may
     /// test a password with its keys.
     /// Without a suspended attempt, that is always `true`.
-    pub(super) fn resume_attempt(&mut self) -> bool {
+    pub(in crate::connection) fn resume_attempt(&mut self) -> bool {
         let source = self.login_source();
         let attempt = self.login.as_mut().and_then(|login| login.attempt.as_mut());
         let Some(attempt) = attempt.filter(|it| it.reserved.is_none()) else {
@@ -138,7 +138,7 @@ impl Socket {
 
     /// Releases the tokens of the attempt, unless the server works on its password.
     /// An attempt that already counts as a failure keeps its tokens too.
-    pub(super) fn suspend_attempt(&mut self) {
+    pub(in crate::connection) fn suspend_attempt(&mut self) {
         if self.tests_password() && self.stream.is_waiting_for_server() {
             return;
         }
@@ -150,7 +150,7 @@ impl Socket {
 
     /// A key derivation or a provider tests the password. So the attempt counts as a failure even
     /// if the client leaves.
-    pub(super) fn note_password_test(&mut self) {
+    pub(in crate::connection) fn note_password_test(&mut self) {
         if let Some(reserved) = self
             .open_attempt()
             .and_then(|attempt| attempt.reserved.as_mut())
@@ -160,7 +160,7 @@ impl Socket {
     }
 
     /// Ends the attempt of a client that has logged in to this account. A guest has proved nothing.
-    pub(super) fn count_success(&mut self, account: &BareJid) {
+    pub(in crate::connection) fn count_success(&mut self, account: &BareJid) {
         self.cancel_attempt();
         // No lookup has found the account of a guest.
         if !self.has_found(account) {
@@ -180,7 +180,7 @@ impl Socket {
 
     /// Ends a failed attempt. Only a guess, such as a wrong password, counts against the limits. A
     /// failure of the server does not.
-    pub(super) fn count_failure(
+    pub(in crate::connection) fn count_failure(
         &mut self,
         account: Option<&BareJid>,
         mechanism: &str,
@@ -218,7 +218,7 @@ impl Socket {
 
     /// Counts a failure for which no attempt is open. Returns `false`, and counts nothing, if a
     /// limit blocks the attempt.
-    pub(super) fn count_failed_attempt(&self, secret: &Secret) -> bool {
+    pub(in crate::connection) fn count_failed_attempt(&self, secret: &Secret) -> bool {
         let logins = &self.context.overload.failed_logins;
         let source = self.login_source();
 
@@ -235,7 +235,7 @@ impl Socket {
     }
 
     /// Ends the attempt without a failure.
-    pub(super) fn cancel_attempt(&mut self) {
+    pub(in crate::connection) fn cancel_attempt(&mut self) {
         if let Some(mut reserved) = self.take_attempt().and_then(|attempt| attempt.reserved) {
             reserved.is_failure = false;
         }

@@ -11,13 +11,21 @@
 //! A session keeps a [verifier](muster_proto::sasl::verifier), so that its client can resume while
 //! the source is unavailable. A *share* names the client's domain and network.
 
+mod bearer;
+mod guesses;
+mod history;
+mod key_upgrades;
+mod tokens;
+mod verifiers;
+
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, SpawnHandle, WrapFuture};
 use jid::BareJid;
 use muster_proto::accounts::LAST_REVOCATION;
 use muster_proto::machine::{SessionRequest, SocketId};
-use muster_proto::sasl::{Credentials, External, Failure, PasswordCheck, Refusal, tokens};
+use muster_proto::sasl::tokens::TOKENS;
+use muster_proto::sasl::{Credentials, External, Failure, PasswordCheck, Refusal};
 use muster_proto::store::StoreError;
 use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
 
@@ -44,18 +52,18 @@ pub(super) struct LoginState {
     /// The user whose SCRAM keys were fetched last, if that user has no account yet.
     new_user: Option<Box<External>>,
     /// The current attempt, if the listener has rate limits.
-    pub(super) attempt: Option<super::guesses::OpenAttempt>,
+    pub(super) attempt: Option<guesses::OpenAttempt>,
     /// The current attempt tests a password against a verifier, so a temporary failure counts
     /// against the limits.
     is_guess: bool,
     /// The name of the client's stored tokens, if the client has used or received one.
     token: Option<String>,
     /// The [`LAST_REVOCATION`] before the client gave up the token of this login.
-    pub(super) given_up: Option<super::tokens::GivenUp>,
+    pub(super) given_up: Option<self::tokens::GivenUp>,
     /// Set while the stream is relayed. Such a connection never gets a session here.
     pub(super) home: Option<Box<super::relay::HomeConnection>>,
     /// The facts for the login history.
-    pub(super) notes: super::login_history::LoginNotes,
+    pub(super) notes: history::LoginNotes,
 }
 
 impl Socket {
@@ -264,7 +272,7 @@ impl Socket {
         let token = token.map(|client| {
             self.context
                 .storage
-                .query(tokens::TOKENS.contains(account, &client).query)
+                .query(TOKENS.contains(account, &client).query)
         });
         let given_up = outdated.and_then(|login| login.given_up);
         // If the client has used a password for a single device, that password must still exist.

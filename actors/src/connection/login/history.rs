@@ -6,15 +6,15 @@
 use jid::{BareJid, FullJid};
 use muster_proto::stream::{Framing, LoginMethod};
 
-use super::Socket;
-use super::listener::ListenerTls;
+use crate::connection::Socket;
+use crate::connection::listener::ListenerTls;
 use crate::diagnostics::{LoginAttempt, LoginResult};
 
 /// The facts about a login in progress that the history needs.
 #[derive(Default)]
-pub(super) struct LoginNotes {
+pub(in crate::connection) struct LoginNotes {
     /// The last account that a lookup has found.
-    pub(super) found: Option<BareJid>,
+    pub(in crate::connection) found: Option<BareJid>,
     /// The limit that has refused the last lookup.
     limit: Option<&'static str>,
     /// Set after the client has authenticated.
@@ -24,20 +24,20 @@ pub(super) struct LoginNotes {
 impl Socket {
     /// Notes that a limit of this node refuses the lookup. The stream would name the
     /// store as the reason.
-    pub(super) fn note_limit(&mut self, reason: &'static str) {
+    pub(in crate::connection) fn note_limit(&mut self, reason: &'static str) {
         if let Some(login) = &mut self.login {
             login.notes.limit = Some(reason);
         }
     }
 
     /// The limit that has refused the last lookup.
-    pub(super) fn take_limit(&mut self) -> Option<&'static str> {
+    pub(in crate::connection) fn take_limit(&mut self) -> Option<&'static str> {
         self.login.as_mut()?.notes.limit.take()
     }
 
     /// The client has authenticated. Guests have no history, because each of their logins
     /// has another address.
-    pub(super) fn record_login(&mut self, account: &BareJid, method: LoginMethod) {
+    pub(in crate::connection) fn record_login(&mut self, account: &BareJid, method: LoginMethod) {
         if self.has_found(account) {
             self.record(account, &method, LoginResult::Succeeded);
             if let Some(login) = &mut self.login {
@@ -47,7 +47,7 @@ impl Socket {
     }
 
     /// The client could not authenticate.
-    pub(super) fn record_login_failure(
+    pub(in crate::connection) fn record_login_failure(
         &self,
         account: Option<&BareJid>,
         method: &LoginMethod,
@@ -66,12 +66,12 @@ impl Socket {
     }
 
     /// The client that has authenticated has a session now.
-    pub(super) fn record_resource(&self, jid: &FullJid) {
+    pub(in crate::connection) fn record_resource(&self, jid: &FullJid) {
         self.record_after_login(LoginResult::Bound(jid.resource().as_str()));
     }
 
     /// The client that has authenticated gets no session. `text` is the error that the client gets.
-    pub(super) fn record_no_session(&self, text: &str) {
+    pub(in crate::connection) fn record_no_session(&self, text: &str) {
         let reason = format!("the client got no session: {text}");
         self.record_after_login(LoginResult::Failed {
             reason: &reason,
@@ -80,7 +80,7 @@ impl Socket {
     }
 
     /// The client that has authenticated cannot resume its session.
-    pub(super) fn record_no_resumption(&self, has_expired: bool) {
+    pub(in crate::connection) fn record_no_resumption(&self, has_expired: bool) {
         let reason = if has_expired {
             "the resumption failed: the session has expired"
         } else {
@@ -105,7 +105,7 @@ impl Socket {
     }
 
     /// Whether the last lookup of this login has found that account.
-    pub(super) fn has_found(&self, account: &BareJid) -> bool {
+    pub(in crate::connection) fn has_found(&self, account: &BareJid) -> bool {
         self.login
             .as_ref()
             .is_some_and(|login| login.notes.found.as_ref() == Some(account))

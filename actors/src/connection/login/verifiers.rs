@@ -12,7 +12,7 @@ use muster_proto::session::verifiers::{VerifierRequest, read_answer};
 use muster_proto::stream::Input;
 use tokio::time::{Instant, sleep};
 
-use super::Socket;
+use crate::connection::Socket;
 use crate::context::NodeContext;
 
 /// How long a login waits for a session to lose its connection. A client can notice the loss
@@ -23,7 +23,7 @@ const QUERY_PAUSE: Duration = Duration::from_millis(200);
 
 impl Socket {
     /// Gives the verifier of the login to the session with this number, if the login has one.
-    pub(super) fn keep_verifier(&mut self, sid: SessionId) {
+    pub(in crate::connection) fn keep_verifier(&mut self, sid: SessionId) {
         if let Some((verifier, account)) = self.stream.take_verifier().zip(self.stream.account()) {
             // The request leaves at once, and its result is of no use.
             drop(
@@ -36,7 +36,7 @@ impl Socket {
     /// Asks the sessions of the account for a verifier. This wait does not count for the backlog of
     /// logins. The admission queue would otherwise admit fewer connections meanwhile. The stream
     /// gets the verifier, or `None` for any other answer.
-    pub(super) fn find_verifier(
+    pub(in crate::connection) fn find_verifier(
         &self,
         account: BareJid,
         query: VerifierQuery,
