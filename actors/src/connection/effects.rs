@@ -3,37 +3,29 @@
 //! The socket feeds its [stream](muster_proto::stream::Stream) inputs, such as bytes or the result
 //! of a lookup. The stream answers with effects, such as a write or a password check.
 //!
-//! The turn from the [admission queue](crate::overload::admission) measures the cost and the waits
-//! of a login. A [login attempt](crate::overload::failed_logins::Attempt) reserves capacity in the
-//! limits for failed logins. The field `attempt` is unrelated: it is set for an outgoing connection
-//! to another server.
+//! A [login attempt](crate::overload::failed_logins::Attempt) reserves capacity in the limits for
+//! failed logins. The field `attempt` is unrelated: it is set for an outgoing connection to
+//! another server.
 //!
 //! The session tells the socket when a stanza of the peer is safe.
 
 use std::task::{Poll, Waker};
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture, fut};
-use jid::BareJid;
 use muster_cluster::Slot;
 use muster_proto::accounts::registration::no_invitation;
 use muster_proto::invitations::Token;
 use muster_proto::machine::SessionRequest;
 use muster_proto::remote_domain::Direction;
-use muster_proto::sasl::{Derivation, Failure, Refusal};
 use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Condition, Stanza, Trace};
 use muster_proto::stream::{
-    CloseReason, Effect, Input, LoginMethod, Profile, Registrant, StreamCondition, StreamError,
-    offered_hashes,
+    CloseReason, Effect, Input, Profile, Registrant, StreamCondition, StreamError,
 };
 
 use super::unacked_events::SessionEvent;
 use super::{Socket, State, close_reason_text};
-use crate::account_providers::key_derivation::{offload_login, while_active};
-
 use crate::federation::dane::PeerCertificates;
-use crate::overload::admission::LoginTurn;
-use crate::overload::cpu_quota::timed;
 use crate::overload::failed_logins::Secret;
 
 /// Spreads the trace ids of different connections far apart: 2^64 divided by the golden ratio.
@@ -248,118 +240,6 @@ impl Socket {
         self.stream
             .account()
             .map(|account| self.context.redacted(account).to_string())
-    }
-
-    fn on_logged_in(&mut self, account: &BareJid, method: LoginMethod) {
-        crate::runtime::metrics::muster_logins_total().increment(1);
-        self.count_success(account);
-        self.record_login(account, method);
-    }
-
-    /// Logs a failed login, adds it to the login history, and counts it against the limits.
-    fn on_login_failed(
-        &mut self,
-        account: Option<&BareJid>,
-        method: LoginMethod,
-        refusal: &Refusal,
-    ) {
-        let jid = account.map(|account| self.context.redacted(account).to_string());
-        let stream = self.stream.id();
-        // If a limit for failed logins has refused the lookup, the stream reports an unavailable
-        // store. The name of the limit then replaces that reason.
-        let limit = self
-            .take_limit()
-            .filter(|_| refusal.failure == Failure::TemporaryAuthFailure);
-        let mechanism = &*method.mechanism;
-        let reason = limit.unwrap_or(&*refusal.reason);
-        tracing::info!(peer = %self.peer(), jid, mechanism, reason, %stream, "login failed");
-
-        if let (Profile::Component, Some(domain)) = (self.listener.profile, account) {
-            self.context.diagnostics.peer_errors.record(
-                &self.context.options.load(),
-                domain.as_str(),
-                &format!("{reason} (from {})", self.peer()),
-            );
-        }
-
-        self.record_login_failure(account, &method, reason);
-        // Forget the login token (XEP-0484) of this attempt, because the client may
-        // try another method.
-        self.note_token(None);
-        self.count_failure(account, mechanism, refusal);
-    }
-
-    /// Derives the keys of a password on another thread. A client that leaves the queue learns
-    /// nothing, so its attempt does not count.
-    fn derive(&mut self, derivation: Derivation, ctx: &mut Context<Self>) {
-        // From here on, the login attempt counts as a failure unless it is cancelled or succeeds.
-        // `cancel_attempt` below runs if the client leaves.
-        self.note_password_test();
-        self.with_turn(LoginTurn::begin_wait_for_hash);
-
-        let options = self.context.options.load_full();
-        let domain = self.stream.domain().unwrap_or_default().to_owned();
-        // The share identifies the client's domain and network, which take turns in the queue of
-        // hashes. `while_active` cancels the wait if the domain stops accepting logins.
-        let share = self.login_share();
-        let derived = async move {
-            Ok(while_active(
-                &options,
-                &domain,
-                offload_login(share, move || timed(|| derivation.run())),
-            )
-            .await??)
-        };
-
-        self.await_for_client(
-            derived,
-            Self::cancel_attempt,
-            ctx,
-            |derived, socket, ctx| {
-                socket.with_turn(LoginTurn::end_wait);
-                match derived {
-                    Ok((derived, work)) => {
-                        // `work` is the time that the derivation took.
-                        socket.with_turn(|turn| turn.count_hash(work));
-                        socket.feed(Input::Derived(derived), ctx);
-                    }
-                    Err(refusal) => socket.feed(Input::PasswordVerified(Err(refusal)), ctx),
-                }
-            },
-        );
-    }
-
-    /// Looks up the SCRAM keys of the account, and gives them to the stream.
-    pub(super) fn fetch_keys(&mut self, account: BareJid, ctx: &mut Context<Self>) {
-        // While many logins wait for this server, the admission queue admits fewer connections.
-        self.begin_wait_for_server();
-        let providers = self.context.providers.clone();
-        // The revision rises with each change of credentials. If it has risen when the client
-        // requests its session, the keys are checked again.
-        let revision = providers.cache.revision();
-        let answer = async move { (providers.scram_keys(&account).await, account) };
-
-        ctx.spawn(
-            answer
-                .into_actor(self)
-                .map(move |(found, account), socket, ctx| {
-                    socket.with_turn(LoginTurn::end_wait);
-                    if let Ok(Some(credentials)) = &found {
-                        socket.note_credentials(revision, account, credentials);
-                    }
-
-                    let input = match found {
-                        // The stream header has named the account, and a limit blocks its password.
-                        // The stream only learns the mechanisms.
-                        Ok(found) if !socket.resume_attempt() => {
-                            Input::Hashes(Some(offered_hashes(found.as_ref())))
-                        }
-                        found => Input::Credentials(found),
-                    };
-                    socket.feed(input, ctx);
-                    socket.wake();
-                }),
-        );
     }
 
     /// Requests a session from the node that owns the account. For a component, the limits for

@@ -71,7 +71,7 @@ use crate::runtime::executor::PollFn;
 use crate::runtime::mailbox::{DeferredCall, Envelope};
 pub use io::AcceptedStream;
 use io::{Io, WriteBuffer};
-use login::LoginState;
+use login::Login;
 use unacked_events::UnackedEvents;
 
 /// The number of consecutive reads before the actor yields to other tasks.
@@ -135,7 +135,7 @@ pub struct Socket {
     gate: ReadGate,
     read_rate: ReadRate,
     /// Set until the connection has a session.
-    login: Option<Box<LoginState>>,
+    login: Option<Box<Login>>,
     waker: Option<Waker>,
     admission: Admission,
     /// The attempt to reach another server that this connection belongs to. `None` if the other

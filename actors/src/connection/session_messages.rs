@@ -10,7 +10,7 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use actix::{AsyncContext, Context};
+use actix::Context;
 use jid::FullJid;
 use muster_proto::machine::{Resumption, SessionId, ToSocket};
 use muster_proto::session::SmEvent;
@@ -51,7 +51,7 @@ impl Socket {
 
         self.record_resource(jid);
         if let Some(login) = self.login.take() {
-            ctx.cancel_future(login.timer);
+            login.stop_timer(ctx);
         }
 
         let stream = self.stream.id();

@@ -1,5 +1,4 @@
-//! Time limits of clients: for silence, and for the login. Time in which the client waits for this
-//! server does not count.
+//! Decides whether a peer is silent. Time in which the peer waits for this server does not count.
 //!
 //! This file also has the time limits for outgoing connections to the
 //! [targets](crate::connection::dialer) of other servers. `Socket::attempt` is set only for such
@@ -8,7 +7,6 @@
 use std::time::Duration;
 
 use actix::{AsyncContext, Context};
-use muster_proto::stream::{Input, Timeout};
 
 use super::{Socket, State};
 
@@ -20,34 +18,12 @@ const WINDOW: u64 = 64;
 /// The same for their bytes. All small stanzas that the session has not reported yet are less
 /// than half of this.
 const WINDOW_BYTES: u32 = 512 * 1024;
-/// A client that still waits for this server when its login time ends gets this multiple of the
-/// time. If the server closed the connection, the client would return to the end of the queue.
-const LOGIN_TIME_FACTOR: u32 = 4;
 /// The time in which another server must complete TLS, if its domain has a further target.
 const TARGET_TLS_TIME_MAX: Duration = Duration::from_secs(4);
 /// The same for the whole negotiation, which can include dialback.
 const TARGET_LOGIN_TIME_MAX: Duration = Duration::from_secs(12);
 
 impl Socket {
-    /// Ends the connection if its client does not get a session in time. The time is extended once
-    /// if the client has authenticated or waits for this server.
-    pub(super) fn start_login_timeout(&mut self, ctx: &mut Context<Self>) {
-        let limit = self.context.options.load().limits.login_time();
-        self.login.get_or_insert_default().timer = ctx.run_later(limit, move |socket, ctx| {
-            // `account` is set once the peer has authenticated.
-            if socket.stream.account().is_some()
-                || socket.stream.is_waiting_for_server()
-                || socket.has_unread()
-            {
-                let more = limit * (LOGIN_TIME_FACTOR - 1);
-                socket.login.get_or_insert_default().timer =
-                    ctx.run_later(more, Self::on_login_timeout);
-            } else {
-                socket.on_login_timeout(ctx)
-            }
-        });
-    }
-
     /// Closes the connection to a silent server early enough to try the next target of its domain
     /// (RFC 6120 §3.2.1). Both timers do nothing once the connection has its session, or if the
     /// domain has no further target.
@@ -71,10 +47,6 @@ impl Socket {
         }
     }
 
-    fn on_login_timeout(&mut self, ctx: &mut Context<Self>) {
-        self.feed(Input::Timeout(Timeout::Login), ctx);
-    }
-
     /// Whether nothing has arrived since the last call. Data that waits to be read is not silence,
     /// nor is data that OpenSSL may hold while the session is behind.
     pub(super) fn is_silent(&mut self) -> bool {
@@ -84,7 +56,8 @@ impl Socket {
         !has_received && !self.has_unread() && is_read
     }
 
-    fn has_unread(&self) -> bool {
+    /// Whether input waits to be read.
+    pub(super) fn has_unread(&self) -> bool {
         let is_readable = |waker| {
             self.io
                 .is_readable(&mut std::task::Context::from_waker(waker))

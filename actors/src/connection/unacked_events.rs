@@ -12,14 +12,13 @@
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::time::Duration;
 
-use actix::{AsyncContext, Context};
+use actix::Context;
 use jid::BareJid;
 use muster_cluster::clock;
 use muster_proto::component::Component;
 use muster_proto::external::partition;
-use muster_proto::machine::{Input, SessionId, SessionRequest, SocketId};
+use muster_proto::machine::{Input, SessionId};
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::session::{Session, SmEvent};
 use muster_proto::sm_queue::is_ahead;
@@ -34,8 +33,6 @@ use crate::message::call::Call;
 
 /// The capacity that an idle connection keeps.
 const IDLE_CAPACITY: usize = 4;
-/// The pause between the requests for a session that another connection keeps.
-const HOLDER_PAUSE: Duration = Duration::from_millis(200);
 
 /// An event for the session.
 #[derive(Clone)]
@@ -174,72 +171,6 @@ impl Socket {
             &self.entity_address(address),
             Call::Input(input, delivery),
         );
-    }
-
-    /// Requests a session.
-    pub(super) fn request_session(&mut self, request: SessionRequest) {
-        // A server or a component connects to one partition of its domain. An outgoing connection
-        // belongs to the partition that has asked for it.
-        if let Some(domain) = self.stream.account().filter(|_| !self.stream.is_client()) {
-            let dialled = self
-                .attempt
-                .as_ref()
-                .and_then(|attempt| attempt.partition());
-            self.partition = dialled.unwrap_or_else(|| {
-                partition::of_socket(domain, self.id, &self.context.options.load())
-            });
-        }
-
-        // Register first, so that the request is repeated if the owner dies before it answers.
-        self.follow_failovers();
-        self.attached = true;
-        self.login.get_or_insert_default().session_request = Some(Box::new(request));
-        self.send_session_request(None);
-    }
-
-    /// Another connection has the requested session. That connection may be newer than this one,
-    /// because the client may have reconnected through another node. If this connection still
-    /// exists, it asks again and replaces the other one. The owner names the same connection again
-    /// while that one may repeat its events.
-    /// Such a repeated request waits for `HOLDER_PAUSE` first.
-    pub(super) fn repeat_session_request(&mut self, holder: SocketId, ctx: &mut Context<Self>) {
-        let ask = move |socket: &mut Self, ctx: &mut Context<Self>| {
-            if socket.attached && socket.sid.is_none() && socket.check_connected(ctx) {
-                socket.send_session_request(Some(holder));
-            }
-        };
-
-        if self
-            .login
-            .as_mut()
-            .is_some_and(|login| login.holder.replace(holder) == Some(holder))
-        {
-            ctx.run_later(HOLDER_PAUSE, ask);
-        } else {
-            ask(self, ctx)
-        }
-    }
-
-    /// Sends the stored request for a session, if there is one. `instead_of` names the connection
-    /// that this one replaces.
-    fn send_session_request(&self, instead_of: Option<SocketId>) {
-        let request = self
-            .login
-            .as_ref()
-            .and_then(|login| login.session_request.as_ref());
-
-        if let (Some(request), Some(account)) = (request, self.stream.account()) {
-            let input = Input::Login {
-                socket: self.id,
-                request: SessionRequest::clone(request),
-                instead_of,
-            };
-
-            // During a failover nothing is sent, because `owner_lost` sends the request afterwards.
-            self.unless_failing_over(|| {
-                self.call_entity(account, input, DeliveryContext::default())
-            });
-        }
     }
 
     /// Whether the event is a client's acknowledgement that needs no confirmation, because

@@ -93,7 +93,11 @@ impl Socket {
         ctx.spawn(verdict.into_actor(self).map(move |verdict, socket, ctx| {
             let Ok(verdict) = verdict else { return };
             if let Ok((account, found)) = &verdict.outcome {
-                socket.note_credentials(revision, account.clone(), found);
+                socket.with_login(|login| {
+                    login
+                        .credentials
+                        .note_lookup(revision, account.clone(), found)
+                });
             }
             socket.feed(Input::BearerVerified(Box::new(verdict)), ctx);
             socket.wake();

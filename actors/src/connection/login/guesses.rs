@@ -1,7 +1,7 @@
 //! Counts the attempts of a connection against the
 //! [limits for failed logins](crate::overload::failed_logins).
 //!
-//! The stream has the keys of an account only while the connection has an [`OpenAttempt`] for it.
+//! The stream has the keys of an account only while the connection has an open attempt for it.
 //! That attempt reserves its tokens whenever the stream can test a password, and not while the
 //! server waits for the client. A login with a token waits for no limit.
 //!
@@ -12,23 +12,133 @@
 //! set, and otherwise releases them. The tokens of a bucket are unrelated to a login token
 //! (XEP-0484) or a bearer token.
 
+use std::sync::Arc;
+
 use actix::Context;
 use jid::BareJid;
 use muster_proto::sasl::{Failure, Mechanism, Refusal};
 use muster_proto::store::StoreError;
-use muster_proto::stream::Input;
+use muster_proto::stream::{Input, Profile};
 
 use crate::connection::{Socket, State};
 use crate::diagnostics::RATE_LIMITED;
-use crate::overload::failed_logins::{Attempt, Secret};
+use crate::overload::failed_logins::{Attempt, FailedLogins, LoginSource, Secret};
 use crate::overload::read_gate::WaitReason;
 use crate::services::login_limits::{self, TooManyFailures};
 
-/// An attempt without a result yet.
-pub(in crate::connection) struct OpenAttempt {
-    account: BareJid,
-    /// `None`: the attempt is suspended.
-    reserved: Option<Attempt>,
+/// The attempts of one login. At most one of them is open.
+#[derive(Default)]
+pub(super) struct Guesses {
+    attempt: AttemptState,
+    /// The password of the current attempt was compared with a verifier.
+    has_verifier: bool,
+    /// The limit that has refused the last lookup. The stream would name the store as the reason.
+    limit: Option<&'static str>,
+}
+
+/// The attempt to guess the password of an account.
+#[derive(Default)]
+enum AttemptState {
+    /// The last attempt has its result, or the listener has no rate limits.
+    #[default]
+    Closed,
+    Suspended(BareJid),
+    Reserved(BareJid, Attempt),
+}
+
+impl Guesses {
+    /// The account of the open attempt.
+    fn account(&self) -> Option<&BareJid> {
+        match &self.attempt {
+            AttemptState::Closed => None,
+            AttemptState::Suspended(account) | AttemptState::Reserved(account, _) => Some(account),
+        }
+    }
+
+    /// Prepares another lookup. The stream header can have named another account, and a limit that
+    /// has refused an earlier lookup must not be logged for this one.
+    fn restart(&mut self) {
+        self.limit = None;
+        self.cancel();
+    }
+
+    /// Opens an attempt. Without reserved tokens it is suspended.
+    fn open(&mut self, account: BareJid, reserved: Option<Attempt>) {
+        self.attempt = match reserved {
+            Some(reserved) => AttemptState::Reserved(account, reserved),
+            None => AttemptState::Suspended(account),
+        };
+    }
+
+    /// Reserves the tokens of a suspended attempt. Returns `false` if a limit blocks it.
+    fn resume(&mut self, logins: &Arc<FailedLogins>, source: LoginSource) -> bool {
+        let AttemptState::Suspended(account) = &self.attempt else {
+            return true;
+        };
+        let Ok(reserved) = logins.try_attempt(source, &Secret::Password(account.clone())) else {
+            return false;
+        };
+
+        self.attempt = AttemptState::Reserved(account.clone(), reserved);
+        true
+    }
+
+    /// Releases the tokens, unless the attempt already counts as a failure.
+    fn suspend(&mut self) {
+        self.attempt = match std::mem::take(&mut self.attempt) {
+            AttemptState::Reserved(account, reserved) if !reserved.is_failure => {
+                AttemptState::Suspended(account)
+            }
+            other => other,
+        };
+    }
+
+    /// A key derivation or a provider tests the password. So the attempt counts as a failure even
+    /// if the client leaves.
+    pub(super) fn note_test(&mut self) {
+        if let AttemptState::Reserved(_, reserved) = &mut self.attempt {
+            reserved.is_failure = true;
+        }
+    }
+
+    /// Notes whether the stream compares the password with a
+    /// [verifier](muster_proto::sasl::verifier).
+    pub(super) fn note_verifier(&mut self, has_verifier: bool) {
+        self.has_verifier = has_verifier;
+    }
+
+    /// Whether a verifier has refused the password. That gives a temporary failure, but is still a
+    /// guess. The next attempt begins without a verifier.
+    fn take_mismatch(&mut self, refusal: &Refusal) -> bool {
+        std::mem::take(&mut self.has_verifier) && refusal.failure == Failure::TemporaryAuthFailure
+    }
+
+    /// Ends the attempt without a failure.
+    fn cancel(&mut self) {
+        if let AttemptState::Reserved(_, mut reserved) = std::mem::take(&mut self.attempt) {
+            reserved.is_failure = false;
+        }
+    }
+
+    /// Ends the attempt, because a limit has refused it.
+    fn refuse(&mut self) {
+        self.limit = Some(RATE_LIMITED);
+        self.cancel();
+    }
+
+    /// The limit that has refused the last lookup.
+    pub(super) fn take_limit(&mut self) -> Option<&'static str> {
+        self.limit.take()
+    }
+
+    /// Ends the attempt as a failure, which takes its reserved tokens. Returns whether it had any.
+    fn fail(&mut self) -> bool {
+        self.note_test();
+        matches!(
+            std::mem::take(&mut self.attempt),
+            AttemptState::Reserved(..)
+        )
+    }
 }
 
 impl Socket {
@@ -37,10 +147,7 @@ impl Socket {
     /// The stream asks for this when its header names an account, and when a SASL exchange begins.
     /// `fetch_keys` gives the result to the stream.
     pub(in crate::connection) fn look_up(&mut self, account: BareJid, ctx: &mut Context<Self>) {
-        // Forget which limit refused an earlier lookup, so that it is not logged for this one.
-        self.take_limit();
-        // The stream header can have named another account.
-        self.cancel_attempt();
+        self.with_login(|login| login.guesses.restart());
 
         let is_token = self
             .stream
@@ -50,7 +157,7 @@ impl Socket {
             return self.fetch_keys(account, ctx);
         }
 
-        self.set_attempt(account.clone(), None);
+        self.with_login(|login| login.guesses.open(account.clone(), None));
         // After a stream header, the client can still choose a token.
         if !self.tests_password() || self.resume_attempt() {
             return self.fetch_keys(account, ctx);
@@ -73,7 +180,11 @@ impl Socket {
             return true;
         }
 
-        let Some(account) = self.open_attempt().map(|attempt| attempt.account.clone()) else {
+        let account = self
+            .login
+            .as_ref()
+            .and_then(|login| login.guesses.account());
+        let Some(account) = account.cloned() else {
             return true;
         };
 
@@ -104,11 +215,12 @@ impl Socket {
 
             let is_allowed = allowed.is_ok();
             match allowed {
-                Ok(attempt) => socket.set_attempt(account, Some(attempt)),
+                Ok(attempt) => {
+                    socket.with_login(|login| login.guesses.open(account, Some(attempt)));
+                }
                 Err(TooManyFailures) => {
-                    socket.note_limit(RATE_LIMITED);
                     socket.stream.withdraw_credentials();
-                    socket.cancel_attempt();
+                    socket.with_login(|login| login.guesses.refuse());
                 }
             }
             then(socket, is_allowed, ctx);
@@ -121,19 +233,10 @@ impl Socket {
     /// Without a suspended attempt, that is always `true`.
     pub(in crate::connection) fn resume_attempt(&mut self) -> bool {
         let source = self.login_source();
-        let attempt = self.login.as_mut().and_then(|login| login.attempt.as_mut());
-        let Some(attempt) = attempt.filter(|it| it.reserved.is_none()) else {
-            return true;
-        };
-
-        let secret = Secret::Password(attempt.account.clone());
-        attempt.reserved = self
-            .context
-            .overload
-            .failed_logins
-            .try_attempt(source, &secret)
-            .ok();
-        attempt.reserved.is_some()
+        let logins = &self.context.overload.failed_logins;
+        self.login
+            .as_mut()
+            .is_none_or(|login| login.guesses.resume(logins, source))
     }
 
     /// Releases the tokens of the attempt, unless the server works on its password.
@@ -143,24 +246,32 @@ impl Socket {
             return;
         }
 
-        if let Some(attempt) = self.open_attempt() {
-            attempt.reserved.take_if(|reserved| !reserved.is_failure);
-        }
+        self.with_login(|login| login.guesses.suspend());
     }
 
-    /// A key derivation or a provider tests the password. So the attempt counts as a failure even
-    /// if the client leaves.
-    pub(in crate::connection) fn note_password_test(&mut self) {
-        if let Some(reserved) = self
-            .open_attempt()
-            .and_then(|attempt| attempt.reserved.as_mut())
-        {
-            reserved.is_failure = true;
+    /// Applies the limits for failed logins to a component that has sent the correct secret, before
+    /// it gets its session. Other peers pass.
+    pub(in crate::connection) fn admits_component(&self) -> bool {
+        let is_limited = self.listener.rate_limited && self.listener.profile == Profile::Component;
+        let Some(domain) = self.stream.account().filter(|_| is_limited) else {
+            return true;
+        };
+        let logins = &self.context.overload.failed_logins;
+
+        // The attempt only probes the limits: it is dropped at once, and counts no failure.
+        // `note_login` makes later attempts from this address independent of the failures
+        // of other addresses.
+        let is_admitted = logins
+            .try_attempt(self.login_source(), &Secret::Password(domain.clone()))
+            .is_ok();
+        if is_admitted {
+            logins.note_login(self.login_source(), domain);
         }
+        is_admitted
     }
 
     /// Ends the attempt of a client that has logged in to this account. A guest has proved nothing.
-    pub(in crate::connection) fn count_success(&mut self, account: &BareJid) {
+    pub(super) fn count_success(&mut self, account: &BareJid) {
         self.cancel_attempt();
         // No lookup has found the account of a guest.
         if !self.has_found(account) {
@@ -180,19 +291,14 @@ impl Socket {
 
     /// Ends a failed attempt. Only a guess, such as a wrong password, counts against the limits. A
     /// failure of the server does not.
-    pub(in crate::connection) fn count_failure(
+    pub(super) fn count_failure(
         &mut self,
         account: Option<&BareJid>,
         mechanism: &str,
         refusal: &Refusal,
     ) {
-        // A verifier is a check value that a session keeps, so that its client can resume while
-        // the account's directory is unavailable. A mismatch gives a temporary failure, but is
-        // still a guess. `note_guess` returns whether this attempt was compared with a verifier,
-        // and clears that flag.
-        let has_verifier = self.note_guess(false);
-        let is_guess =
-            refusal.is_guess || (has_verifier && refusal.failure == Failure::TemporaryAuthFailure);
+        let is_mismatch = self.with_login(|login| login.guesses.take_mismatch(refusal));
+        let is_guess = refusal.is_guess || is_mismatch == Some(true);
         if is_guess {
             crate::runtime::metrics::muster_login_failures_total().increment(1);
             self.with_turn(|turn| turn.note_failure());
@@ -204,16 +310,10 @@ impl Socket {
         }
 
         // A component, or a name that no account can have, fails without a lookup.
-        if self
-            .open_attempt()
-            .is_none_or(|attempt| attempt.reserved.is_none())
-        {
+        let is_counted = self.with_login(|login| login.guesses.fail());
+        if is_counted != Some(true) {
             self.count_failed_attempt(&account.cloned().map_or(Secret::Unnamed, Secret::Password));
         }
-
-        // Mark the attempt as a failure and drop it, which takes its tokens.
-        self.note_password_test();
-        self.take_attempt();
     }
 
     /// Counts a failure for which no attempt is open. Returns `false`, and counts nothing, if a
@@ -235,10 +335,8 @@ impl Socket {
     }
 
     /// Ends the attempt without a failure.
-    pub(in crate::connection) fn cancel_attempt(&mut self) {
-        if let Some(mut reserved) = self.take_attempt().and_then(|attempt| attempt.reserved) {
-            reserved.is_failure = false;
-        }
+    pub(super) fn cancel_attempt(&mut self) {
+        self.with_login(|login| login.guesses.cancel());
     }
 
     /// Whether a login with a password is in progress.
@@ -246,19 +344,5 @@ impl Socket {
         self.stream
             .login_mechanism()
             .is_some_and(Mechanism::tests_password)
-    }
-
-    fn open_attempt(&mut self) -> Option<&mut OpenAttempt> {
-        self.login.as_mut()?.attempt.as_mut()
-    }
-
-    fn take_attempt(&mut self) -> Option<OpenAttempt> {
-        self.login.as_mut()?.attempt.take()
-    }
-
-    fn set_attempt(&mut self, account: BareJid, reserved: Option<Attempt>) {
-        if let Some(login) = &mut self.login {
-            login.attempt = Some(OpenAttempt { account, reserved });
-        }
     }
 }

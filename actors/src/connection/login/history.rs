@@ -10,44 +10,18 @@ use crate::connection::Socket;
 use crate::connection::listener::ListenerTls;
 use crate::diagnostics::{LoginAttempt, LoginResult};
 
-/// The facts about a login in progress that the history needs.
-#[derive(Default)]
-pub(in crate::connection) struct LoginNotes {
-    /// The last account that a lookup has found.
-    pub(in crate::connection) found: Option<BareJid>,
-    /// The limit that has refused the last lookup.
-    limit: Option<&'static str>,
-    /// Set after the client has authenticated.
-    method: Option<LoginMethod>,
-}
-
 impl Socket {
-    /// Notes that a limit of this node refuses the lookup. The stream would name the
-    /// store as the reason.
-    pub(in crate::connection) fn note_limit(&mut self, reason: &'static str) {
-        if let Some(login) = &mut self.login {
-            login.notes.limit = Some(reason);
-        }
-    }
-
-    /// The limit that has refused the last lookup.
-    pub(in crate::connection) fn take_limit(&mut self) -> Option<&'static str> {
-        self.login.as_mut()?.notes.limit.take()
-    }
-
     /// The client has authenticated. Guests have no history, because each of their logins
     /// has another address.
-    pub(in crate::connection) fn record_login(&mut self, account: &BareJid, method: LoginMethod) {
+    pub(super) fn record_login(&mut self, account: &BareJid, method: LoginMethod) {
         if self.has_found(account) {
             self.record(account, &method, LoginResult::Succeeded);
-            if let Some(login) = &mut self.login {
-                login.notes.method = Some(method);
-            }
+            self.with_login(|login| login.method = Some(method));
         }
     }
 
     /// The client could not authenticate.
-    pub(in crate::connection) fn record_login_failure(
+    pub(super) fn record_login_failure(
         &self,
         account: Option<&BareJid>,
         method: &LoginMethod,
@@ -95,20 +69,17 @@ impl Socket {
     /// Records what has become of an authenticated login. It records nothing after the connection
     /// has got its session.
     fn record_after_login(&self, result: LoginResult<'_>) {
-        let method = self
-            .login
-            .as_ref()
-            .and_then(|login| login.notes.method.as_ref());
+        let method = self.login.as_ref().and_then(|login| login.method.as_ref());
         if let Some((account, method)) = self.stream.account().zip(method) {
             self.record(account, method, result);
         }
     }
 
     /// Whether the last lookup of this login has found that account.
-    pub(in crate::connection) fn has_found(&self, account: &BareJid) -> bool {
+    pub(super) fn has_found(&self, account: &BareJid) -> bool {
         self.login
             .as_ref()
-            .is_some_and(|login| login.notes.found.as_ref() == Some(account))
+            .is_some_and(|login| login.credentials.has_found(account))
     }
 
     /// Adds an entry to the login history of the account.

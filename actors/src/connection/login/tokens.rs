@@ -12,13 +12,10 @@ use muster_proto::store::{Select, Store, StoreError};
 use muster_proto::stream::Input;
 use muster_proto::write_queue::QueueState;
 
+use super::credentials::GivenUp;
 use crate::account_providers::AccountProviders;
 use crate::connection::Socket;
 use crate::runtime::sabotage;
-
-/// The value of [`LAST_REVOCATION`] while the token of a login still existed.
-#[derive(Clone, Copy)]
-pub(in crate::connection) struct GivenUp(pub(in crate::connection) Option<u64>);
 
 /// The outcome of [`save`].
 enum Outcome {
@@ -36,7 +33,7 @@ impl Socket {
         ctx: &mut Context<Self>,
     ) {
         // Before the login gets a session, it checks that the tokens of this name still exist.
-        self.note_token(Some(client.clone()));
+        self.with_login(|login| login.credentials.replace_token(Some(client.clone())));
         self.read_tokens(TOKENS.get(account, &client), ctx);
     }
 
@@ -72,7 +69,9 @@ impl Socket {
     ) {
         // The login remembers the name of the client's tokens. Before it gets a session, it checks
         // that they were not revoked meanwhile. `used` is set if the client has logged in with one.
-        let used = self.note_token(None);
+        let used = self
+            .with_login(|login| login.credentials.replace_token(None))
+            .flatten();
         let kept = tokens.as_ref().map(|_| client.clone());
         let now = self.context.clocks().date;
         let saved = save(
@@ -86,11 +85,10 @@ impl Socket {
         );
 
         ctx.spawn(saved.into_actor(self).map(|saved, socket, ctx| {
-            let is_saved = matches!(saved, Ok(Outcome::Saved(_)));
-            if let (Ok(Outcome::Saved(given_up)), Some(login)) = (&saved, &mut socket.login) {
-                login.given_up = *given_up;
-            }
-            socket.note_token(if is_saved { kept } else { used });
+            socket.with_login(|login| match saved {
+                Ok(Outcome::Saved(given_up)) => login.credentials.note_saved_tokens(kept, given_up),
+                _ => _ = login.credentials.replace_token(used),
+            });
             socket.feed(Input::TokensSaved(saved.map(drop)), ctx);
             socket.wake();
         }));

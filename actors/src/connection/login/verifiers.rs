@@ -46,7 +46,7 @@ impl Socket {
         ctx.spawn(answer.into_actor(self).map(|answer, socket, ctx| {
             // A comparison with a verifier tests a password, so it counts for the
             // limits on failed logins.
-            socket.note_guess(answer.tests_password());
+            socket.with_login(|login| login.guesses.note_verifier(answer.tests_password()));
             let found = if let VerifierAnswer::Found(found) = answer {
                 Some(Box::new(found))
             } else {

@@ -64,7 +64,7 @@ impl Socket {
                 }
 
                 if let Some(login) = &self.login {
-                    ctx.cancel_future(login.timer);
+                    login.stop_timer(ctx);
                 }
             }
             RelayEffect::Disconnect => self.disconnect_from_home(ctx),
