@@ -7,8 +7,7 @@
 //! A waiting socket reads nothing and keeps its session. So it holds no more than an open
 //! connection, and counts for the same limits.
 //!
-//! The session confirms an [event](crate::connection::unacked_events) when it is safe, which raises
-//! `events_handled`.
+//! The session confirms an [event](crate::connection::unacked_events) when it is safe.
 
 use std::time::Duration;
 
@@ -28,10 +27,7 @@ impl Socket {
     /// Begins to wait for the unconfirmed events. Returns `false` if there are none, if the
     /// connection has no session, or if it is no longer open.
     pub(super) fn await_safe(&mut self, ctx: &mut Context<Self>) -> bool {
-        if self.state != State::Open
-            || self.sid.is_none()
-            || self.events_handled == self.events_sent
-        {
+        if self.state != State::Open || self.sid.is_none() || self.events.are_all_confirmed() {
             return false;
         }
 
@@ -55,7 +51,7 @@ impl Socket {
 
     /// Ends the wait if the session has confirmed all events.
     pub(super) fn close_if_safe(&mut self, ctx: &mut Context<Self>) {
-        if self.state == State::AwaitingSafe && self.events_handled == self.events_sent {
+        if self.state == State::AwaitingSafe && self.events.are_all_confirmed() {
             self.write_all_waiting(ctx);
             // The stream now writes its closing tag. `false`: the session cannot be resumed.
             self.feed(Input::Safe, ctx);

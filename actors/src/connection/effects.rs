@@ -363,7 +363,7 @@ impl Socket {
         stanza.trace = Trace::of_connection(
             source
                 .wrapping_mul(SPREAD)
-                .wrapping_add(self.events_sent + 1),
+                .wrapping_add(self.events.last_number() + 1),
         );
 
         let account = self.stream.account();

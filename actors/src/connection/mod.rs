@@ -118,11 +118,7 @@ pub struct Socket {
     backlog: Option<Box<Backlog>>,
     /// Set while a large unfinished stanza counts for the quota of its domain.
     memory: Option<Box<MemoryShare>>,
-    /// The number of events that were sent to the session.
-    events_sent: u64,
-    /// The number of events that the session has handled.
-    events_handled: u64,
-    unacked: UnackedEvents,
+    events: UnackedEvents,
     /// Set while a failover could repeat stanzas that were written without stream management.
     written: Option<Box<written_keys::WrittenKeys>>,
     /// A gap in the messages of the session was noticed, and a repetition was requested.
@@ -199,9 +195,7 @@ impl Socket {
             failovers: 0,
             backlog: None,
             memory: None,
-            events_sent: 0,
-            events_handled: 0,
-            unacked: UnackedEvents::default(),
+            events: UnackedEvents::default(),
             written: None,
             is_resend_requested: false,
             ack_requests: ack_requests::AckRequests::default(),
@@ -560,7 +554,7 @@ impl Handler<Envelope<SocketCall>> for Socket {
             // The socket's input waits if it is paused, if it lacks credit of the pacer, or if the
             // session has not confirmed an event. Other sockets ignore this call.
             SocketCall::EndIfWaiting(_)
-                if !self.gate.is_closed() && self.events_handled == self.events_sent => {}
+                if !self.gate.is_closed() && self.events.are_all_confirmed() => {}
             SocketCall::End(error) | SocketCall::EndIfWaiting(error) => {
                 self.parse_last_messages(ctx);
                 self.end(error, ctx);

@@ -75,7 +75,7 @@ impl Socket {
             // From this event on, messages go to other clients or to the offline store. Its
             // confirmation follows all messages that the session has sent here.
             self.send_event(SessionEvent::SmEvent(SmEvent::Closing));
-            let last_event = self.events_sent;
+            let last_event = self.events.last_number();
             return self.close_after_output(why, last_event, OUTPUT_WAIT_MAX, ctx);
         }
 
@@ -91,7 +91,7 @@ impl Socket {
         wait_max: Duration,
         ctx: &mut Context<Self>,
     ) {
-        let is_written = self.events_handled >= last_event && self.unsent_bytes() == 0;
+        let is_written = self.events.is_confirmed(last_event) && self.unsent_bytes() == 0;
         if is_written || wait_max.is_zero() {
             return self.close_stream(why, ctx);
         }

@@ -121,7 +121,7 @@ impl Socket {
             && self.stream.is_client()
             && let Some(account) = self.stream.account()
         {
-            self.unacked.answered(account, stanza);
+            self.events.answered(account, stanza);
         }
 
         if let Some(message) = self.hold_back(message, ctx) {
@@ -153,10 +153,11 @@ impl Socket {
                 );
                 self.stream.write(&stanza, self.unsent.buffer());
             }
-            ToSocket::Handled(handled) => self.on_handled(handled, ctx),
-            // The store is unavailable. These events stay unconfirmed, but no
-            // longer stop the reads.
-            ToSocket::Received(number) => self.unacked.received = self.unacked.received.max(number),
+            ToSocket::Handled(number) => {
+                self.events.confirm(number);
+                self.close_if_safe(ctx);
+            }
+            ToSocket::Received(number) => self.events.note_received(number),
             // `SocketRegistry::receive_output` handles these, so they do not reach the socket.
             ToSocket::Unreplicated(_) => {}
             // The session lacks a stanza of the client, from this number on.
@@ -211,13 +212,6 @@ impl Socket {
             }
             ToSocket::Interrupt(error) => self.end(error, ctx),
         }
-    }
-
-    /// The events up to that number are safe.
-    fn on_handled(&mut self, number: u64, ctx: &mut Context<Self>) {
-        self.events_handled = self.events_handled.max(number);
-        self.unacked.handled(number);
-        self.close_if_safe(ctx);
     }
 
     /// Pauses the reads. If the account still exceeds its rate limit afterwards, the session asks

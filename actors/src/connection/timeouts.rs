@@ -10,14 +10,6 @@ use actix::{AsyncContext, Context};
 
 use super::{Socket, State};
 
-// queue: Stanzas of a client that its session has not confirmed | {WINDOW}, or {WINDOW_BYTES} | FIFO | once after each failover | The socket stops reading.
-
-/// The number of a client's stanzas that may be in flight to its session. At this limit the
-/// socket stops reading.
-const WINDOW: u64 = 64;
-/// The same for their bytes. All small stanzas that the session has not reported yet are less
-/// than half of this.
-const WINDOW_BYTES: u32 = 512 * 1024;
 /// The time in which another server must complete TLS, if its domain has a further target.
 const TARGET_TLS_TIME_MAX: Duration = Duration::from_secs(4);
 /// The same for the whole negotiation, which can include dialback.
@@ -51,7 +43,7 @@ impl Socket {
     /// nor is data that OpenSSL may hold while the session is behind.
     pub(super) fn is_silent(&mut self) -> bool {
         // A closed gate means that this server has paused the reads, or delays them under overload.
-        let is_read = !self.is_window_full() && !self.gate.is_closed();
+        let is_read = !self.events.is_window_full() && !self.gate.is_closed();
         let has_received = std::mem::take(&mut self.has_received);
         !has_received && !self.has_unread() && is_read
     }
@@ -63,13 +55,5 @@ impl Socket {
                 .is_readable(&mut std::task::Context::from_waker(waker))
         };
         self.waker.as_ref().is_some_and(is_readable)
-    }
-
-    /// Whether the window of unhandled events is full. Then the socket stops reading.
-    pub(super) fn is_window_full(&self) -> bool {
-        // During an outage of the store, the session reports events as `received` before it
-        // confirms them. Those do not count.
-        self.events_sent - self.events_handled.max(self.unacked.received) >= WINDOW
-            || self.unacked.bytes() >= WINDOW_BYTES
     }
 }

@@ -31,6 +31,14 @@ use crate::delivery::completion::DeliveryContext;
 use crate::kinds::EntityKind;
 use crate::message::call::Call;
 
+// queue: Stanzas of a client that its session has not confirmed | {WINDOW}, or {WINDOW_BYTES} | FIFO | once after each failover | The socket stops reading.
+
+/// The number of a client's stanzas that may be in flight to its session. At this limit the
+/// socket stops reading.
+const WINDOW: u64 = 64;
+/// The same for their bytes. All small stanzas that the session has not reported yet are less
+/// than half of this.
+const WINDOW_BYTES: u32 = 512 * 1024;
 /// The capacity that an idle connection keeps.
 const IDLE_CAPACITY: usize = 4;
 
@@ -61,7 +69,6 @@ impl SessionEvent {
 }
 
 /// An unconfirmed event.
-#[derive(Clone)]
 struct UnackedEvent {
     /// Its number at this connection.
     number: u64,
@@ -70,54 +77,112 @@ struct UnackedEvent {
     event: SessionEvent,
 }
 
-/// The unconfirmed events.
+/// Numbers the events of a connection, and keeps the unconfirmed ones.
 #[derive(Default)]
 pub(super) struct UnackedEvents {
-    events: VecDeque<UnackedEvent>,
+    /// The number of the last event that was sent to the session.
+    sent: u64,
+    /// The number of the last event that the session has confirmed.
+    handled: u64,
     /// The events up to this number wait for the store at the session. They do not
     /// count for the window.
-    pub(super) received: u64,
+    received: u64,
+    /// The events after `handled`, except those that were sent while the node was alone.
+    kept: VecDeque<UnackedEvent>,
 }
 
 impl UnackedEvents {
-    /// The session has handled the events up to that number.
-    pub(super) fn handled(&mut self, number: u64) {
+    /// The number of the last event.
+    pub(super) fn last_number(&self) -> u64 {
+        self.sent
+    }
+
+    /// Whether the session has confirmed the events up to that number.
+    pub(super) fn is_confirmed(&self, number: u64) -> bool {
+        self.handled >= number
+    }
+
+    /// Whether the session has confirmed all events.
+    pub(super) fn are_all_confirmed(&self) -> bool {
+        self.handled == self.sent
+    }
+
+    /// Whether the window is full. Then the socket stops reading.
+    pub(super) fn is_window_full(&self) -> bool {
+        self.sent - self.handled.max(self.received) >= WINDOW || self.bytes() >= WINDOW_BYTES
+    }
+
+    /// The session has the events up to that number, but the store is unavailable. They stay
+    /// unconfirmed, but no longer stop the reads.
+    pub(super) fn note_received(&mut self, number: u64) {
+        self.received = self.received.max(number);
+    }
+
+    /// The events up to that number are safe.
+    pub(super) fn confirm(&mut self, number: u64) {
+        self.handled = self.handled.max(number);
+
         while self
-            .events
+            .kept
             .pop_front_if(|unacked| unacked.number <= number)
             .is_some()
         {}
-        if self.events.is_empty() {
-            self.events.shrink_to(IDLE_CAPACITY);
+        if self.kept.is_empty() {
+            self.kept.shrink_to(IDLE_CAPACITY);
         }
     }
 
     /// The size of the stanzas in the window. The first one does not count, so a single large
     /// stanza never fills the window.
-    pub(super) fn bytes(&self) -> u32 {
+    fn bytes(&self) -> u32 {
         let total = |unacked: Option<&UnackedEvent>| unacked.map_or(0, |unacked| unacked.bytes);
         let first = self
-            .events
+            .kept
             .partition_point(|unacked| unacked.number <= self.received);
-        total(self.events.back()).wrapping_sub(total(self.events.get(first).or(self.events.back())))
+        total(self.kept.back()).wrapping_sub(total(self.kept.get(first).or(self.kept.back())))
     }
 
-    fn push(&mut self, number: u64, event: SessionEvent) {
+    /// Gives an event its number. With `is_kept`, it keeps a copy until the confirmation.
+    fn push(&mut self, event: &SessionEvent, is_kept: bool) -> u64 {
+        self.sent += 1;
+        if !is_kept {
+            return self.sent;
+        }
+
         let size = event.stanza().map_or(0, Stanza::content_bytes);
-        let before = self.events.back().map_or(0, |unacked| unacked.bytes);
+        let before = self.kept.back().map_or(0, |unacked| unacked.bytes);
         let bytes = before.wrapping_add(u32::try_from(size).unwrap_or(u32::MAX));
-        self.events.push_back(UnackedEvent {
-            number,
+        self.kept.push_back(UnackedEvent {
+            number: self.sent,
             bytes,
-            event,
+            event: event.clone(),
         });
+        self.sent
+    }
+
+    /// Whether each unconfirmed event can be repeated.
+    fn are_all_kept(&self) -> bool {
+        u64::try_from(self.kept.len()).ok() == Some(self.sent - self.handled)
+    }
+
+    /// Whether the kept stanzas of a managed client begin no later than the one with that number.
+    fn reach_back_to(&self, number: u32) -> bool {
+        let first = self.kept.iter().find_map(|unacked| unacked.event.number());
+        first.is_some_and(|first| !is_ahead(first, number))
+    }
+
+    /// Copies of the kept events with their numbers, oldest first.
+    fn repetitions(&self) -> impl Iterator<Item = (u64, SessionEvent)> {
+        self.kept
+            .iter()
+            .map(|unacked| (unacked.number, unacked.event.clone()))
     }
 
     /// Replaces the request that this response completes by an event without content, so that no
     /// owner answers it again.
     /// The event keeps its place, because the session still counts and confirms it.
     pub(super) fn answered(&mut self, account: &BareJid, response: &Stanza) {
-        let mut events = self.events.iter_mut().map(|unacked| &mut unacked.event);
+        let mut events = self.kept.iter_mut().map(|unacked| &mut unacked.event);
         if let Some(event) = events.find(|event| {
             event
                 .stanza()
@@ -181,7 +246,7 @@ impl Socket {
     /// release that event.
     fn is_complete_ack(&self, event: &SessionEvent) -> bool {
         matches!(event, SessionEvent::SmEvent(SmEvent::Acked(h)) if Some(*h) == self.stream.last_written())
-            && self.events_sent == self.events_handled
+            && self.events.are_all_confirmed()
             && self.stream.is_client()
     }
 
@@ -232,7 +297,6 @@ impl Socket {
             self.send_delayed_ack(false, |_| ());
         }
 
-        self.events_sent += 1;
         // The account's rate limits pay for a stanza, so the connection's read rate is refunded.
         // The stanza still uses a part of what the socket may read before it waits for the pacer.
         match event.stanza() {
@@ -244,11 +308,10 @@ impl Socket {
         }
 
         // A single node has no next owner, so it keeps no events.
-        if !self.context.membership.is_alone() {
-            self.unacked.push(self.events_sent, event.clone());
-        }
-
-        self.deliver_event(account, sid, self.events_sent, event);
+        let number = self
+            .events
+            .push(&event, !self.context.membership.is_alone());
+        self.deliver_event(account, sid, number, event);
     }
 
     /// Sends an event to the session with its number. During a failover it sends nothing, because
@@ -271,13 +334,7 @@ impl Socket {
     /// Repeats all unconfirmed events if they include that stanza. Otherwise a dead owner without a
     /// replica had handled it, and only the client still has it.
     pub(super) fn repeat(&mut self, next: u32, ctx: &mut Context<Self>) {
-        let first = self
-            .unacked
-            .events
-            .iter()
-            .find_map(|unacked| unacked.event.number());
-
-        if first.is_some_and(|first| !is_ahead(first, next)) {
+        if self.events.reach_back_to(next) {
             self.resend(ctx)
         } else {
             self.end_after_loss(ctx)
@@ -295,8 +352,7 @@ impl Socket {
 
     /// Repeats all unconfirmed events, or ends the stream if some were not kept.
     pub(super) fn resend(&mut self, ctx: &mut Context<Self>) {
-        let missing = self.events_sent - self.events_handled;
-        if self.sid.is_some() && u64::try_from(self.unacked.events.len()).ok() != Some(missing) {
+        if self.sid.is_some() && !self.events.are_all_kept() {
             self.end_after_loss(ctx)
         } else {
             self.resend_kept()
@@ -309,7 +365,7 @@ impl Socket {
             return;
         };
 
-        for UnackedEvent { number, event, .. } in self.unacked.events.clone() {
+        for (number, event) in self.events.repetitions() {
             self.deliver_event(account, sid, number, event);
         }
     }
