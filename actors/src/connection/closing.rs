@@ -27,7 +27,10 @@ impl Socket {
     /// Begins to wait for the unconfirmed events. Returns `false` if there are none, if the
     /// connection has no session, or if it is no longer open.
     pub(super) fn await_safe(&mut self, ctx: &mut Context<Self>) -> bool {
-        if self.state != State::Open || self.sid.is_none() || self.events.are_all_confirmed() {
+        if self.state != State::Open
+            || !self.attachment.has_session()
+            || self.events.are_all_confirmed()
+        {
             return false;
         }
 
@@ -68,7 +71,7 @@ impl Socket {
     /// Whether the socket still takes input after a write has failed. A peer that has left can have
     /// sent further stanzas.
     pub(super) fn reads_after_write_error(&self) -> bool {
-        let has_session = self.sid.is_some() || self.stream.is_relayed();
+        let has_session = self.attachment.has_session() || self.stream.is_relayed();
         self.stream.has_unparsed()
             || self.state == State::Open && has_session && !self.is_output_full()
     }

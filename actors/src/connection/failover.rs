@@ -80,7 +80,7 @@ impl Socket {
         let count = SocketRegistry::of(&self.context)
             .last_failover(self.id.number)
             .count(slot);
-        if std::mem::replace(&mut self.failovers, count) != count && self.sid.is_some() {
+        if std::mem::replace(&mut self.failovers, count) != count && self.attachment.has_session() {
             self.resend_kept();
         }
     }

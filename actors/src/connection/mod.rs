@@ -20,6 +20,7 @@
 mod ack_coalescing;
 mod ack_requests;
 pub(crate) mod admission;
+mod attachment;
 mod backlog;
 pub(crate) mod certificate_selection;
 mod closing;
@@ -43,7 +44,6 @@ mod unacked_events;
 mod written_keys;
 
 use std::net::IpAddr;
-use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
@@ -69,6 +69,7 @@ use crate::overload::rate_limits::Admission;
 use crate::overload::read_gate::{ReadGate, ReadRate, WaitReason};
 use crate::runtime::executor::PollFn;
 use crate::runtime::mailbox::{DeferredCall, Envelope};
+use attachment::Attachment;
 pub use io::AcceptedStream;
 use io::{Io, WriteBuffer};
 use login::Login;
@@ -105,11 +106,7 @@ pub struct Socket {
     state: State,
     stream: Stream,
     unsent: WriteBuffer,
-    /// The number of the session, once the connection has one. An optional `SessionId` would
-    /// take 8 more bytes.
-    sid: Option<NonZeroU64>,
-    /// The connection has requested a session and has not detached from it.
-    attached: bool,
+    attachment: Attachment,
     /// The partition of the external domain that has this connection; 0 for a client.
     partition: u8,
     /// The number of failovers of its slot that the socket has handled or skipped, modulo 256.
@@ -189,8 +186,7 @@ impl Socket {
             io,
             state: State::Open,
             unsent: WriteBuffer::default(),
-            sid: None,
-            attached: false,
+            attachment: Attachment::Detached,
             partition: 0,
             failovers: 0,
             backlog: None,
@@ -472,13 +468,12 @@ impl Socket {
         self.release_events();
         self.hasten_acks();
 
-        self.sid = None;
+        let must_report = self.attachment.detach();
         self.admission.login = None;
         // Release what an unfinished login has reserved in the limits for failed logins.
         self.suspend_attempt();
 
-        let was_attached = std::mem::take(&mut self.attached);
-        if was_attached && let Some(account) = self.stream.account() {
+        if must_report && let Some(account) = self.stream.account() {
             // The session of a server or a component must keep its stanzas, unless a planned close
             // has confirmed all of them.
             let resumable = if self.stream.is_client() {
@@ -502,8 +497,7 @@ impl Socket {
     /// Detaches without telling the session, because the session has ended or
     /// refused this connection.
     fn clear_session(&mut self) {
-        self.sid = None;
-        self.attached = false;
+        self.attachment.detach();
         self.with_turn(LoginTurn::end_wait);
     }
 

@@ -62,7 +62,7 @@ impl Socket {
     fn close_after_login(&mut self, why: StreamError, wait_max: Duration, ctx: &mut Context<Self>) {
         // The login is complete when the connection has a session, or when another site has
         // accepted the login and this socket only relays the bytes.
-        if self.sid.is_none() && !self.stream.is_relayed() && !wait_max.is_zero() {
+        if !self.attachment.has_session() && !self.stream.is_relayed() && !wait_max.is_zero() {
             ctx.run_later(LOGIN_CHECK_INTERVAL, move |socket, ctx| {
                 socket.close_after_login(why, wait_max.saturating_sub(LOGIN_CHECK_INTERVAL), ctx);
                 socket.wake();

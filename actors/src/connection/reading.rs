@@ -113,7 +113,9 @@ impl Socket {
             // A managed client acknowledges what it has read, and unacknowledged stanzas have a
             // limit of their own.
             is_output_full: !self.stream.is_managed() && self.is_output_full(),
-            needs_read_credit: !has_unparsed && self.sid.is_some() && self.io.is_readable(cx),
+            needs_read_credit: !has_unparsed
+                && self.attachment.has_session()
+                && self.io.is_readable(cx),
         };
 
         // The client owes an acknowledgement. Input that is so small is probably only that.
@@ -247,7 +249,7 @@ impl Socket {
         // refunded later, because the limits of the account apply to them.
         let wait = if self.listener.profile == Profile::Client && !self.stream.is_relayed() {
             self.read_rate
-                .read(bytes.len(), self.sid.is_some(), clock::now())
+                .read(bytes.len(), self.attachment.has_session(), clock::now())
         } else {
             Duration::ZERO
         };
@@ -257,7 +259,8 @@ impl Socket {
 
         // A full buffer or unparsed input shows a burst, whose next batch needs
         // credit of the pacer.
-        let is_full = bytes.len() == READ_BYTES && self.sid.is_some() && self.stream.is_client();
+        let is_full =
+            bytes.len() == READ_BYTES && self.attachment.has_session() && self.stream.is_client();
         if is_full {
             self.gate.end_quantum();
         }

@@ -7,7 +7,6 @@
 //! For another server or a component, the session is the entity of its domain. Such a peer always
 //! gets its session by `Resumed`, and its stanzas always have numbers.
 
-use std::num::NonZeroU64;
 use std::time::Duration;
 
 use actix::Context;
@@ -25,10 +24,6 @@ use crate::overload::read_gate::WaitReason;
 use crate::runtime::sabotage;
 
 impl Socket {
-    pub(super) fn sid(&self) -> Option<SessionId> {
-        self.sid.map(|sid| SessionId(sid.get()))
-    }
-
     /// Ends the login of a connection that has got its session. The connection stops counting for
     /// the limit of its IP address, leaves the admission queue, and stops its login timer. `how` is
     /// the text for the log.
@@ -39,7 +34,7 @@ impl Socket {
         how: &'static str,
         ctx: &mut Context<Self>,
     ) {
-        self.sid = NonZeroU64::new(sid.0);
+        self.attachment.attach(sid);
         // If a directory has confirmed the password, the session keeps a check value for it. The
         // client can then resume while that directory is unavailable.
         self.keep_verifier(sid);
@@ -169,7 +164,7 @@ impl Socket {
             #[cfg(feature = "next-version")]
             ToSocket::Steps(_) => {}
             // The next owner has repeated the answer.
-            ToSocket::Bound { .. } | ToSocket::Resumed(_) if self.sid.is_some() => {}
+            ToSocket::Bound { .. } | ToSocket::Resumed(_) if self.attachment.has_session() => {}
             ToSocket::Bound { sid, jid, inline } => {
                 // The admission queue has paced this login, so the first requests of the session
                 // are not paced again.
@@ -182,7 +177,7 @@ impl Socket {
             }
             // The answer to a repeated request: the present owner of the session does not
             // know this connection.
-            ToSocket::Refused(_) | ToSocket::NotResumed(_) if self.sid.is_some() => {
+            ToSocket::Refused(_) | ToSocket::NotResumed(_) if self.attachment.has_session() => {
                 self.end(StreamError::session_ended(), ctx);
             }
             ToSocket::Refused(error) => self.refused(error, ctx),

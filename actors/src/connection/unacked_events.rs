@@ -253,7 +253,9 @@ impl Socket {
     /// Sends an acknowledgement of the client that the session does not confirm. See
     /// [`DeliveryContext::may_wait`].
     pub(super) fn send_ack(&self, h: Option<u32>, may_wait: bool) {
-        if let (Some(h), Some(sid), Some(account)) = (h, self.sid(), self.stream.account()) {
+        if let (Some(h), Some(sid), Some(account)) =
+            (h, self.attachment.sid(), self.stream.account())
+        {
             let input = Input::SmEvent {
                 sid,
                 socket: self.id,
@@ -284,7 +286,7 @@ impl Socket {
             );
         }
 
-        let (Some(sid), Some(account)) = (self.sid(), self.stream.account()) else {
+        let (Some(sid), Some(account)) = (self.attachment.sid(), self.stream.account()) else {
             return;
         };
 
@@ -352,7 +354,7 @@ impl Socket {
 
     /// Repeats all unconfirmed events, or ends the stream if some were not kept.
     pub(super) fn resend(&mut self, ctx: &mut Context<Self>) {
-        if self.sid.is_some() && !self.events.are_all_kept() {
+        if self.attachment.has_session() && !self.events.are_all_kept() {
             self.end_after_loss(ctx)
         } else {
             self.resend_kept()
@@ -361,7 +363,7 @@ impl Socket {
 
     /// Sends all kept events again, in order and with their original numbers.
     pub(super) fn resend_kept(&self) {
-        let (Some(sid), Some(account)) = (self.sid(), self.stream.account()) else {
+        let (Some(sid), Some(account)) = (self.attachment.sid(), self.stream.account()) else {
             return;
         };
 
@@ -373,7 +375,8 @@ impl Socket {
     /// Tells the session which stanza was written last, so that it sends the later ones again. That
     /// is needed when the session has another owner, or when one of its messages was lost.
     pub(super) fn reattach(&mut self) {
-        let (Some(sid), Some(account)) = (self.sid(), self.stream.account().cloned()) else {
+        let (Some(sid), Some(account)) = (self.attachment.sid(), self.stream.account().cloned())
+        else {
             return;
         };
 
@@ -388,7 +391,7 @@ impl Socket {
     /// The owner of the session has died. The connection continues with the next owner, and the
     /// client notices nothing.
     pub(super) fn owner_lost(&mut self, ctx: &mut Context<Self>) {
-        if self.sid.is_some() {
+        if self.attachment.has_session() {
             self.reattach();
             self.resend(ctx);
             // `false`: this acknowledgement must not wait for other traffic on the link.
@@ -398,8 +401,7 @@ impl Socket {
             );
         }
 
-        // The connection has requested a session, and has no answer yet.
-        if self.attached {
+        if self.attachment.awaits_answer() {
             self.send_session_request(None);
         }
     }

@@ -76,7 +76,7 @@ impl Socket {
 
         // Register first, so that the request is repeated if the owner dies before it answers.
         self.follow_failovers();
-        self.attached = true;
+        self.attachment.request();
         self.login.get_or_insert_default().session_request = Some(Box::new(request));
         self.send_session_request(None);
     }
@@ -92,7 +92,7 @@ impl Socket {
         ctx: &mut Context<Self>,
     ) {
         let ask = move |socket: &mut Self, ctx: &mut Context<Self>| {
-            if socket.attached && socket.sid.is_none() && socket.check_connected(ctx) {
+            if socket.attachment.awaits_answer() && socket.check_connected(ctx) {
                 socket.send_session_request(Some(holder));
             }
         };

@@ -147,7 +147,8 @@ impl Socket {
             // The node at the visited site shuts down. A planned close lets the client and its
             // session exchange their last acknowledgements.
             Poll::Ready(Some(RelayFrame::End(error)))
-                if self.sid.is_some() && error.condition == StreamCondition::SystemShutdown =>
+                if self.attachment.has_session()
+                    && error.condition == StreamCondition::SystemShutdown =>
             {
                 self.close(error, ctx)
             }
