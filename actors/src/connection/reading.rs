@@ -209,6 +209,7 @@ impl Socket {
         cx: &mut std::task::Context<'_>,
         ctx: &mut Context<Self>,
     ) -> bool {
+        debug_assert_eq!(self.state, State::Open, "only an open connection reads");
         if let Io::Relay(_) = self.io {
             return self.read_relayed(cx, ctx);
         }

@@ -397,6 +397,10 @@ impl Drop for Attempt {
         let mut state = self.logins.state.lock();
 
         for (key, rate) in &self.counters {
+            debug_assert!(
+                state.counters.contains_key(key),
+                "a counter with a running attempt stays"
+            );
             let Some(counter) = state.counters.get_mut(key) else {
                 continue;
             };

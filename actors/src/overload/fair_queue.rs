@@ -70,6 +70,7 @@ impl<T> FairQueue<T> {
 
         // An emptied map keeps a node for eleven items, which is more than a compressed room needs.
         if self.is_empty() {
+            debug_assert!(self.last.is_empty(), "only waiting senders have a round");
             *self = Self::default();
         }
 

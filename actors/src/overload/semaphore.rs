@@ -242,6 +242,7 @@ impl Pool {
         let (_, domain, position) = candidates.min()?;
         let mut keys = self.turns.remove(&domain)?;
         let (key, mut requests) = self.waiting.remove_entry(&keys.remove(position)?)?;
+        debug_assert!(!requests.is_empty(), "no queue is empty");
 
         // Otherwise a key whose requests time out would spend all its turns on them.
         while requests.len() > 1 && requests[0].is_closed() {

@@ -147,6 +147,11 @@ impl<T> Turns<T> {
 
     /// Adds an item. Its number must exceed all earlier ones.
     pub(super) fn push(&mut self, path: Path, number: u64, now: Duration, item: T) {
+        debug_assert!(
+            self.arrivals.range(number..).next().is_none(),
+            "numbers rise"
+        );
+
         self.items.insert((path, number), item);
         self.arrivals.insert(
             number,
