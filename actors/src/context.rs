@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::future::LocalBoxFuture;
 use jid::{BareJid, Jid};
-use muster_cluster::{Cluster, Encoded, Fitness, Incarnation, Role, Slot, simulation};
+use muster_cluster::{Cluster, Encoded, Incarnation, Role, Slot, simulation};
 use muster_proto::groups::GroupId;
 use muster_proto::hooks::Features;
 use muster_proto::machine::{
@@ -22,7 +22,6 @@ use muster_proto::push::{DirectPush, PushError};
 use muster_proto::rules::ask::{FilterAnswer, Question};
 use muster_proto::site::SiteId;
 use muster_proto::stanza::Condition;
-use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::account_providers::removal_hooks::RemovalHooks;
@@ -47,10 +46,10 @@ use crate::runtime::live_options::LiveOptions;
 use crate::runtime::membership::Membership;
 use crate::runtime::redacted::Redacted;
 use crate::runtime::sabotage;
+use crate::state::lifecycle::Lifecycle;
 use crate::state::moving_slots::Handovers;
 use crate::state::registry::Kinds;
 use crate::state::replicas::ReplicaRepair;
-use crate::state::stops::StopState;
 use crate::state::unconfirmed::Deliveries;
 use crate::storage::Storage;
 use crate::tasks::{Refresher, Tasks};
@@ -155,41 +154,6 @@ pub(crate) type FilterClient =
 pub(crate) struct ServiceClients {
     pub(crate) push_sender: OnceLock<PushSender>,
     pub(crate) filters: tokio::sync::SetOnce<FilterClient>,
-}
-
-/// The stages of the start and the end of a node.
-#[derive(Default)]
-pub struct Lifecycle {
-    /// Whether the node is about to drain: it is not ready, and still takes connections.
-    pub leaving: AtomicBool,
-    /// Whether new connections are refused, except those of other servers.
-    pub draining: AtomicBool,
-    /// Whether the drain closes the connections. Other servers are refused too.
-    pub(crate) closing: AtomicBool,
-    /// Whether the node has been able to serve connections, at least once in this incarnation.
-    pub(crate) started: AtomicBool,
-    /// Has one further reference for each connection without a socket.
-    connection_guards: Arc<()>,
-    /// Whether all slots have arrived and all nodes had their replicas, at least
-    /// once since the start.
-    pub settled: AtomicBool,
-    /// The state of a stop that stores the entities, and of the start that restores them.
-    pub(crate) stops: StopState,
-    /// The best fitness that descriptors and disk permit. `None`: they were not tested.
-    pub(crate) resources: Mutex<Option<Fitness>>,
-}
-
-impl Lifecycle {
-    /// A drain waits until the result is dropped. It is for a connection that has no
-    /// socket, or none yet.
-    pub fn connection_guard(&self) -> impl Send + use<> {
-        self.connection_guards.clone()
-    }
-
-    /// The number of those connections.
-    pub(crate) fn guarded_connections(&self) -> usize {
-        Arc::strong_count(&self.connection_guards) - 1
-    }
 }
 
 /// The parts of a [`NodeContext`].

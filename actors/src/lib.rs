@@ -85,7 +85,7 @@ pub use system::{Setup, StartError, System};
 /// The inner parts of a node, for the crate that implements [`other_sites::OtherSites`].
 pub mod extension {
     pub use crate::connection::relay::accept_relay;
-    pub use crate::context::{Lifecycle, NodeContext};
+    pub use crate::context::NodeContext;
     pub use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
     pub use crate::delivery::input::must_be_delivered;
     pub use crate::delivery::key_source::KeySource;
@@ -98,6 +98,7 @@ pub mod extension {
     pub use crate::runtime::live_options::LiveOptions;
     pub use crate::runtime::membership::{Membership, slot_of_name};
     pub use crate::runtime::metrics::{connection_refused, count_dropped};
+    pub use crate::state::lifecycle::Lifecycle;
     pub use crate::state::moving_slots::Handovers;
     pub use crate::state::registry::{EntityRegistry, Kinds};
 }

@@ -14,7 +14,6 @@ mod tests;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hickory_resolver::ResponseCache;
@@ -41,6 +40,7 @@ use crate::federation::peer_metrics;
 use crate::federation::resolver::{self, LookupFailed, Resolver};
 use crate::overload::rate_limits::Admission;
 use crate::overload::{FairPermit, FairSemaphore, KeyedSemaphore, Permit, ShareKey};
+use crate::state::lifecycle::Stage;
 
 // queue: Connections to other servers, with their DNS lookups | {ATTEMPTS_MAX} at once; {ATTEMPTS_PER_PARENT_MAX} for each parent domain; {WAITING_MAX} wait for {WAIT_TIME_MAX} | shares of senders | {RECONNECT} after a lost connection | The attempt fails.
 
@@ -451,7 +451,7 @@ impl Attempt {
     /// Dialback would fail now, and that failure must not bounce the stanzas that wait for the
     /// domain. The next owner of the domain makes its own connection.
     fn is_suspended(&self) -> bool {
-        self.partition().is_some() && self.context.lifecycle.closing.load(Ordering::Acquire)
+        self.partition().is_some() && self.context.lifecycle.has_reached(Stage::Closing)
     }
 
     /// Nobody needs a result any more, for example because the entity of the domain has

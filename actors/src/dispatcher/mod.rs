@@ -24,8 +24,8 @@ use crate::message::body::{DecodedBody, EntitySnapshot};
 use crate::message::call::Call;
 use crate::message::{NodeMessage, ReplicaError};
 use crate::runtime::metrics::count_dropped;
+use crate::state::lifecycle::Stage;
 use crate::state::registry::EntityRegistry;
-use crate::state::stops::Stage;
 
 /// With fewer actor threads, the thread of a link applies changes itself. That saves a wake-up.
 const QUEUE_THREADS_MIN: usize = 4;
@@ -304,7 +304,7 @@ impl NodeContext {
     ) {
         // This node is stopping, and would not store the entity any more. The sender keeps its
         // replica.
-        if self.lifecycle.stops.has_reached(Stage::Ending) {
+        if self.lifecycle.has_reached(Stage::Ending) {
             return;
         }
 

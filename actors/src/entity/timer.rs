@@ -10,7 +10,7 @@ use super::passivation::QuietTimer;
 use super::{EntityActor, EntityKind, Exit, State};
 use crate::delivery::completion::DeliveryContext;
 use crate::poison::Fingerprint;
-use crate::state::stops::Stage;
+use crate::state::lifecycle::Stage;
 
 /// Shortest time to the next timer. It also limits the rate after a panic.
 const WAIT_MIN: Duration = Duration::from_millis(100);
@@ -66,9 +66,7 @@ impl<M: EntityKind> EntityActor<M> {
         // The presences that a room sends in steps wait for a loaded link. The timer is set again.
         // A stop waits for the work of entities, so their timers continue after the restart.
         // A link is loaded if it is half full. `Stage::Closed` is a stage of this node's stop.
-        if M::FANS_OUT && self.is_congested()
-            || self.context.lifecycle.stops.has_reached(Stage::Closed)
-        {
+        if M::FANS_OUT && self.is_congested() || self.context.lifecycle.has_reached(Stage::Closed) {
             return;
         }
 

@@ -30,12 +30,13 @@ use crate::message::call::Call;
 use crate::message::{LostState, NodeMessage};
 use crate::other_sites::NodeEvent;
 use crate::runtime::membership::{Membership, active_others};
+use crate::state::lifecycle::Stage;
 use crate::state::moving_slots::slot_map::SlotSet;
 use crate::state::moving_slots::table_diff::{GainedSlot, TableDiff};
 use crate::state::moving_slots::{Handovers, SlotKey};
 use crate::state::registry::EntityRegistry;
 use crate::state::replicas::EntityName;
-use crate::state::stops::{STORE, Stage};
+use crate::state::stops::STORE;
 
 /// Handles a message of that node which has waited for a table.
 type Handler = fn(&Arc<NodeContext>, Incarnation, NodeMessage);
@@ -69,7 +70,7 @@ impl HandoverDriver<'_> {
         let acted = self.membership.epoch();
         // `Frozen`: this node stops and stores its entities. It applies no further views, and the
         // next owners wait for its end.
-        if new.epoch() <= acted || self.context.lifecycle.stops.has_reached(Stage::Frozen) {
+        if new.epoch() <= acted || self.context.lifecycle.has_reached(Stage::Frozen) {
             return;
         }
 
@@ -310,7 +311,7 @@ impl HandoverDriver<'_> {
         );
 
         // This node is stopping and stores its entities, so this one goes to the store too.
-        if self.context.lifecycle.stops.has_reached(Stage::Frozen) {
+        if self.context.lifecycle.has_reached(Stage::Frozen) {
             registry.call_if_running(slot, address, Call::Leave(STORE));
         } else if let Some(to) = to {
             reached!("received-entity-moves-on");

@@ -17,7 +17,7 @@
 //! accepts writes to it. `system/stop.rs` writes these tables, and `system/restore.rs` reads them
 //! at the next start.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use jid::BareJid;
@@ -70,26 +70,9 @@ const PAGE_SIZE: usize = 64;
 /// wrong.
 const DOWNTIME_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// The stages of a node that stores its entities, in their order.
-#[derive(Clone, Copy)]
-pub(crate) enum Stage {
-    /// The connections are closed, and the timers of entities wait.
-    Closed = 1,
-    /// The entities have finished their work.
-    Quiet,
-    /// The entities get no inputs, and the node applies no views.
-    Frozen,
-    /// The store has all snapshots of the node.
-    Stored,
-    /// The node takes no more entities of an unfinished handover.
-    Ending,
-}
-
 /// The state of a node that stores or restores entities.
 #[derive(Default)]
 pub(crate) struct StopState {
-    /// The last [`Stage`], or zero.
-    pub(crate) stage: AtomicU8,
     /// A view has removed this node during its drain, when it may have had the last
     /// copies of entities.
     pub(crate) has_lost_entities: AtomicBool,
@@ -112,10 +95,6 @@ pub(crate) struct StopState {
 }
 
 impl StopState {
-    pub(crate) fn has_reached(&self, stage: Stage) -> bool {
-        self.stage.load(Ordering::Acquire) >= stage as u8
-    }
-
     /// Makes this node look for snapshots, until it finds that the store has none.
     pub(crate) fn expect_snapshots(&self) {
         self.expects_snapshots.store(true, Ordering::Release);

@@ -7,8 +7,7 @@
 //!
 //! The [applied view](crate::system) of this node can be older than the newest view.
 //!
-//! A drain sets three flags in order. `leaving` makes the node not ready. `draining` refuses new
-//! connections, except those of other servers. `closing` refuses those too.
+//! A drain enters the first three of the [stages](Stage).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,6 +21,7 @@ use super::close_queue::{CloseQueue, Peers, STEP};
 use crate::connection::registry::SocketRegistry;
 use crate::handover::lost_state::lacks_backup_nodes;
 use crate::handover::recovery::is_settled;
+use crate::state::lifecycle::Stage;
 
 /// Interval of log lines during a drain.
 const LOG_EVERY: Duration = Duration::from_secs(2);
@@ -41,7 +41,7 @@ impl System {
     /// clients elsewhere. The node still serves and accepts connections. Returns at once if the
     /// node is draining already.
     pub async fn announce_drain(&self, delay: Duration) {
-        if delay.is_zero() || self.context.lifecycle.draining.load(Ordering::Relaxed) {
+        if delay.is_zero() || self.context.lifecycle.is_draining() {
             return;
         }
 
@@ -49,10 +49,7 @@ impl System {
             seconds = delay.as_secs(),
             "this node is not ready any more; it drains after node.drain_delay_seconds"
         );
-        self.context
-            .lifecycle
-            .leaving
-            .store(true, Ordering::Relaxed);
+        self.context.lifecycle.enter(Stage::Leaving);
         tokio::time::sleep(delay).await;
     }
 
@@ -66,7 +63,7 @@ impl System {
             return false;
         }
 
-        if !self.context.lifecycle.draining.swap(true, Ordering::AcqRel) {
+        if self.context.lifecycle.enter(Stage::Draining) {
             tracing::info!(
                 "this node is draining: it hands over its sessions and rooms, and then closes its connections"
             );
@@ -91,11 +88,8 @@ impl System {
             .await;
 
         let why = shutdown_error();
-        let is_cancelled = || !context.lifecycle.draining.load(Ordering::Acquire);
-        context
-            .lifecycle
-            .closing
-            .store(!is_cancelled(), Ordering::Release);
+        let is_cancelled = || !context.lifecycle.is_draining();
+        context.lifecycle.enter(Stage::Closing);
 
         let sockets = SocketRegistry::of(context);
         let mut queue = CloseQueue::default();
@@ -116,8 +110,6 @@ impl System {
 
         let mut is_empty = progress.wait_while("connections", close_some).await;
         if is_cancelled() {
-            // Another thread can have cancelled the drain just before the flag was set.
-            context.lifecycle.closing.store(false, Ordering::Release);
             return false;
         }
 
@@ -147,10 +139,7 @@ impl System {
     /// for all but the last. Meanwhile the node is not ready, and still does all its work. Returns
     /// `false` if the drain was cancelled.
     async fn reduce_share(&self, stall_time_max: Duration) -> bool {
-        self.context
-            .lifecycle
-            .leaving
-            .store(true, Ordering::Relaxed);
+        self.context.lifecycle.enter(Stage::Leaving);
         self.cluster.reduce_share();
 
         let percent = || usize::from(self.cluster.share_to_reduce().unwrap_or_default());
@@ -210,18 +199,7 @@ impl System {
             .stops
             .has_lost_entities
             .store(false, Ordering::Relaxed);
-        self.context
-            .lifecycle
-            .leaving
-            .store(false, Ordering::Relaxed);
-        self.context
-            .lifecycle
-            .draining
-            .store(false, Ordering::Release);
-        self.context
-            .lifecycle
-            .closing
-            .store(false, Ordering::Release);
+        self.context.lifecycle.cancel_drain();
         tracing::info!("the drain was cancelled; this node takes sessions and rooms again");
         Ok(())
     }

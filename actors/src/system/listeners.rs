@@ -14,6 +14,7 @@ use muster_proto::stream::Profile;
 use super::System;
 use crate::connection::listener::ClientListener;
 use crate::connection::registry::SocketRegistry;
+use crate::state::lifecycle::Stage;
 
 impl System {
     /// Whether the node can serve a new connection of such a peer.
@@ -34,13 +35,12 @@ impl System {
             lifecycle.started.store(true, Ordering::Relaxed);
         }
 
-        // `draining` is set when the handover begins, and `closing` later, when the drain closes
-        // the connections. Dialback needs incoming connections while this node still opens outgoing
-        // ones (XEP-0220 §2.2).
-        let ends = if profile == Profile::Server {
-            &lifecycle.closing
+        // Dialback needs incoming connections while this node still opens outgoing ones
+        // (XEP-0220 §2.2).
+        let refuses_from = if profile == Profile::Server {
+            Stage::Closing
         } else {
-            &lifecycle.draining
+            Stage::Draining
         };
         // A slow node needs its time for its present clients.
         let is_impaired = matches!(
@@ -49,7 +49,7 @@ impl System {
         );
 
         lifecycle.started.load(Ordering::Relaxed)
-            && !ends.load(Ordering::Acquire)
+            && !lifecycle.has_reached(refuses_from)
             && !is_impaired
             && *self.cluster.liveness().borrow() == Liveness::Member
             && !SocketRegistry::of(&self.context).fence.is_closed()

@@ -78,6 +78,7 @@ use crate::overload::rate_limits::Admission;
 use crate::runtime::executor::Executor;
 use crate::runtime::metrics;
 use crate::services::broadcasts::follow_settings;
+use crate::state::lifecycle::Stage;
 use crate::storage::{self, Storage};
 use crate::system::assembly::{KindSpec, assemble};
 use crate::tasks::Tasks;
@@ -533,11 +534,10 @@ impl System {
     /// # Errors
     /// The reason why it cannot.
     pub fn is_ready(&self) -> Result<(), &'static str> {
-        if self.context.lifecycle.draining.load(Ordering::Relaxed) {
+        if self.context.lifecycle.is_draining() {
             return Err("draining");
         }
-        // `leaving` is set before `draining`. In between, the node still accepts connections.
-        if self.context.lifecycle.leaving.load(Ordering::Relaxed) {
+        if self.context.lifecycle.has_reached(Stage::Leaving) {
             return Err("about to drain: waiting until load balancers have noticed");
         }
         // A node stays ready without the store if its peers have lost it, too.
@@ -647,7 +647,7 @@ impl System {
         // the next attempt.
         drop(self.restore().await);
         // A drain or a stop has begun meanwhile, so the node must not ask for slots.
-        if self.context.lifecycle.draining.load(Ordering::Acquire) {
+        if self.context.lifecycle.is_draining() {
             return;
         }
 
@@ -702,10 +702,7 @@ impl System {
                 // process must end, so it does not rejoin.
                 Liveness::Replaced | Liveness::Refused => {
                     self.tasks().stop();
-                    self.context
-                        .lifecycle
-                        .draining
-                        .store(true, Ordering::Relaxed);
+                    self.context.lifecycle.enter(Stage::Draining);
                     return drop(
                         self.discard_state("this node was replaced; please connect again"),
                     );
@@ -757,7 +754,7 @@ impl System {
         context.lifecycle.started.store(false, Ordering::Relaxed);
         // A node that is removed during its drain can take the last copies of entities with it.
         // `stop` reports that as an error.
-        if context.lifecycle.leaving.load(Ordering::Relaxed) && self.may_have_last_copies() {
+        if context.lifecycle.has_reached(Stage::Leaving) && self.may_have_last_copies() {
             context
                 .lifecycle
                 .stops
@@ -917,7 +914,7 @@ impl System {
         let millis = |time: Duration| u64::try_from(time.as_millis() / 10 * 10).unwrap_or(u64::MAX);
         let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
 
-        let is_draining = self.context.lifecycle.draining.load(Ordering::Relaxed);
+        let is_draining = self.context.lifecycle.is_draining();
         let phase = match (is_draining, self.context.membership.epoch()) {
             (true, _) => Phase::Draining,
             (false, Epoch::ZERO) => Phase::Starting,

@@ -36,10 +36,11 @@ use crate::delivery::completion::DeliveryContext;
 use crate::handover::from_store::has_draining_owner;
 use crate::message::body::EntitySnapshot;
 use crate::message::call::Call;
+use crate::state::lifecycle::Stage;
 use crate::state::moving_slots::SlotKey;
 use crate::state::replicas::{EntityName, slot_of};
 use crate::state::stops::{
-    self, PARTITIONS, RESTORER_PREFIX, SNAPSHOTS, STOPS, SnapshotName, Stage, Stop, partition_name,
+    self, PARTITIONS, RESTORER_PREFIX, SNAPSHOTS, STOPS, SnapshotName, Stop, partition_name,
 };
 
 /// The interval at which a node reads the store while it can have snapshots.
@@ -102,7 +103,7 @@ impl System {
         let table = context.membership.table();
         let me = context.membership.me();
         // A node does not apply all views before its first one, so it first waits to be a member.
-        if state.has_reached(Stage::Frozen) || table.member_of(me).is_none() {
+        if context.lifecycle.has_reached(Stage::Frozen) || table.member_of(me).is_none() {
             return Ok(());
         }
 
@@ -463,7 +464,7 @@ impl Restore<'_> {
         while self.context.is_fenced() && Instant::now() < until {
             sleep(STEP).await;
         }
-        if self.context.is_fenced() || self.context.lifecycle.stops.has_reached(Stage::Frozen) {
+        if self.context.is_fenced() || self.context.lifecycle.has_reached(Stage::Frozen) {
             Err(StoreError::Unavailable(
                 "this node has no lease, or is stopping".into(),
             ))

@@ -21,6 +21,7 @@ use super::{StartError, System};
 use crate::context::NodeContext;
 use crate::other_sites::{OtherSites, SiteData};
 use crate::requests::RequestError;
+use crate::state::lifecycle::Stage;
 use crate::storage::Storage;
 use crate::system::assembly::KindSpec;
 
@@ -72,12 +73,7 @@ impl System {
             return;
         };
 
-        if !self
-            .context
-            .lifecycle
-            .draining
-            .swap(true, Ordering::Relaxed)
-        {
+        if self.context.lifecycle.enter(Stage::Draining) {
             tracing::error!("{reason}");
         }
 

@@ -6,16 +6,6 @@
 //! as good as replicas: senders repeat what is unconfirmed. Only the entities of a moving slot can
 //! be missing then. Such a stop stores the messages of its replicas, and ends with an
 //! [`IncompleteStop`].
-//!
-//! The stages are, in order:
-//!
-//! - `Closed`: the connections are closed, and the timers of entities wait.
-//! - `Quiet`: the entities have finished their work.
-//! - `Frozen`: the entities get no inputs, and the node applies no views.
-//! - `Stored`: the store has all snapshots of the node.
-//! - `Ending`: the node takes no more entities of an unfinished handover.
-//!
-//! Before `Closed`, the number of the stage is 0.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -37,9 +27,10 @@ use crate::connection::registry::SocketRegistry;
 use crate::context::NodeContext;
 use crate::message::call::Call;
 use crate::requests::Request;
+use crate::state::lifecycle::Stage;
 use crate::state::moving_slots::Redundancy;
 use crate::state::stops::{
-    SNAPSHOTS, STOPS, STORE, SnapshotName, Stage, Stop, encode_header, fenced_batch, has_entity,
+    SNAPSHOTS, STOPS, STORE, SnapshotName, Stop, encode_header, fenced_batch, has_entity,
     partition_name,
 };
 use crate::storage::{Batch, Retry};
@@ -101,7 +92,7 @@ impl Request for StopProgress {
         let unwritten = stops.unwritten.lock();
 
         Ok(PeerProgress {
-            stage: stops.stage.load(Ordering::Acquire),
+            stage: context.lifecycle.stage_number(),
             work: slots + running + unwritten.len() + stops.writing.load(Ordering::Relaxed),
             handover_epoch: (slots > 0).then(|| context.membership.epoch()),
         })
@@ -111,7 +102,7 @@ impl Request for StopProgress {
 /// The state of another node's stop.
 #[derive(Serialize, Deserialize)]
 pub(super) struct PeerProgress {
-    /// The number of its [`Stage`].
+    /// The [number](Stage::number) of its stage.
     stage: u8,
     /// Its connections, moving slots and entities that are not stored.
     work: usize,
@@ -226,7 +217,7 @@ impl System {
     /// Sessions or rooms can be lost, as in a crash. The node has ended nevertheless.
     pub async fn stop(&self, hurry: impl Future<Output = ()>) -> Result<(), IncompleteStop> {
         let lifecycle = &self.context.lifecycle;
-        lifecycle.leaving.store(true, Ordering::Relaxed);
+        lifecycle.enter(Stage::Leaving);
         self.tasks().stop();
 
         // `None` means that no other node can take the slots. This node has not left then, and
@@ -281,13 +272,12 @@ impl System {
     /// Hands the entities over to the store. Marks the stop as complete only if none is missing.
     async fn store_entities(&self, hurry: impl Future<Output = ()>) -> Result<(), IncompleteStop> {
         let context = &self.context;
-        let stops = &context.lifecycle.stops;
         // A removed node discards its entities and joins as a new incarnation, which must not
         // complete this stop.
         let me = context.membership.me();
 
-        context.lifecycle.draining.store(true, Ordering::Release);
-        context.lifecycle.closing.store(true, Ordering::Release);
+        context.lifecycle.enter(Stage::Draining);
+        context.lifecycle.enter(Stage::Closing);
         SocketRegistry::of(context).close_all(&super::leaving::shutdown_error(), usize::MAX);
 
         // A view with a draining owner tells the other nodes to look for snapshots.
@@ -309,7 +299,7 @@ impl System {
 
         // The registries now take no further inputs. Each entity then adds its snapshot to
         // `stops.unwritten`, and ends.
-        stops.stage.store(Stage::Frozen as u8, Ordering::Release);
+        context.lifecycle.enter(Stage::Frozen);
         for registry in context.kinds.iter() {
             registry.freeze();
         }
@@ -323,12 +313,12 @@ impl System {
         }
         self.write_stop(me, has_all_entities).await?;
 
-        stops.stage.store(Stage::Stored as u8, Ordering::Release);
+        context.lifecycle.enter(Stage::Stored);
 
         // Otherwise this node could start again, and take slots whose snapshots
         // are not written yet.
         let storing = async || {
-            self.work_of_peers(Stage::Closed as u8..Stage::Stored as u8)
+            self.work_of_peers(Stage::Closed.number()..Stage::Stored.number())
                 .await
                 .unwrap_or(0)
         };
@@ -381,14 +371,10 @@ impl System {
     /// Enters a stage. With `has_peers`, waits until the other draining nodes have entered it.
     /// Returns whether they have.
     async fn reach(&self, stage: Stage, has_peers: bool) -> bool {
-        self.context
-            .lifecycle
-            .stops
-            .stage
-            .store(stage as u8, Ordering::Release);
+        self.context.lifecycle.enter(stage);
 
         let remaining = async || {
-            self.work_of_peers(0..stage as u8)
+            self.work_of_peers(0..stage.number())
                 .await
                 .unwrap_or(usize::MAX)
         };
@@ -438,7 +424,7 @@ impl System {
     ///
     /// A frozen node acknowledges no newer view, such as that of a node that has just joined.
     fn blocks(&self, peer: &PeerProgress) -> bool {
-        self.context.lifecycle.stops.has_reached(Stage::Frozen)
+        self.context.lifecycle.has_reached(Stage::Frozen)
             && peer
                 .handover_epoch
                 .is_some_and(|epoch| epoch > self.context.membership.epoch())
@@ -541,11 +527,7 @@ impl System {
     /// Stores the entities that have arrived after the first snapshots. Their senders have
     /// dropped their replicas.
     async fn write_late_snapshots(&self, me: Incarnation) -> Result<(), IncompleteStop> {
-        self.context
-            .lifecycle
-            .stops
-            .stage
-            .store(Stage::Ending as u8, Ordering::Release);
+        self.context.lifecycle.enter(Stage::Ending);
         self.wait_for_executors().await;
 
         self.write_snapshots(me).await.map(drop)

@@ -225,7 +225,7 @@ fn can_run_inbox(local: &LocalSite) -> bool {
 }
 
 fn is_draining(local: &LocalSite) -> bool {
-    local.lifecycle.draining.load(Ordering::Relaxed)
+    local.lifecycle.is_draining()
 }
 
 /// Lets the idle inboxes of a draining node notice the drain.

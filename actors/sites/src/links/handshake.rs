@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use muster_actors::other_sites::SiteConnection;
@@ -148,7 +147,7 @@ impl Links {
 
     /// Whether this node takes connections of other sites. Otherwise these sites use another node.
     pub fn serves_sites(&self) -> bool {
-        self.cluster.is_ready() && !self.lifecycle.draining.load(Ordering::Relaxed)
+        self.cluster.is_ready() && !self.lifecycle.is_draining()
     }
 
     fn invalid_certificate(&self, peer: &str, why: &str) -> SiteRefusal {

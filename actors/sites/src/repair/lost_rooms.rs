@@ -6,7 +6,6 @@
 //! sessions, and only if no session can have moved meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -128,8 +127,8 @@ impl Repairs {
     /// the view gives it.
     fn check_sessions_stay(&self, epoch: Epoch) -> Result<(), String> {
         let table = self.membership.table();
-        let stores_sessions = self.lifecycle.draining.load(Ordering::Relaxed)
-            && table.view().is_last_owner(self.membership.me());
+        let stores_sessions =
+            self.lifecycle.is_draining() && table.view().is_last_owner(self.membership.me());
         let is_settled = self.handovers.applied_epoch() == epoch
             && self.handovers.arriving_count() == 0
             && table.epoch() == epoch;
