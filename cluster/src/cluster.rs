@@ -739,7 +739,7 @@ impl<M: Message> Cluster<M> {
         if self.is_ready() {
             None
         } else {
-            self.shared.health.lock().withdrawn_for
+            self.shared.health.lock().withdrawn_for()
         }
     }
 

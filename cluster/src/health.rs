@@ -179,8 +179,7 @@ impl FitnessMeter {
 /// The state of the decision. It outlives incarnations.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
-    /// The impairment for which this node withdraws or stays without slots.
-    pub(crate) withdrawn_for: Option<Fitness>,
+    state: HealthState,
     /// The time for which this node has been worse off in the view of `epoch`. Other time reduces
     /// it at half the rate.
     worse_for: Duration,
@@ -194,9 +193,19 @@ pub(crate) struct Health {
     stays_until: Duration,
     /// When gossip last reported all peers that are up.
     heard_at: Duration,
-    /// The time without an impairment after which this node returns.
-    hold: Duration,
     last_return: LastReturn,
+}
+
+/// Whether a node wants slots.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum HealthState {
+    /// The node has slots or asks for them, during a slow start only for a share.
+    #[default]
+    Serving,
+    /// The node was not up when it became impaired. It asks for slots as soon as it has recovered.
+    Waiting { impairment: Fitness },
+    /// The node gives up its slots, or has done so. It returns after `hold` without an impairment.
+    Withdrawn { impairment: Fitness, hold: Duration },
 }
 
 /// The last return after a withdrawal. A relapse soon after it triples the hold.
@@ -237,6 +246,16 @@ fn persists(total: &mut Duration, holds: bool, passed: Duration) -> bool {
 }
 
 impl Health {
+    /// The impairment for which this node withdraws or stays without slots.
+    pub(crate) fn withdrawn_for(&self) -> Option<Fitness> {
+        match self.state {
+            HealthState::Serving => None,
+            HealthState::Waiting { impairment } | HealthState::Withdrawn { impairment, .. } => {
+                Some(impairment)
+            }
+        }
+    }
+
     /// The share of its slots that this node wants while it is up, in percent.
     pub(crate) fn share(&self) -> u8 {
         self.slow_start
@@ -259,7 +278,7 @@ impl Health {
             .min(WINDOW);
 
         let is_impaired = fitness > Fitness::Normal;
-        if !is_impaired && self.withdrawn_for.is_none() && self.slow_start.is_none() {
+        if !is_impaired && self.state == HealthState::Serving && self.slow_start.is_none() {
             // The call only lets the time of an earlier impairment decay.
             self.due_state(None, passed);
             return Advice::Serve(Member::SHARE_FULL);
@@ -320,10 +339,12 @@ impl Health {
             return self.withdraw(fitness, next, now);
         }
 
-        // `hold` is above zero from a withdrawal until the return. A node that is up and has not
-        // withdrawn always serves.
-        if (state != State::Up || !self.hold.is_zero()) && self.stays_out(fitness, &peers, now) {
-            self.withdrawn_for.get_or_insert(fitness);
+        if self.stays_out(state, fitness, &peers, now) {
+            if self.state == HealthState::Serving {
+                self.state = HealthState::Waiting {
+                    impairment: fitness,
+                };
+            }
             return Advice::Wait;
         }
         self.serve(state, &peers, now)
@@ -348,12 +369,16 @@ impl Health {
     /// A slow node whose share has already grown only falls back to the smallest share, with which
     /// it has coped before.
     fn withdraw(&mut self, fitness: Fitness, next: State, now: Duration) -> Advice {
-        let hold = if now < self.last_return.at + BACKOFF_MAX {
+        let backoff = if now < self.last_return.at + BACKOFF_MAX {
             self.last_return.hold * 3
         } else {
             Duration::ZERO
         };
-        let hold = hold.max(self.hold).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        let hold_min = match self.state {
+            HealthState::Serving | HealthState::Waiting { .. } => BACKOFF_MIN,
+            HealthState::Withdrawn { hold, .. } => hold,
+        };
+        let hold = backoff.max(hold_min).min(BACKOFF_MAX);
 
         let has_grown = self
             .slow_start
@@ -370,19 +395,18 @@ impl Health {
             return Advice::Serve(SHARE_MIN);
         }
 
-        self.hold = hold;
-        self.withdrawn_for = Some(fitness);
+        self.state = HealthState::Withdrawn {
+            impairment: fitness,
+            hold,
+        };
         Advice::Withdraw(next)
     }
 
     /// Ends a withdrawal, and doubles the share of a slow start. Each step takes as long as the
     /// hold did, unless the peers are overloaded.
     fn serve(&mut self, state: State, peers: &Peers, now: Duration) -> Advice {
-        if self.withdrawn_for.take().is_some() && !self.hold.is_zero() {
-            self.last_return = LastReturn {
-                hold: std::mem::take(&mut self.hold),
-                at: now,
-            };
+        if let HealthState::Withdrawn { hold, .. } = std::mem::take(&mut self.state) {
+            self.last_return = LastReturn { hold, at: now };
         }
         if self.slow_start.is_some() {
             self.last_return.at = now;
@@ -415,26 +439,24 @@ impl Health {
         Advice::Serve(self.share())
     }
 
-    /// Whether a node that has no slots should continue without them. The node returns before its
-    /// hold ends if too few of its peers are left to do the work.
-    fn stays_out(&self, fitness: Fitness, peers: &Peers, now: Duration) -> bool {
+    /// Whether a node that the view lists in `state` should stay without slots. A withdrawn node
+    /// returns before its hold ends if too few of its peers are left to do the work.
+    fn stays_out(&self, state: State, fitness: Fitness, peers: &Peers, now: Duration) -> bool {
+        let is_alive = |seen: &MemberStatus| fitness_of(seen).is_some();
+        let is_healthy =
+            |seen: &MemberStatus| fitness_of(seen).is_some_and(|it| it <= Fitness::Normal);
+
+        let HealthState::Withdrawn { hold, .. } = self.state else {
+            return state != State::Up && fitness > Fitness::Normal && peers.suffice(is_healthy);
+        };
+
         // A node that lacks processor time can miss gossip even while it has no delay.
-        let is_held =
-            now < self.impaired_at + self.hold || self.slow_start.is_some() && !self.hold.is_zero();
+        let is_held = now < self.impaired_at + hold || self.slow_start.is_some();
         if is_held && !peers.are_heard() && now < self.heard_at + SILENCE_MAX {
             return true;
         }
 
-        let is_alive = |seen: &MemberStatus| fitness_of(seen).is_some();
-        // After a withdrawal (`hold` is above zero), a node that is still impaired stays out. If
-        // the impairment needs a failover, one live peer that is up is enough for that. Otherwise
-        // most peers must be alive. A node that has recovered from slowness stays out until it has
-        // had headroom for the hold. In the last case, the node stays out while it is impaired or
-        // within the hold, if most peers are healthy.
-        match (
-            fitness.withdraws_to().filter(|_| !self.hold.is_zero()),
-            &self.slow_start,
-        ) {
+        match (fitness.withdraws_to(), &self.slow_start) {
             (Some(State::Down), _) => peers
                 .status
                 .members
@@ -442,14 +464,8 @@ impl Health {
                 .any(|it| peers.is_up(it) && is_alive(it)),
             (Some(_), _) => peers.suffice(is_alive),
             // The peers may be slow for a moment because they receive the slots of this node.
-            (None, Some(start)) if !self.hold.is_zero() => {
-                start.ready_for < self.hold && peers.suffice(is_alive)
-            }
-            (None, _) => {
-                (fitness > Fitness::Normal || now < self.impaired_at + self.hold)
-                    && peers
-                        .suffice(|seen| fitness_of(seen).is_some_and(|it| it <= Fitness::Normal))
-            }
+            (None, Some(start)) => start.ready_for < hold && peers.suffice(is_alive),
+            (None, None) => is_held && peers.suffice(is_healthy),
         }
     }
 }

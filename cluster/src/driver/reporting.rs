@@ -41,7 +41,7 @@ impl MembershipDriver<'_> {
         // A slow or withdrawn node lacks its links by its own fault, so it must not
         // advise a recovery.
         let is_slow = shared.meter.lock().fitness >= Fitness::Slow;
-        let is_explained = holds || is_slow || shared.health.lock().withdrawn_for.is_some();
+        let is_explained = holds || is_slow || shared.health.lock().withdrawn_for().is_some();
         self.ticks_without_lease = if is_explained {
             0
         } else {
