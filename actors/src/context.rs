@@ -233,6 +233,7 @@ impl NodeContext {
 
     /// Connects the node to its cluster. Called once.
     pub fn connect(&self, cluster: Cluster<NodeMessage>) {
+        debug_assert!(self.cluster().is_none(), "a node connects once");
         self.membership.set_me(cluster.incarnation());
         drop(self.cluster.set(cluster));
     }
@@ -407,7 +408,11 @@ impl NodeContext {
     /// no longer a member.
     pub fn send_essential(&self, to: Incarnation, message: NodeMessage) {
         debug_assert!(muster_cluster::Message::is_essential(&message));
-        drop(self.send(to, message));
+        let sent = self.send(to, message);
+        debug_assert!(
+            !matches!(sent, Err((_, Condition::ResourceConstraint))),
+            "a full link takes an essential message"
+        );
     }
 
     /// Sends a message with its body.

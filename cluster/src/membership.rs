@@ -505,6 +505,8 @@ impl Membership {
     /// Makes the view the current one. Ends this incarnation if the view removes,
     /// replaces or refuses it.
     fn adopt(&mut self, view: View, broadcast: bool, now: Duration, out: &mut Vec<Effect>) {
+        debug_assert!(view.epoch >= self.view.epoch, "the epoch never falls");
+
         if view
             .member_of(self.me.incarnation)
             .is_some_and(|m| m.node != self.me.node)

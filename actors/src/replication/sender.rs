@@ -318,6 +318,8 @@ impl<C: Serialize> ReplicaSender<C> {
         state: MachineRef<'_, M>,
         entries: LogEntries<M::Change>,
     ) {
+        debug_assert_eq!(self.holder(), Some(at), "only the holder gets changes");
+
         let LogEntries {
             lsn,
             mut changes,
@@ -457,6 +459,10 @@ impl<C: Serialize> ReplicaSender<C> {
         encoded: Result<Encoded, Condition>,
     ) {
         let (address, ..) = state;
+        debug_assert!(
+            self.encoding.is_none() || self.holder().is_some(),
+            "a snapshot is encoded only for a holder"
+        );
         let encoding = self.encoding.take_if(|encoding| encoding.is(number));
         let (Some(encoding), Some(at)) = (encoding, self.holder()) else {
             return;

@@ -122,6 +122,7 @@ impl<C> Unsent<C> {
     ///
     /// `deferred` is not included. The caller has moved it with `count_deferred`.
     pub(super) fn prepend_to(self, changes: &mut Vec<C>, delta: &mut TrackerDelta) {
+        debug_assert!(self.deferred.is_empty(), "a frame omits no deferred change");
         drop(changes.splice(..0, self.changes));
         delta.seen_earlier = self.seen;
         drop(delta.pending_earlier.splice(..0, self.pending));

@@ -287,10 +287,10 @@ impl System {
             tasks::follow_quarantine(&context);
 
             if let Some(federation) = setup.federation {
-                // The context is new: nothing is set yet.
-                let _ = SocketRegistry::of(&context)
+                let set = SocketRegistry::of(&context)
                     .dialer
                     .set(Dialer::new(federation));
+                debug_assert!(set.is_ok(), "a new context has no dialer");
             }
 
             let dispatcher = Arc::new(Dispatcher::default());

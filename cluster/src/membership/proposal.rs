@@ -62,6 +62,7 @@ impl Membership {
 
     /// A call to the register begins, with the view that it proposes.
     pub(super) fn call(&mut self, view: Option<View>, now: Duration) {
+        debug_assert!(self.register_call.is_none(), "only one call runs at a time");
         self.register_call = Some(view);
         self.register_called_at = now;
     }

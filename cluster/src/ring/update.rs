@@ -30,6 +30,8 @@ impl<'a> ViewDiff<'a> {
         view: &'a View,
         seeds: &'a [MemberSeed],
     ) -> Option<Self> {
+        debug_assert!(MemberSeed::are_uniform(seeds), "the members are uniform");
+
         let owners = before.owners(role);
         if !MemberSeed::are_uniform(&owners.seeds) {
             return None;

@@ -235,6 +235,10 @@ impl ReplicaSet {
             && self.former.is_empty()
         {
             debug_assert!(lsn <= self.appended, "only an appended change is committed");
+            debug_assert!(
+                !self.is_in_sync() || lsn >= self.committed,
+                "a complete replica has every committed change"
+            );
             self.committed = self.committed.max(lsn);
         }
     }
