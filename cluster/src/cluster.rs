@@ -540,7 +540,8 @@ impl<M: Message> Cluster<M> {
 
     /// Leaves the cluster: waits until the peers have confirmed all messages, sets this member to
     /// [`State::Down`], closes the links and ends the thread. If many nodes leave at once, each
-    /// waits for its turn. Otherwise the remaining nodes would count the ended ones as dead voters.
+    /// waits for its own view. Otherwise the remaining nodes would count the ended ones as dead
+    /// voters.
     ///
     /// # Errors
     /// The view could not be changed in time. The thread ends nevertheless.

@@ -35,7 +35,7 @@ use crate::storage::{Batch, Pending, Storage};
 pub struct AccountProviders {
     stored: Arc<StoredAccounts>,
     by_domain: RwLock<HashMap<String, Arc<dyn Accounts>>>,
-    /// See [`AccountProviders::creation_turn`].
+    /// See [`AccountProviders::creation_permit`].
     creations: FairSemaphore,
     pub(crate) cache: CredentialCache,
     pub(crate) missed_notices: MissedNotices,
@@ -84,7 +84,7 @@ impl AccountProviders {
 
     /// Waits until this process creates no other account in the domain. So it competes only once
     /// for the lock of the quota.
-    pub(crate) async fn creation_turn(&self, address: &BareJid) -> FairPermit {
+    pub(crate) async fn creation_permit(&self, address: &BareJid) -> FairPermit {
         self.creations
             .acquire(address.domain().as_str().into())
             .await

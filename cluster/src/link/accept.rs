@@ -6,7 +6,7 @@
 //! lane must begin.
 //!
 //! A *permit* is a place among the limited number of unauthenticated connections. A `Remote` exists
-//! for each peer in the view that is not down. A link needs the turn of that remote: see
+//! for each peer in the view that is not down. A link holds the guard of that remote's
 //! [`link_lock`](crate::link::Remote::link_lock).
 
 use std::net::{IpAddr, SocketAddr};
@@ -195,14 +195,14 @@ async fn serve(
 
     // An older link of the same pair is dead, even if this side has not noticed. It must have
     // ended before this side reports the number of received messages. Otherwise messages would
-    // arrive twice. `reset` ends the older link's connections. That link releases the turn when
+    // arrive twice. `reset` ends the older link's connections. That link drops its guard when
     // its lane has stopped.
     remote.reset();
-    let turn = timeout(
+    let locking = timeout(
         context.limits.handshake_time_max,
         remote.link_lock.clone().lock_owned(),
     );
-    let Ok(turn) = turn.await else { return };
+    let Ok(guard) = locking.await else { return };
 
     let reset = remote.reset.notified();
     let welcoming = async {
@@ -238,7 +238,7 @@ async fn serve(
                 lane,
                 hello.received,
                 hello.epoch,
-                turn,
+                guard,
             )
             .await;
         }

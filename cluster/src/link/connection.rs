@@ -142,7 +142,7 @@ pub(super) async fn fill(
 }
 
 /// Runs the link until it ends. `peer_received` is the number of messages that the peer has
-/// reported as received; `turn` is the lock that allows one link to a peer.
+/// reported as received; `guard` holds [`Remote::link_lock`].
 pub(super) async fn run(
     context: &LinkContext,
     remote: &Arc<Remote>,
@@ -150,7 +150,7 @@ pub(super) async fn run(
     lane: BufferedStream,
     peer_received: u64,
     peer_epoch: Epoch,
-    turn: OwnedMutexGuard<()>,
+    guard: OwnedMutexGuard<()>,
 ) {
     // `remote.gone` means that the peer is no longer a member. `remote.reset` is a request to
     // end the link: it is silent or stuck, a newer one replaces it, or the peer is gone. The
@@ -177,13 +177,13 @@ pub(super) async fn run(
         .control_outbox
         .push_control(&codec::control(&known).expect("a number fits into a frame"));
 
-    // The guard marks the link as up, and reports it to the membership. Its drop reports the loss.
-    let guard = LinkGuard::begin(context, remote, peer_epoch);
+    // `link` marks the link as up, and reports it to the membership. Its drop reports the loss.
+    let link = LinkGuard::begin(context, remote, peer_epoch);
     // Resets the count of unanswered pings, and sends the first ping.
     heartbeat::begin(context, remote);
 
-    // `lane` is a set with one task, which holds the turn. Dropping the set aborts that task.
-    let mut lane = context.receivers.lanes.start(context, remote, lane, turn);
+    // `lane` is a set with one task, which holds the guard. Dropping the set aborts that task.
+    let mut lane = context.receivers.lanes.start(context, remote, lane, guard);
     let (reader, writer) = tokio::io::split(control_stream.stream);
     let end = tokio::select! {
         biased;
@@ -197,7 +197,7 @@ pub(super) async fn run(
     if !matches!(end, Err(LinkError::Reset)) {
         let _ = timeout(LAST_READ_MAX, lane.join_next()).await;
     }
-    drop(guard);
+    drop(link);
 
     if let Err(error) = end {
         match error {

@@ -3,7 +3,7 @@
 //! a process listens there.
 //!
 //! The driver spawns `maintain` for each other [incarnation](crate::Incarnation) in the view. A
-//! link needs the turn of its remote: see [`link_lock`](crate::link::Remote::link_lock).
+//! link holds the guard of its remote's [`link_lock`](crate::link::Remote::link_lock).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -104,7 +104,7 @@ async fn attempt(
     dials: bool,
 ) -> Result<(), LinkError> {
     // A probe must not wait for the link that it requests.
-    let turn = if dials {
+    let guard = if dials {
         Some(remote.link_lock.clone().lock_owned().await)
     } else {
         None
@@ -117,8 +117,8 @@ async fn attempt(
             send_hello(context, remote, opened),
         );
         let (mut control_stream, welcome) = handshake.await.map_err(|_| LinkError::Timeout)??;
-        // A probe has no turn, and must never be welcomed.
-        let Some(turn) = turn else {
+        // A probe holds no guard, and must never be welcomed.
+        let Some(guard) = guard else {
             return Err(LinkError::UnexpectedFrame);
         };
 
@@ -135,10 +135,10 @@ async fn attempt(
             open_lane(context, remote, &mut control_stream),
         );
         let lane = lane.await.map_err(|_| LinkError::Timeout)??;
-        Ok((control_stream, lane, welcome, turn))
+        Ok((control_stream, lane, welcome, guard))
     };
 
-    let (control_stream, lane, welcome, turn) =
+    let (control_stream, lane, welcome, guard) =
         with_permit(&context.handshakes, handshakes).await?;
 
     connection::run(
@@ -148,7 +148,7 @@ async fn attempt(
         lane,
         welcome.received,
         welcome.epoch,
-        turn,
+        guard,
     )
     .await;
     Ok(())
@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn handshakes_take_turns_and_a_silent_peer_loses_its_permit() {
+    async fn handshakes_wait_for_a_permit_and_a_silent_peer_loses_it() {
         let permits = Semaphore::new(1);
         let began = Instant::now();
         let taking = |millis| {

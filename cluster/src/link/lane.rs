@@ -1,8 +1,8 @@
 //! The lane of a [link](crate::link). It runs on the application's threads, so a message passes no
 //! additional thread, and control frames do not wait behind messages.
 //!
-//! `connection::run` starts the lane after the handshake. The lane holds the turn of its remote:
-//! see [`link_lock`](crate::link::Remote::link_lock). It writes the frames of its
+//! `connection::run` starts the lane after the handshake. The lane holds the guard of its remote's
+//! [`link_lock`](crate::link::Remote::link_lock). It writes the frames of its
 //! [outbox](crate::link::outbox), and the [draft](crate::Draft). `remote.received` counts frames; a
 //! new connection resumes after that number. `remote.gone` is set when a view has removed the peer.
 
@@ -41,7 +41,7 @@ pub(crate) struct Lanes {
 }
 
 impl Lanes {
-    /// Uses the threads in turn. Without threads, lanes run on the caller's.
+    /// Uses the threads round-robin. Without threads, lanes run on the caller's.
     pub(crate) fn new(runtimes: Vec<Handle>) -> Lanes {
         Lanes {
             runtimes,
@@ -49,13 +49,13 @@ impl Lanes {
         }
     }
 
-    /// Runs a lane until it or the set of tasks ends. `turn` is released at the end.
+    /// Runs a lane until it or the set of tasks ends. `guard` is dropped at the end.
     pub(super) fn start(
         &self,
         context: &LinkContext,
         remote: &Arc<Remote>,
         lane: BufferedStream,
-        turn: OwnedMutexGuard<()>,
+        guard: OwnedMutexGuard<()>,
     ) -> JoinSet<Result<(), LinkError>> {
         let mut alone = JoinSet::new();
         let context = context.clone();
@@ -65,7 +65,7 @@ impl Lanes {
             .then(|| self.next_thread())
             .flatten();
 
-        let body = async move { run(&context, &remote, lane, Arc::new(turn), writing).await };
+        let body = async move { run(&context, &remote, lane, Arc::new(guard), writing).await };
         match reading {
             None => alone.spawn_local(body),
             Some(thread) => alone.spawn_on(body, &thread),
@@ -87,7 +87,7 @@ async fn run(
     context: &LinkContext,
     remote: &Arc<Remote>,
     mut lane: BufferedStream,
-    turn: Arc<OwnedMutexGuard<()>>,
+    guard: Arc<OwnedMutexGuard<()>>,
     writing: Option<Handle>,
 ) -> Result<(), LinkError> {
     // The handshake ran on the cluster's thread, whose runtime would otherwise
@@ -96,7 +96,7 @@ async fn run(
     let (reader, writer) = tokio::io::split(lane.stream);
 
     let written = async {
-        let body = write(remote.clone(), writer, turn.clone());
+        let body = write(remote.clone(), writer, guard.clone());
         let Some(thread) = writing else {
             return body.await;
         };
@@ -119,11 +119,11 @@ async fn run(
 
 /// Writes the peer's outbox and draft until the connection fails.
 ///
-/// The writer holds the turn too, so it cannot take frames that belong to the next connection.
+/// The writer holds the guard too, so it cannot take frames that belong to the next connection.
 async fn write(
     remote: Arc<Remote>,
     writer: WriteHalf<Stream>,
-    _turn: Arc<OwnedMutexGuard<()>>,
+    _guard: Arc<OwnedMutexGuard<()>>,
 ) -> Result<(), LinkError> {
     tokio::select! {
         biased;

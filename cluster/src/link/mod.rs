@@ -199,7 +199,7 @@ pub(crate) struct Remote {
     reset: Notify,
     /// Ends the pause before the next attempt to connect.
     dial_now: Notify,
-    /// Allows only one link to the peer at a time. Its guard is called the *turn*.
+    /// Allows only one link to the peer at a time.
     link_lock: Arc<Mutex<()>>,
 }
 

@@ -137,16 +137,16 @@ impl Default for RequestQueue {
 /// The writing side of a connection. Its locks are fair.
 struct MessageWriter {
     stream: Mutex<Box<dyn AsyncWrite + Unpin>>,
-    /// The turn of a large message. The receiver assembles only one at a time.
-    large_turn: Mutex<()>,
+    /// Locked while a large message is written. The receiver assembles only one at a time.
+    large_message: Mutex<()>,
 }
 
 impl MessageWriter {
     /// Writes an encoded message. The connection is unusable after a cancelled call.
     async fn write(&self, message: &[u8]) -> io::Result<()> {
         let count = message.len().div_ceil(PART_BYTES);
-        let _turn = if count > 1 {
-            Some(self.large_turn.lock().await)
+        let _guard = if count > 1 {
+            Some(self.large_message.lock().await)
         } else {
             None
         };
@@ -228,7 +228,7 @@ fn split(connection: SiteConnection) -> (MessageReader, Rc<MessageWriter>) {
     };
     let writer = Rc::new(MessageWriter {
         stream: Mutex::new(Box::new(writer)),
-        large_turn: Mutex::new(()),
+        large_message: Mutex::new(()),
     });
     (reader, writer)
 }

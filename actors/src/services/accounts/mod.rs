@@ -271,8 +271,8 @@ impl AccountEnvironment for AccountService {
             let has_quota = domain.is_some_and(|domain| domain.quota.accounts_max.is_some());
             // With a quota, this process creates one account of the domain at a time. So it
             // competes only once for the lock that `within_quota` takes in the store.
-            let _turn = if has_quota {
-                Some(self.providers.creation_turn(address).await)
+            let _permit = if has_quota {
+                Some(self.providers.creation_permit(address).await)
             } else {
                 None
             };
