@@ -4,7 +4,7 @@
 //! report, and repeats it after a failover. Its window limits these inputs. The
 //! [tracker](crate::delivery::tracker) recognises a repetition by its idempotency key.
 //!
-//! An input runs at its [turn](crate::delivery::exactly_once::Turn). A *relocation* is the order
+//! An input runs by its [schedule](crate::delivery::exactly_once::Schedule). A *relocation* is the order
 //! that ends the streams of an account, for example before it moves to another site.
 //!
 //! `feed` passes an input to the machine. If its third argument is `true`, the same step first
@@ -25,7 +25,7 @@ use super::ack_requests::ACK_WAIT_MAX;
 use super::{Call, EntityActor, EntityKind, State, input, resumptions};
 use crate::context::NodeContext;
 use crate::delivery::completion::{CompletionState, DeliveryContext, InputOrigin};
-use crate::delivery::exactly_once::{self, Connection, Treatment, Turn};
+use crate::delivery::exactly_once::{self, Connection, Schedule, Treatment};
 use crate::delivery::input::ClientInput;
 use crate::delivery::tracker::TrackerTime;
 use crate::entity::unacked_inputs::{NextAction, SafePrefix, is_due};
@@ -57,14 +57,15 @@ impl<M: EntityKind> EntityActor<M> {
         }
 
         let connection = self.connection_of(&input, &delivery);
-        let turn = exactly_once::turn(kind, connection, self.inbox.has_relocation(), || {
-            self.unacked.is_clear()
-        });
+        let schedule =
+            exactly_once::schedule(kind, connection, self.inbox.has_relocation(), || {
+                self.unacked.is_clear()
+            });
 
-        match (turn, kind, delivery.origin) {
-            (Turn::AfterRelocation, ..) => self.inbox.for_turn.push((input, delivery)),
+        match (schedule, kind, delivery.origin) {
+            (Schedule::AfterRelocation, ..) => self.inbox.for_safety.push((input, delivery)),
             // The machine has no session for this connection, so the stream must end.
-            (Turn::Never, _, Some(InputOrigin { socket, .. })) => {
+            (Schedule::Never, _, Some(InputOrigin { socket, .. })) => {
                 // The step that has ended the session can still wait for the backup node. Its
                 // stream error tells the reason.
                 let end = ToSocket::Interrupt(StreamError::session_ended());
@@ -75,14 +76,14 @@ impl<M: EntityKind> EntityActor<M> {
             // Earlier stanzas of this stream are missing, and the machine asks the socket to repeat
             // them. The input is not added to `unacked`, because its report would make the socket
             // discard the missing ones.
-            (Turn::AfterRepetition, ..) => {
+            (Schedule::AfterRepetition, ..) => {
                 reached!("client-event-after-gap");
                 self.feed(input, DeliveryContext::default(), false, ctx)
             }
-            (Turn::NowForSocket, ClientInput::Event { sid, number, .. }, Some(origin)) => {
+            (Schedule::NowForSocket, ClientInput::Event { sid, number, .. }, Some(origin)) => {
                 self.handle_client_event(input, sid, number, origin, ctx);
             }
-            (Turn::AfterOwnInputs, ClientInput::AckRequest { sid }, Some(origin)) => {
+            (Schedule::AfterOwnInputs, ClientInput::AckRequest { sid }, Some(origin)) => {
                 let index = self.unacked.wait(sid, origin, input);
                 self.advance_session(sid, ctx);
                 self.extend_window(sid, ctx);
@@ -92,9 +93,9 @@ impl<M: EntityKind> EntityActor<M> {
             }
             // A resumption waits until the inputs of all sessions are safe, but at most for
             // `ACK_WAIT_MAX`. If a relocation waits by then, its own end releases the resumption.
-            (Turn::AfterAllInputs, ..) => {
+            (Schedule::AfterAllInputs, ..) => {
                 reached!("resumption-waits-for-inputs");
-                self.inbox.for_turn.push((input, delivery));
+                self.inbox.for_safety.push((input, delivery));
                 self.await_all();
                 ctx.run_later(ACK_WAIT_MAX, |owner, ctx| {
                     if !owner.inbox.has_relocation() {
@@ -230,7 +231,7 @@ impl<M: EntityKind> EntityActor<M> {
     fn relocate(&mut self, order: Input, delivery: DeliveryContext, ctx: &mut Context<Self>) {
         let is_first = !self.inbox.has_relocation();
         if is_first {
-            self.inbox.for_turn.push((order, delivery));
+            self.inbox.for_safety.push((order, delivery));
         } else {
             delivery.completion.settle();
         }
@@ -244,7 +245,7 @@ impl<M: EntityKind> EntityActor<M> {
                 // sessions, and tries again.
                 for (_, order) in owner
                     .inbox
-                    .for_turn
+                    .for_safety
                     .extract_if(.., |(waiting, _)| input::is_relocation(waiting))
                 {
                     order.completion.settle();
@@ -420,7 +421,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Continues the requests and resumptions that have waited for an input that is safe now.
     pub(super) fn on_input_safe(&mut self, sid: SessionId, ctx: &mut Context<Self>) {
         self.advance_session(sid, ctx);
-        if !self.inbox.for_turn.is_empty() && self.unacked.is_clear() {
+        if !self.inbox.for_safety.is_empty() && self.unacked.is_clear() {
             self.release_waiting(ctx);
         }
     }
@@ -479,9 +480,9 @@ impl<M: EntityKind> EntityActor<M> {
         });
     }
 
-    /// Handles the inputs that have waited for their turn, in the order of their arrival.
+    /// Handles the inputs that have waited in stage 4 of the inbox, in the order of their arrival.
     fn release_waiting(&mut self, ctx: &mut Context<Self>) {
-        for (input, delivery) in std::mem::take(&mut self.inbox.for_turn) {
+        for (input, delivery) in std::mem::take(&mut self.inbox.for_safety) {
             match ClientInput::of(&input) {
                 ClientInput::Event { .. } | ClientInput::AckRequest { .. } => {
                     self.handle_input(input, delivery, ctx)

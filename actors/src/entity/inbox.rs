@@ -8,7 +8,7 @@
 //! | 1. [start](State) | the store, its [home](super::home), or the takeover from another owner | all calls | arrival |
 //! | 2. [questions](super::questions) | a filter, or a search of the archive | the inputs of its sender | arrival, for each sender |
 //! | 3. [backpressure](super::backpressure) | room on links, the pacer or the size limit; only if the entity fans out | all inputs | senders in turn, each by arrival |
-//! | 4. [turn](crate::delivery::exactly_once::Turn) | the safety of the clients' earlier inputs | behind a relocation, the inputs of all clients | arrival |
+//! | 4. [schedule](crate::delivery::exactly_once::Schedule) | the safety of the clients' earlier inputs | behind a relocation, the inputs of all clients | arrival |
 //!
 //! Each stage keeps the order of one sender's stanzas (RFC 6120 §10.1). So a later stage always has
 //! the older stanzas of a sender. In stage 2, all connections of the account count as one sender,
@@ -38,19 +38,19 @@ pub(super) struct Inbox {
     pub(super) for_answer: Option<Box<HeldInputs>>,
     pub(super) for_capacity: Option<Box<PostponedInputs>>,
     /// Resumptions, or a relocation and the later inputs of clients.
-    pub(super) for_turn: Vec<(Input, DeliveryContext)>,
+    pub(super) for_safety: Vec<(Input, DeliveryContext)>,
 }
 
 impl Inbox {
     pub(super) fn is_empty(&self) -> bool {
         self.for_answer.is_none()
             && self.for_capacity.as_ref().is_none_or(|it| it.is_empty())
-            && self.for_turn.is_empty()
+            && self.for_safety.is_empty()
     }
 
     /// Whether the order that ends the streams of a moving account waits.
     pub(super) fn has_relocation(&self) -> bool {
-        self.for_turn
+        self.for_safety
             .iter()
             .any(|(waiting, _)| input::is_relocation(waiting))
     }
@@ -60,11 +60,11 @@ impl Inbox {
         let Self {
             for_answer,
             for_capacity,
-            for_turn,
+            for_safety,
         } = std::mem::take(self);
 
         let mut calls = Vec::from_iter(
-            for_turn
+            for_safety
                 .into_iter()
                 .map(|(input, delivery)| Call::Input(input, delivery)),
         );

@@ -50,9 +50,9 @@ pub enum Connection {
     InOrder,
 }
 
-/// The *turn* of an input: its place in the order of an entity's work, which says when it may run.
+/// The *schedule* of an input: when it may run, relative to the other work of its entity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum Schedule {
     /// The input waits behind the order that ends the streams of a moving account.
     AfterRelocation,
     /// The stream ends. Otherwise it would stay open, and all that it sends would be lost.
@@ -76,21 +76,21 @@ pub enum Turn {
 /// `is_relocating`: an order waits that ends the streams of the account, for example for a move
 /// to another site. `ClientInput::Other` is any input that is neither an event of a session's
 /// socket nor a resumption.
-pub fn turn(
+pub fn schedule(
     input: ClientInput,
     connection: Connection,
     is_relocating: bool,
     is_clear: impl FnOnce() -> bool,
-) -> Turn {
+) -> Schedule {
     match (input, connection) {
-        (ClientInput::Other, _) => Turn::Now,
-        _ if is_relocating => Turn::AfterRelocation,
-        (ClientInput::Resumption, _) if !is_clear() => Turn::AfterAllInputs,
-        (ClientInput::Resumption, _) | (_, Connection::None) => Turn::Now,
-        (_, Connection::Unknown) => Turn::Never,
-        (_, Connection::AfterGap) => Turn::AfterRepetition,
-        (ClientInput::AckRequest { .. }, Connection::InOrder) => Turn::AfterOwnInputs,
-        (ClientInput::Event { .. }, Connection::InOrder) => Turn::NowForSocket,
+        (ClientInput::Other, _) => Schedule::Now,
+        _ if is_relocating => Schedule::AfterRelocation,
+        (ClientInput::Resumption, _) if !is_clear() => Schedule::AfterAllInputs,
+        (ClientInput::Resumption, _) | (_, Connection::None) => Schedule::Now,
+        (_, Connection::Unknown) => Schedule::Never,
+        (_, Connection::AfterGap) => Schedule::AfterRepetition,
+        (ClientInput::AckRequest { .. }, Connection::InOrder) => Schedule::AfterOwnInputs,
+        (ClientInput::Event { .. }, Connection::InOrder) => Schedule::NowForSocket,
     }
 }
 

@@ -80,7 +80,7 @@ fn effects(names: &str) -> Vec<Effect<Session>> {
 }
 
 #[test]
-fn each_input_has_its_turn() {
+fn each_input_has_its_schedule() {
     use ClientInput::{Other, Resumption};
     let event = ClientInput::Event {
         sid: SessionId(1),
@@ -89,51 +89,63 @@ fn each_input_has_its_turn() {
     };
     let ack = ClientInput::AckRequest { sid: SessionId(1) };
     for (input, connection, is_relocating, is_clear, expected) in [
-        (Other, Connection::None, true, false, Turn::Now),
-        (event, Connection::InOrder, false, false, Turn::NowForSocket),
+        (Other, Connection::None, true, false, Schedule::Now),
+        (
+            event,
+            Connection::InOrder,
+            false,
+            false,
+            Schedule::NowForSocket,
+        ),
         (
             event,
             Connection::InOrder,
             true,
             true,
-            Turn::AfterRelocation,
+            Schedule::AfterRelocation,
         ),
-        (event, Connection::None, false, false, Turn::Now),
-        (event, Connection::Unknown, false, true, Turn::Never),
+        (event, Connection::None, false, false, Schedule::Now),
+        (event, Connection::Unknown, false, true, Schedule::Never),
         (
             event,
             Connection::AfterGap,
             false,
             true,
-            Turn::AfterRepetition,
+            Schedule::AfterRepetition,
         ),
-        (ack, Connection::InOrder, false, true, Turn::AfterOwnInputs),
-        (ack, Connection::Unknown, false, true, Turn::Never),
+        (
+            ack,
+            Connection::InOrder,
+            false,
+            true,
+            Schedule::AfterOwnInputs,
+        ),
+        (ack, Connection::Unknown, false, true, Schedule::Never),
         (
             ack,
             Connection::AfterGap,
             false,
             true,
-            Turn::AfterRepetition,
+            Schedule::AfterRepetition,
         ),
-        (Resumption, Connection::None, false, true, Turn::Now),
+        (Resumption, Connection::None, false, true, Schedule::Now),
         (
             Resumption,
             Connection::None,
             false,
             false,
-            Turn::AfterAllInputs,
+            Schedule::AfterAllInputs,
         ),
         (
             Resumption,
             Connection::None,
             true,
             true,
-            Turn::AfterRelocation,
+            Schedule::AfterRelocation,
         ),
     ] {
         assert_eq!(
-            turn(input, connection, is_relocating, || is_clear),
+            schedule(input, connection, is_relocating, || is_clear),
             expected,
             "{input:?} {connection:?}"
         );
