@@ -8,9 +8,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use actix::Context;
-use muster_proto::machine::SessionId;
+use muster_proto::machine::{Input, SessionId};
 use tokio::time::Instant;
 
+use super::unacked_inputs::UnackedInputs;
 use super::{EntityActor, EntityKind, input};
 use crate::delivery::completion::DeliveryContext;
 use crate::runtime::mailbox::later;
@@ -30,42 +31,56 @@ struct Deadline {
     index: u64,
 }
 
-impl<M: EntityKind> EntityActor<M> {
-    /// Starts the time limit of a request that begins to wait.
-    pub(super) fn limit_ack_wait(&mut self, sid: SessionId, index: u64, ctx: &mut Context<Self>) {
-        if self.timers.acks.0.is_empty() {
-            later(ctx, ACK_WAIT_MAX, Self::answer_overdue);
-        }
-
-        self.timers.acks.0.push_back(Deadline {
+impl AckDeadlines {
+    /// Adds the time limit of a request. Returns whether it is the first, and needs a timer.
+    fn push(&mut self, sid: SessionId, index: u64) -> bool {
+        self.0.push_back(Deadline {
             at: Instant::now() + ACK_WAIT_MAX,
             sid,
             index,
         });
+        self.0.len() == 1
+    }
+
+    /// A copy of the next request whose time limit has passed. The original stays in `unacked`.
+    /// The limits of answered requests are removed on the way.
+    fn pop_overdue(&mut self, now: Instant, unacked: &mut UnackedInputs<Input>) -> Option<Input> {
+        while let Some(Deadline { sid, index, .. }) = self
+            .0
+            .pop_front_if(|it| it.at <= now || !unacked.is_waiting(it.sid, it.index))
+        {
+            if let Some(copy) = unacked.release_overdue(sid, index, input::copy_ack_request) {
+                return Some(copy);
+            }
+        }
+        None
+    }
+
+    /// The time until the next limit.
+    fn next_wait(&self, now: Instant) -> Option<Duration> {
+        Some(self.0.front()?.at - now)
+    }
+}
+
+impl<M: EntityKind> EntityActor<M> {
+    /// Starts the time limit of a request that begins to wait.
+    pub(super) fn limit_ack_wait(&mut self, sid: SessionId, index: u64, ctx: &mut Context<Self>) {
+        if self.timers.acks.push(sid, index) {
+            later(ctx, ACK_WAIT_MAX, Self::answer_overdue);
+        }
     }
 
     /// Answers the requests whose time limit has passed, and sets the timer for the next one.
     fn answer_overdue(&mut self, ctx: &mut Context<Self>) {
         let now = Instant::now();
-        while let Some(Deadline { sid, index, .. }) = self
-            .timers
-            .acks
-            .0
-            .pop_front_if(|it| it.at <= now || !self.unacked.is_waiting(it.sid, it.index))
-        {
-            // The machine gets a copy of the request, and answers with the count that it has.
-            // The original stays in `unacked`. With `false`, the step does not first count
-            // further safe inputs.
-            if let Some(input) = self
-                .unacked
-                .release_overdue(sid, index, input::copy_ack_request)
-            {
-                self.feed(input, DeliveryContext::default(), false, ctx);
-            }
+        while let Some(input) = self.timers.acks.pop_overdue(now, &mut self.unacked) {
+            // The machine answers with the count that it has. With `false`, the step does not first
+            // count further safe inputs.
+            self.feed(input, DeliveryContext::default(), false, ctx);
         }
 
-        if let Some(next) = self.timers.acks.0.front() {
-            later(ctx, next.at - now, Self::answer_overdue);
+        if let Some(wait) = self.timers.acks.next_wait(now) {
+            later(ctx, wait, Self::answer_overdue);
         }
         self.after_step(ctx);
     }

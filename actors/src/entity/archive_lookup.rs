@@ -27,8 +27,9 @@ use muster_proto::stanza::Stanza;
 use muster_proto::store::{Page, StoreError};
 
 use super::{EntityActor, EntityKind, State};
-use crate::delivery::completion::{DeliveryContext, IdempotencyKey};
-use crate::storage::{Retry, Storage};
+use crate::context::NodeContext;
+use crate::delivery::completion::DeliveryContext;
+use crate::storage::{Pending, Retry, Storage};
 
 // queue: Repeated messages that wait for a search of the archive | the mailbox; one search for each sender | FIFO for each sender | {RETRY} | Senders get errors.
 
@@ -47,32 +48,12 @@ impl<M: EntityKind> EntityActor<M> {
     ) -> Option<(&'a Stanza, u32)> {
         let key = delivery
             .key
-            .filter(|key| M::IS_ACCOUNT && self.tracker.is_before_records(*key))?;
-
-        let is_uncertain = self.tracker.may_have_missed(key)
-            || self.duplicates.is_unverified(key.source) && !self.tracker.contains(key);
-        if !is_uncertain || !matches!(self.state, State::Ready(_)) {
+            .filter(|key| M::IS_ACCOUNT && self.duplicates.is_uncertain(*key, &self.tracker))?;
+        if !matches!(self.state, State::Ready(_)) {
             return None;
         }
 
         searchable(input).zip(key.first_sent())
-    }
-
-    /// The tracker is about to record this input. Notes whether later repetitions of its
-    /// source need a search.
-    ///
-    /// A searchable message gets here only if it counts as new, so the later messages of its
-    /// source are new too.
-    pub(super) fn verify_source(&mut self, input: &Input, key: IdempotencyKey) {
-        if !M::IS_ACCOUNT || !self.tracker.is_before_records(key) {
-            return;
-        }
-
-        if searchable(input).is_some() {
-            self.duplicates.set_verified(key.source);
-        } else if self.tracker.may_have_missed(key) {
-            self.duplicates.set_unverified(key.source);
-        }
     }
 
     /// Whether the archive has the message. `None`: the store has failed, and the
@@ -82,40 +63,55 @@ impl<M: EntityKind> EntityActor<M> {
         message: Stanza,
         first_sent: u32,
     ) -> impl Future<Output = Option<bool>> + use<M> {
-        let clocks = self.context.clocks();
-        let age = clocks
-            .now
-            .since_origin()
-            .saturating_sub(Duration::from_secs(first_sent.into()));
-
-        // The search begins at the date of the first attempt, less the possible skew of the clocks.
-        let earliest = clocks.date.before(age + SKEW_MAX);
-        // The ids of an archive derive from the time of their entries, so this is the
-        // first id of that date.
-        let after = next_id(0, earliest);
-
         // After this write, the store refuses the late writes of the former owner. No entry
         // has the id 0. The write names the archive, because a separate store for archives
         // has its own fence.
         let fence = self.write(vec![ARCHIVE.remove(&self.address, 0)], Retry::UntilTimeout);
-        let storage = self.context.storage.clone();
-        let account = self.address.clone();
+        search(
+            &self.context,
+            self.address.clone(),
+            fence,
+            message,
+            first_sent,
+        )
+    }
+}
 
-        async move {
-            if fence.await.is_ok()
-                && let Ok(found) = is_archived(&*storage, &account, &message, after).await
-            {
-                return Some(found);
-            }
-            tokio::time::sleep(RETRY.pause_after(age, simulation::random())).await;
-            None
+/// Searches the archive of an account when the write `fence` has succeeded.
+fn search(
+    context: &NodeContext,
+    account: BareJid,
+    fence: Pending<()>,
+    message: Stanza,
+    first_sent: u32,
+) -> impl Future<Output = Option<bool>> + use<> {
+    let clocks = context.clocks();
+    let age = clocks
+        .now
+        .since_origin()
+        .saturating_sub(Duration::from_secs(first_sent.into()));
+
+    // The search begins at the date of the first attempt, less the possible skew of the clocks.
+    let earliest = clocks.date.before(age + SKEW_MAX);
+    // The ids of an archive derive from the time of their entries, so this is the
+    // first id of that date.
+    let after = next_id(0, earliest);
+
+    let storage = context.storage.clone();
+    async move {
+        if fence.await.is_ok()
+            && let Ok(found) = is_archived(&*storage, &account, &message, after).await
+        {
+            return Some(found);
         }
+        tokio::time::sleep(RETRY.pause_after(age, simulation::random())).await;
+        None
     }
 }
 
 /// The message of an input, if a search can find it. A message without an id cannot be told from an
 /// equal one, so it counts as new.
-fn searchable(input: &Input) -> Option<&Stanza> {
+pub(super) fn searchable(input: &Input) -> Option<&Stanza> {
     let Input::Stanza(message) = input else {
         return None;
     };

@@ -13,7 +13,7 @@ use std::time::Duration;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures_util::future::Either;
 use jid::Jid;
-use muster_cluster::{Incarnation, Role, Slot, hash64};
+use muster_cluster::{Incarnation, Role, Slot, encoded_len, hash64};
 use muster_proto::machine::{Effect, Machine};
 use muster_proto::room::Room;
 use muster_proto::stanza::{Condition, Stanza};
@@ -65,6 +65,59 @@ impl PostponedInputs {
 
     pub(super) fn into_calls(mut self) -> impl Iterator<Item = Call> {
         std::iter::from_fn(move || Some(self.calls.pop()?.envelope.body))
+    }
+
+    /// Adds an input to the queue of its sender.
+    pub(super) fn push(&mut self, context: &NodeContext, envelope: Envelope<Call>) {
+        let Call::Input(input, delivery) = &envelope.body else {
+            unreachable!("only inputs are postponed")
+        };
+
+        // An input from another site is an entry of a *partition*, one ordered log of that site.
+        // These entries must keep their order, because the room stores only the id of the last one.
+        let partition = delivery
+            .arrival
+            .as_ref()
+            .map(|arrival| arrival.cursor.producer);
+        let sender = partition.or_else(|| context.sender_of(input::stanza(input)?));
+
+        let since = Instant::now();
+        self.calls.push(sender, PostponedInput { since, envelope });
+    }
+
+    /// Counts sent stanzas, and charges them to the pacer when they are many. `None`: no new wait
+    /// begins. Otherwise the future ends when the pacer has credit, or after a time limit.
+    fn charge(
+        &mut self,
+        context: &NodeContext,
+        role: Role,
+        slot: Slot,
+        deliveries: usize,
+    ) -> Option<impl Future<Output = ()> + use<>> {
+        self.copies += deliveries;
+        if self.copies < COPIES_AT_ONCE || self.is_waiting {
+            return None;
+        }
+
+        let cost = std::mem::take(&mut self.copies) / COPIES_PER_UNIT;
+        let pacer = &context.overload.pacer;
+        let membership = &context.membership;
+        if membership.is_alone() {
+            pacer.pace(cost).map(Either::Left)
+        } else {
+            // The room takes credit only from the nodes that it uses, so that other slow
+            // nodes do not delay it.
+            let mut nodes = self.links.nodes.clone();
+            nodes.extend(
+                membership
+                    .backup(role, slot)
+                    .into_iter()
+                    .chain([membership.me()]),
+            );
+            nodes.sort_unstable();
+            nodes.dedup();
+            pacer.pace_on(&nodes, cost).map(Either::Right)
+        }
     }
 }
 
@@ -161,30 +214,10 @@ impl NodeContext {
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Adds an input to the queue of its sender.
-    pub(super) fn postpone(&mut self, envelope: Envelope<Call>) {
-        let Call::Input(input, delivery) = &envelope.body else {
-            unreachable!("only inputs are postponed")
-        };
-
-        // An input from another site is an entry of a *partition*, one ordered log of that site.
-        // These entries must keep their order, because the room stores only the id of the last one.
-        let partition = delivery
-            .arrival
-            .as_ref()
-            .map(|arrival| arrival.cursor.producer);
-        let sender = partition.or_else(|| self.context.sender_of(input::stanza(input)?));
-
-        let since = Instant::now();
-        self.postponed()
-            .calls
-            .push(sender, PostponedInput { since, envelope });
-    }
-
     /// Charges the stanzas of a step to the pacer. Later inputs wait if the pacer has no credit.
     /// Called after each step of an entity that fans out.
     pub(super) fn charge_pacer(&mut self, effects: &[Effect<M>], ctx: &mut Context<Self>) {
-        let postponed = self.inbox.for_capacity.get_or_insert_default();
+        let postponed = self.inbox.postponed();
         if !self.context.membership.is_alone() {
             postponed.links.record(&self.context, effects);
         }
@@ -197,34 +230,7 @@ impl<M: EntityKind> EntityActor<M> {
                 .count_deliveries(&self.address, deliveries);
         }
 
-        postponed.copies += deliveries;
-        if postponed.copies < COPIES_AT_ONCE || postponed.is_waiting {
-            return;
-        }
-
-        let cost = std::mem::take(&mut postponed.copies) / COPIES_PER_UNIT;
-        let pacer = &self.context.overload.pacer;
-        let membership = &self.context.membership;
-        // `None`: the pacer has credit now. Otherwise the future ends when it has credit, or
-        // after a time limit.
-        let admitted = if membership.is_alone() {
-            pacer.pace(cost).map(Either::Left)
-        } else {
-            // The room takes credit only from the nodes that it uses, so that other slow
-            // nodes do not delay it.
-            let mut nodes = postponed.links.nodes.clone();
-            nodes.extend(
-                membership
-                    .backup(M::ROLE, self.slot)
-                    .into_iter()
-                    .chain([membership.me()]),
-            );
-            nodes.sort_unstable();
-            nodes.dedup();
-            pacer.pace_on(&nodes, cost).map(Either::Right)
-        };
-
-        if let Some(admitted) = admitted {
+        if let Some(admitted) = postponed.charge(&self.context, M::ROLE, self.slot, deliveries) {
             self.wait_for(admitted, ctx);
         }
     }
@@ -232,7 +238,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Handles postponed inputs until the room must wait again.
     fn take_postponed(&mut self, ctx: &mut Context<Self>) {
         while !self.must_wait(ctx)
-            && let Some(PostponedInput { since, envelope }) = self.postponed().calls.pop()
+            && let Some(PostponedInput { since, envelope }) = self.inbox.postponed().calls.pop()
         {
             match envelope.body {
                 Call::Input(input, delivery)
@@ -276,10 +282,6 @@ impl<M: EntityKind> EntityActor<M> {
             .is_some_and(|it| it.links.is_congested(context, backup, reserved))
     }
 
-    fn postponed(&mut self) -> &mut PostponedInputs {
-        self.inbox.for_capacity.get_or_insert_default()
-    }
-
     /// Whether inputs must wait now. An entity that has left forwards its inputs at once, because
     /// its actor is about to stop.
     ///
@@ -290,20 +292,31 @@ impl<M: EntityKind> EntityActor<M> {
             return false;
         }
 
-        if !self.postponed().is_waiting
+        if !self.inbox.postponed().is_waiting
             && (self.is_congested() || M::FANS_OUT && self.waits_at_size_limit())
         {
             crate::runtime::metrics::muster_rooms_delayed_total().increment(1);
             self.wait_for(tokio::time::sleep(CONGESTION_CHECK_INTERVAL), ctx);
         }
-        self.postponed().is_waiting
+        self.inbox.postponed().is_waiting
+    }
+
+    /// Measures the entity if necessary. Returns whether inputs must wait because of its size.
+    fn waits_at_size_limit(&mut self) -> bool {
+        let State::Ready(machine) = &self.state else {
+            return false;
+        };
+
+        let measure = || encoded_len(&(machine, &self.tracker));
+        let size = &mut self.inbox.postponed().size;
+        size.must_wait(&self.context, &self.tracker, &measure)
     }
 
     /// Postpones inputs until the future completes.
     fn wait_for(&mut self, event: impl Future<Output = ()> + 'static, ctx: &mut Context<Self>) {
-        self.postponed().is_waiting = true;
+        self.inbox.postponed().is_waiting = true;
         ctx.spawn(event.into_actor(self).map(|(), owner, ctx| {
-            owner.postponed().is_waiting = false;
+            owner.inbox.postponed().is_waiting = false;
             owner.take_postponed(ctx);
             owner.after_step(ctx);
         }));

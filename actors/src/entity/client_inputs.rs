@@ -4,8 +4,8 @@
 //! report, and repeats it after a failover. Its window limits these inputs. The
 //! [tracker](crate::delivery::tracker) recognises a repetition by its idempotency key.
 //!
-//! An input runs by its [schedule](crate::delivery::exactly_once::Schedule). A *relocation* is the order
-//! that ends the streams of an account, for example before it moves to another site.
+//! An input runs by its [`Schedule`]. A *relocation* is the order that ends the streams of an
+//! account, for example before it moves to another site.
 //!
 //! `feed` passes an input to the machine. If its third argument is `true`, the same step first
 //! counts the safe inputs of all clients, because this input can change their sessions.
@@ -52,8 +52,11 @@ impl<M: EntityKind> EntityActor<M> {
         }
 
         let kind = ClientInput::of(&input);
-        if matches!(kind, ClientInput::Resumption) || matches!(input, Input::Reattach { .. }) {
-            self.note_repeating_clients();
+        let resumes =
+            matches!(kind, ClientInput::Resumption) || matches!(input, Input::Reattach { .. });
+        if M::IS_ACCOUNT && resumes {
+            self.duplicates
+                .note_repeating_clients(&self.context, &self.tracker);
         }
 
         let connection = self.connection_of(&input, &delivery);
@@ -63,7 +66,7 @@ impl<M: EntityKind> EntityActor<M> {
             });
 
         match (schedule, kind, delivery.origin) {
-            (Schedule::AfterRelocation, ..) => self.inbox.for_safety.push((input, delivery)),
+            (Schedule::AfterRelocation, ..) => self.inbox.wait_for_safety(input, delivery),
             // The machine has no session for this connection, so the stream must end.
             (Schedule::Never, _, Some(InputOrigin { socket, .. })) => {
                 // The step that has ended the session can still wait for the backup node. Its
@@ -95,7 +98,7 @@ impl<M: EntityKind> EntityActor<M> {
             // `ACK_WAIT_MAX`. If a relocation waits by then, its own end releases the resumption.
             (Schedule::AfterAllInputs, ..) => {
                 reached!("resumption-waits-for-inputs");
-                self.inbox.for_safety.push((input, delivery));
+                self.inbox.wait_for_safety(input, delivery);
                 self.await_all();
                 ctx.run_later(ACK_WAIT_MAX, |owner, ctx| {
                     if !owner.inbox.has_relocation() {
@@ -147,17 +150,20 @@ impl<M: EntityKind> EntityActor<M> {
         let time = tracker_time::<M>(&self.context);
         // An import or a restore can have ended the entity since the first attempt. The repetition
         // gets the outcome of that attempt.
-        if self.was_handled_before_maintenance(&input, key) {
+        if self
+            .duplicates
+            .was_handled_before_maintenance(&input, key, &self.tracker)
+        {
             return self.confirm_duplicate(delivery, ctx);
         }
         if self.refuses_again(&input, key, &delivery, time) {
             return delivery.completion.settle();
         }
 
-        // The first flag keeps an idle entity in memory. The second call notes whether later
-        // repetitions from this source need a search of the archive.
-        self.keys.outlast_sessions = self.keys.outlast_sessions || input::outlasts_sessions(&input);
-        self.verify_source(&input, key);
+        self.keys.note_input(&input);
+        if M::IS_ACCOUNT {
+            self.duplicates.verify_source(&input, key, &self.tracker);
+        }
 
         // A message of the API can be sent again with the same key after a refusal. The machine
         // knows when it must handle such a known key.
@@ -181,7 +187,7 @@ impl<M: EntityKind> EntityActor<M> {
             // are still pending, because receivers take those inputs as confirmed.
             if let Some(stanza) = passing {
                 delivery.routed = exactly_once::routed_input(stanza, M::IS_ACCOUNT);
-                delivery.key = Some(self.limit_watermark(key));
+                delivery.key = Some(self.duplicates.limit_watermark(key, &self.tracker));
             }
             return self.feed(input, delivery, true, ctx);
         }
@@ -229,12 +235,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// So the last acknowledgement covers exactly the routed stanzas, and a client repeats only the
     /// others at the new home.
     fn relocate(&mut self, order: Input, delivery: DeliveryContext, ctx: &mut Context<Self>) {
-        let is_first = !self.inbox.has_relocation();
-        if is_first {
-            self.inbox.for_safety.push((order, delivery));
-        } else {
-            delivery.completion.settle();
-        }
+        let is_first = self.inbox.add_relocation(order, delivery);
 
         if self.unacked.is_clear() {
             self.release_waiting(ctx);
@@ -243,13 +244,7 @@ impl<M: EntityKind> EntityActor<M> {
             ctx.run_later(RELOCATION_WAIT_MAX, |owner, ctx| {
                 // The sender of the order finds that the account still has
                 // sessions, and tries again.
-                for (_, order) in owner
-                    .inbox
-                    .for_safety
-                    .extract_if(.., |(waiting, _)| input::is_relocation(waiting))
-                {
-                    order.completion.settle();
-                }
+                owner.inbox.cancel_relocation();
                 owner.release_waiting(ctx);
                 owner.after_step(ctx);
             });
@@ -326,8 +321,9 @@ impl<M: EntityKind> EntityActor<M> {
                 oldest,
             )
         {
-            let key = self.limit_watermark(key);
-            let may_be_repeated = input::stanza(&input).is_some_and(|it| self.may_be_repeated(it));
+            let key = self.duplicates.limit_watermark(key, &self.tracker);
+            let may_be_repeated = input::stanza(&input)
+                .is_some_and(|it| self.duplicates.may_be_repeated(it, &self.context));
             delivery.key = Some(if may_be_repeated {
                 key.possibly_repeated()
             } else {
@@ -347,7 +343,8 @@ impl<M: EntityKind> EntityActor<M> {
 
         delivery.is_repeated = treatment != Treatment::Run;
         if delivery.is_repeated {
-            self.await_first_attempt(sid, &delivery.completion);
+            self.duplicates
+                .await_first_attempt(sid, &delivery.completion, &self.tracker);
         }
 
         // The number of a skipped stanza of a managed stream must still be counted, so the machine
@@ -363,7 +360,9 @@ impl<M: EntityKind> EntityActor<M> {
         }
 
         match number {
-            Some(number) if self.has_accepted(sid, number) => self.finish_repetitions(sid, number),
+            Some(number) if self.has_accepted(sid, number) => {
+                self.duplicates.finish_repetitions(sid, number)
+            }
             // An ignored stanza is safe at once. Its number would acknowledge the client's
             // repetition, which can still be unsafe.
             Some(_) => {
@@ -421,7 +420,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Continues the requests and resumptions that have waited for an input that is safe now.
     pub(super) fn on_input_safe(&mut self, sid: SessionId, ctx: &mut Context<Self>) {
         self.advance_session(sid, ctx);
-        if !self.inbox.for_safety.is_empty() && self.unacked.is_clear() {
+        if self.inbox.waits_for_safety() && self.unacked.is_clear() {
             self.release_waiting(ctx);
         }
     }
@@ -482,7 +481,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Handles the inputs that have waited in stage 4 of the inbox, in the order of their arrival.
     fn release_waiting(&mut self, ctx: &mut Context<Self>) {
-        for (input, delivery) in std::mem::take(&mut self.inbox.for_safety) {
+        for (input, delivery) in self.inbox.end_wait_for_safety() {
             match ClientInput::of(&input) {
                 ClientInput::Event { .. } | ClientInput::AckRequest { .. } => {
                     self.handle_input(input, delivery, ctx)
@@ -491,7 +490,10 @@ impl<M: EntityKind> EntityActor<M> {
                     self.feed(input, delivery, true, ctx);
                     // The resumption can have omitted stanzas that are not safe yet. The client
                     // should repeat them.
-                    self.expect_repetitions();
+                    if let State::Ready(machine) = &self.state {
+                        self.duplicates
+                            .expect_repetitions(&self.unacked, &|sid| machine.has_connection(sid));
+                    }
                 }
                 ClientInput::Other => self.feed(input, delivery, true, ctx),
             }

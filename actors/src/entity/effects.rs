@@ -30,6 +30,8 @@ use muster_proto::store::{Reply, Write};
 use tokio::time::Instant;
 
 use super::commits::PendingStep;
+use super::poison::{effect_fingerprint, refuse_effect, takeover_delivery};
+use super::requests::send_response;
 use super::socket_copies::REQUEST_RETRY;
 use super::writes::{AfterWrite, WriteCompletion};
 use super::{Call, EntityActor, EntityKind, Exit, RELEASE_RETRY, State, UncommittedEffects};
@@ -265,9 +267,12 @@ impl<M: EntityKind> EntityActor<M> {
             ToSocket::Unreplicated(output) => self.send_unreplicated(socket, output, delivery),
             // A response that `record_step` has given a key. It stays pending until the node of
             // the socket has it.
-            ToSocket::KeyedStanza(..) => {
-                self.send_response(socket, message, &pending.unwrap_or(delivery).completion)
-            }
+            ToSocket::KeyedStanza(..) => send_response(
+                &self.context,
+                socket,
+                message,
+                &pending.unwrap_or(delivery).completion,
+            ),
             // The socket drops a second stanza with the same key. A single node has no failover,
             // and needs no keys.
             ToSocket::Stanza(stanza) if !self.context.membership.is_alone() => {
@@ -280,7 +285,8 @@ impl<M: EntityKind> EntityActor<M> {
                     &stanza,
                     self.tracker.failovers(),
                 ) {
-                    Some(key) if is_passed_on => self.send_response(
+                    Some(key) if is_passed_on => send_response(
+                        &self.context,
                         socket,
                         ToSocket::KeyedStanza(key, stanza),
                         &delivery.completion,
@@ -454,14 +460,17 @@ impl<M: EntityKind> EntityActor<M> {
             std::mem::replace(&mut self.state, State::Gone)
         {
             self.state = State::Ready(machine);
-            self.note_repeating_clients();
+            if M::IS_ACCOUNT {
+                self.duplicates
+                    .note_repeating_clients(&self.context, &self.tracker);
+            }
             self.replicate();
             reached!("inputs-wait-for-pending-effects", if !self.tracker.is_settled() && envelopes.iter().any(|it| matches!(it.body, Call::Input(..))));
             self.replay_pending(ctx);
             // `recovered` is the work that the machine has left for a step when it took the copies.
             // `takeover_delivery` gives `None` if that step has crashed a node before.
             if let Some(then) = recovered
-                && let Some(delivery) = self.takeover_delivery("recovery")
+                && let Some(delivery) = takeover_delivery(&self.context, &self.address, "recovery")
             {
                 self.step(ctx, delivery, |machine, step| then(machine, (), step));
             }
@@ -475,7 +484,7 @@ impl<M: EntityKind> EntityActor<M> {
             // for the same effects.
             if let Exit::Handover(departure) = &mut self.exit {
                 reached!("entity-in-transit-has-pending-effects", if !self.tracker.is_settled());
-                departure.deadline = Instant::now();
+                departure.end_wait();
             }
         }
     }
@@ -530,7 +539,7 @@ impl<M: EntityKind> EntityActor<M> {
             // These effects have the key of their input. While they are pending, the watermark of
             // later keys from that source must not pass them: see `limit_watermark`.
             if key.is_some() {
-                self.duplicates.set_last_inherited(number);
+                self.duplicates.note_inherited(number);
             }
             let mut delivery = self.pending_delivery(number, key, Completion::default());
             // The key gets the time of the first attempt. A receiver can then tell whether its own
@@ -556,7 +565,8 @@ impl<M: EntityKind> EntityActor<M> {
                 // Repeating an effect can be what has crashed the previous owner. The
                 // quarantine records the work in progress, and contains the fingerprints of
                 // work that has crashed a node.
-                let fingerprint = self.effect_fingerprint(&item, (number, index));
+                let fingerprint =
+                    effect_fingerprint(&context, &self.address, &item, (number, index));
                 let _in_progress = context.quarantine.record(fingerprint);
                 if item.receiver().is_some() && !matches!(item, Item::Route(_)) {
                     bundler.flush(&context);
@@ -564,7 +574,7 @@ impl<M: EntityKind> EntityActor<M> {
 
                 match item {
                     _ if context.quarantine.contains(fingerprint) => {
-                        self.refuse_effect(&item, effect_delivery)
+                        refuse_effect(&context, &self.address, &item, effect_delivery)
                     }
                     Item::Route(stanza) if self.was_refused(&stanza, &delivery, source) => {
                         effect_delivery.completion.settle()
@@ -579,7 +589,8 @@ impl<M: EntityKind> EntityActor<M> {
                             failovers: StanzaKey::REPEATED,
                             ..key
                         };
-                        self.send_response(
+                        send_response(
+                            &self.context,
                             socket,
                             ToSocket::KeyedStanza(key, stanza),
                             &delivery.completion,
@@ -609,7 +620,7 @@ impl<M: EntityKind> EntityActor<M> {
         // The machine learns how many writes of the former owner are still on
         // their way to the store.
         let writes = self.replayed_writes();
-        if let Some(delivery) = self.takeover_delivery("takeover") {
+        if let Some(delivery) = takeover_delivery(&self.context, &self.address, "takeover") {
             self.step(ctx, delivery, |machine, step| {
                 machine.on_takeover(writes, step)
             });

@@ -8,6 +8,7 @@ use actix::Context;
 use muster_proto::machine::Input;
 use muster_proto::stanza::Condition;
 
+use super::stored_keys::keys_write;
 use super::{Call, CommitPipeline, EntityActor, EntityKind, Exit, State, input};
 use crate::delivery::refusal;
 use crate::runtime::mailbox::after_mailbox;
@@ -22,7 +23,7 @@ pub(super) struct Eviction {
     calls: Vec<Call>,
     /// Whether the revocation has begun. Before that, the entity
     /// [stores its keys](super::stored_keys).
-    pub(super) is_revoking: bool,
+    is_revoking: bool,
 }
 
 impl<M: EntityKind> EntityActor<M> {
@@ -73,7 +74,7 @@ impl<M: EntityKind> EntityActor<M> {
         } else {
             // `store_keys` repeats the write until the store accepts it, and only then revokes the
             // replicas. The `0` is the number of failed attempts so far.
-            self.store_keys(self.keys_write(&keys), 0, ctx);
+            self.store_keys(keys_write(&self.address, &keys), 0, ctx);
         }
     }
 
@@ -98,9 +99,15 @@ impl<M: EntityKind> EntityActor<M> {
         // The next entity at this address knows of no replica, and would commit
         // without revoking it.
         self.replica.revoke_all::<M>(&self.context, &self.address);
-        // This calls `finish_eviction` if no revocation or snapshot is unconfirmed. Otherwise the
-        // confirmation of a revocation calls it again.
-        self.continue_ending(ctx);
+        self.continue_eviction(ctx);
+    }
+
+    /// Finishes an eviction if no revocation or snapshot is unconfirmed. Otherwise the confirmation
+    /// of a revocation calls this again.
+    pub(super) fn continue_eviction(&self, ctx: &Context<Self>) {
+        if matches!(&self.exit, Exit::Eviction(it) if it.is_revoking) && self.replica.is_quiet() {
+            Self::finish_eviction(ctx);
+        }
     }
 
     /// Keeps a call until the replicas are revoked.
@@ -130,7 +137,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// The replicas are revoked. Ends the entity when it has emptied its mailbox.
-    pub(super) fn finish_eviction(ctx: &Context<Self>) {
+    fn finish_eviction(ctx: &Context<Self>) {
         after_mailbox(ctx, |owner: &mut Self, ctx| {
             if owner.start_successor() {
                 owner.forward_held_calls(ctx)

@@ -32,13 +32,18 @@ pub(super) struct Departure {
     /// The next owner, or the [`STORE`].
     to: Incarnation,
     /// The end of the wait for pending effects.
-    pub(super) deadline: Instant,
+    deadline: Instant,
 }
 
 impl Departure {
     /// Whether the wait for pending effects has ended.
     pub(super) fn is_overdue(&self) -> bool {
         Instant::now() >= self.deadline
+    }
+
+    /// Ends the wait for pending effects early.
+    pub(super) fn end_wait(&mut self) {
+        self.deadline = Instant::now();
     }
 }
 
@@ -104,7 +109,8 @@ impl<M: EntityKind> EntityActor<M> {
         // owner, and for an input that cannot be forwarded. Nor does it end the wait for a quiet
         // replica, for which no snapshot or revocation is on its way. A late one would replace the
         // replica of the next owner.
-        if self.awaits_writes(to) || self.holds_local_input() {
+        let held = self.inbox.for_answer.as_ref();
+        if self.awaits_writes(to) || held.is_some_and(|it| it.has_local_input()) {
             self.release_later(ctx);
         } else if skips_commits
             || self.commits.is_empty() && (to == STORE || self.replica.is_quiet())

@@ -23,6 +23,7 @@ use muster_proto::store::StoreError;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::kept_stanzas::KeptStanzas;
 use super::{
     Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects, input, maintenance,
 };
@@ -124,7 +125,7 @@ impl<M: EntityKind> EntityActor<M> {
                             return owner.refuse_in_maintenance(mark, keys, ctx);
                         }
                         if let Some(mut keys) = keys {
-                            kept = owner.take_kept(&mut keys);
+                            kept = KeptStanzas::take(&owner.address, &mut keys);
                             owner.restore_keys(keys);
                         }
                     }
@@ -192,7 +193,7 @@ impl<M: EntityKind> EntityActor<M> {
         let Ok(machine) = machine.downcast() else {
             return self.load(ctx);
         };
-        let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else {
+        let Some(envelopes) = self.state.end_loading() else {
             return;
         };
 
@@ -290,7 +291,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Answers the first calls as a room that does not exist. Asks the registrar
     /// again for the others.
     fn answer_as_missing(&mut self, count: usize, ctx: &mut Context<Self>) {
-        let State::Loading(mut envelopes) = std::mem::replace(&mut self.state, State::Gone) else {
+        let Some(mut envelopes) = self.state.end_loading() else {
             return;
         };
 
@@ -371,7 +372,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// error. An order is refused with `resource-constraint` instead of that error. All other
     /// inputs always get that condition.
     fn pass_on(&mut self, error: Option<StanzaError>, ctx: &mut Context<Self>) {
-        let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else {
+        let Some(envelopes) = self.state.end_loading() else {
             return;
         };
 

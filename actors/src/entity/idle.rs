@@ -15,12 +15,14 @@ use std::any::Any;
 use std::time::Duration;
 
 use actix::{ActorContext, AsyncContext, Context};
-use muster_proto::machine::ClusterTime;
+use muster_proto::machine::{ClusterTime, Input};
 use tokio::time::Instant;
 
-use super::{EntityActor, EntityKind, Exit, State};
+use super::timer::QuietTimer;
+use super::{EntityActor, EntityKind, Exit, State, input};
+use crate::context::NodeContext;
 use crate::delivery::tracker::{DeliveryTracker, seconds};
-use crate::state::registry::SleepingAccount;
+use crate::state::registry::{SessionCount, SleepingAccount};
 
 /// How long an idle entity stays in memory.
 const LINGER: Duration = Duration::from_secs(10);
@@ -32,8 +34,8 @@ const OFFLINE_ACCOUNTS_MAX: usize = 20_000;
 pub(super) struct NeededKeys {
     /// The time of the newest one.
     newest_at: Option<Instant>,
-    /// Whether one of their inputs may [outlast sessions](super::input::outlasts_sessions).
-    pub(super) outlast_sessions: bool,
+    /// Whether one of their inputs may [outlast sessions](input::outlasts_sessions).
+    outlast_sessions: bool,
 }
 
 impl NeededKeys {
@@ -53,43 +55,61 @@ impl NeededKeys {
         self.newest_at = Some(Instant::now());
     }
 
+    /// Notes that a routed input with a key has arrived.
+    pub(super) fn note_input(&mut self, input: &Input) {
+        self.outlast_sessions = self.outlast_sessions || input::outlasts_sessions(input);
+    }
+
     pub(super) fn is_empty(self) -> bool {
         self.newest_at.is_none()
+    }
+
+    /// Whether the account sleeps, and has keys for which it must stay in memory all the same.
+    pub(super) fn keep_sleeping_account(self, count: &SessionCount) -> bool {
+        self.outlast_sessions && count.sleeping_devices > 0
+    }
+
+    /// The time until the next attempt to end an idle entity.
+    pub(super) fn linger_time(self, context: &NodeContext) -> Duration {
+        self.remaining_retention(context).max(LINGER)
+    }
+
+    /// Whether the tracker is still needed. A sleeping account does not wait for inputs that only
+    /// its ended sessions took.
+    fn expect_repetitions(self, context: &NodeContext, count: &SessionCount) -> bool {
+        // After an outage of the store, a failover can still repeat the messages of that time, so
+        // each account waits.
+        let waits = self.outlast_sessions
+            || count.sleeping_devices == 0
+            || context.store_outage.is_recent();
+        waits && !self.remaining_retention(context).is_zero()
+    }
+
+    /// How much longer a sender can repeat the newest input that has a key.
+    fn remaining_retention(self, context: &NodeContext) -> Duration {
+        let retention = Duration::from_secs(context.deliveries.retention.seconds().into());
+        self.newest_at
+            .map_or(Duration::ZERO, |at| retention.saturating_sub(at.elapsed()))
     }
 }
 
 impl<M: EntityKind> EntityActor<M> {
     /// Ends the entity if it stays idle until no input can be repeated any more.
     pub(super) fn end_if_idle(&mut self, ctx: &mut Context<Self>) {
-        if self.is_idle() && !self.timers.lingers {
-            self.timers.lingers = true;
-            self.timers.has_new_message = false;
-            ctx.run_later(self.linger_time(), |owner, ctx| {
-                owner.timers.lingers = false;
-                if owner.expects_messages() || !owner.try_end(ctx) {
-                    owner.after_step(ctx);
-                }
-            });
+        if !self.is_idle() || self.timers.linger.is_running() {
+            return;
         }
-    }
 
-    /// Whether an idle account stays, because the next message would probably load it again.
-    fn expects_messages(&self) -> bool {
-        let registry = self.context.kinds.of::<M>();
-        self.timers.has_new_message && registry.count() < registry.sessions() + OFFLINE_ACCOUNTS_MAX
-    }
-
-    /// The time until the next attempt to end an idle entity.
-    pub(super) fn linger_time(&self) -> Duration {
-        self.remaining_retention().max(LINGER)
-    }
-
-    /// How much longer a sender can repeat the newest input that has a key.
-    fn remaining_retention(&self) -> Duration {
-        let retention = Duration::from_secs(self.context.deliveries.retention.seconds().into());
-        self.keys
-            .newest_at
-            .map_or(Duration::ZERO, |at| retention.saturating_sub(at.elapsed()))
+        self.timers.linger = QuietTimer::Quiet;
+        ctx.run_later(self.keys.linger_time(&self.context), |owner, ctx| {
+            // After a message the account stays, because the next one would probably load it again.
+            let registry = owner.context.kinds.of::<M>();
+            let stays = !owner.timers.linger.expire()
+                && registry.count() < registry.sessions() + OFFLINE_ACCOUNTS_MAX;
+            if stays || !owner.try_end(ctx) {
+                owner.after_step(ctx);
+            }
+        });
     }
 
     /// Ends the entity if that loses nothing and no call waits. Returns whether it did.
@@ -100,7 +120,7 @@ impl<M: EntityKind> EntityActor<M> {
         if is_busy
             || !self.inbox.is_empty()
             || !self.is_idle()
-            || self.expects_repetitions()
+            || self.keys.expect_repetitions(&self.context, &self.sessions)
             || self.context.handovers.awaits(M::ROLE, self.slot)
         {
             return false;
@@ -131,22 +151,9 @@ impl<M: EntityKind> EntityActor<M> {
             self.exit = Exit::None;
             // The mailbox counts the present call until it is handled.
             ctx.run_later(Duration::ZERO, |owner, ctx| _ = owner.try_end(ctx));
-        } else if matches!(&self.exit, Exit::Eviction(it) if it.is_revoking)
-            && self.replica.is_quiet()
-        {
-            Self::finish_eviction(ctx);
+        } else {
+            self.continue_eviction(ctx);
         }
-    }
-
-    /// Whether the tracker is still needed. A sleeping account does not wait for inputs that only
-    /// its ended sessions took.
-    fn expects_repetitions(&self) -> bool {
-        // After an outage of the store, a failover can still repeat the messages of that time, so
-        // each account waits.
-        let waits = self.keys.outlast_sessions
-            || self.sessions.sleeping_devices == 0
-            || self.context.store_outage.is_recent();
-        waits && !self.remaining_retention().is_zero()
     }
 
     /// Removes the entity from the registry, unless a call waits. A sleeping account

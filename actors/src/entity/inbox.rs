@@ -38,7 +38,7 @@ pub(super) struct Inbox {
     pub(super) for_answer: Option<Box<HeldInputs>>,
     pub(super) for_capacity: Option<Box<PostponedInputs>>,
     /// Resumptions, or a relocation and the later inputs of clients.
-    pub(super) for_safety: Vec<(Input, DeliveryContext)>,
+    for_safety: Vec<(Input, DeliveryContext)>,
 }
 
 impl Inbox {
@@ -46,6 +46,48 @@ impl Inbox {
         self.for_answer.is_none()
             && self.for_capacity.as_ref().is_none_or(|it| it.is_empty())
             && self.for_safety.is_empty()
+    }
+
+    /// Stage 3, which an entity gets with its first use.
+    pub(super) fn postponed(&mut self) -> &mut PostponedInputs {
+        self.for_capacity.get_or_insert_default()
+    }
+
+    /// Adds a resumption, or an input behind a relocation, to stage 4.
+    pub(super) fn wait_for_safety(&mut self, input: Input, delivery: DeliveryContext) {
+        self.for_safety.push((input, delivery));
+    }
+
+    /// Whether stage 4 has inputs.
+    pub(super) fn waits_for_safety(&self) -> bool {
+        !self.for_safety.is_empty()
+    }
+
+    /// Empties stage 4. The result has the order of arrival.
+    pub(super) fn end_wait_for_safety(&mut self) -> Vec<(Input, DeliveryContext)> {
+        std::mem::take(&mut self.for_safety)
+    }
+
+    /// Adds a relocation to stage 4, and returns `true`. If another one waits, the order is
+    /// confirmed instead.
+    pub(super) fn add_relocation(&mut self, order: Input, delivery: DeliveryContext) -> bool {
+        let is_first = !self.has_relocation();
+        if is_first {
+            self.for_safety.push((order, delivery));
+        } else {
+            delivery.completion.settle();
+        }
+        is_first
+    }
+
+    /// Removes the waiting relocation, and confirms its order.
+    pub(super) fn cancel_relocation(&mut self) {
+        for (_, order) in self
+            .for_safety
+            .extract_if(.., |(waiting, _)| input::is_relocation(waiting))
+        {
+            order.completion.settle();
+        }
     }
 
     /// Whether the order that ends the streams of a moving account waits.
@@ -118,7 +160,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Stage 3: postpones an input while a room must wait. [`Self::handle_input`] is stage 4.
     pub(super) fn receive_answered(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
         if M::FANS_OUT && matches!(envelope.body, Call::Input(..)) && self.must_wait(ctx) {
-            self.postpone(envelope);
+            self.inbox.postponed().push(&self.context, envelope);
         } else {
             self.dispatch(envelope.body, ctx);
         }

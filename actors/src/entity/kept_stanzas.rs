@@ -7,12 +7,14 @@
 //! [maintenance]: muster_proto::maintenance
 
 use actix::Context;
+use jid::BareJid;
 use muster_proto::classify::ends_subscription;
 use muster_proto::machine::Input;
 use muster_proto::session::bounces;
 use muster_proto::stanza::Stanza;
 use muster_proto::store::Write;
 
+use super::stored_keys::keys_write;
 use super::{EntityActor, EntityKind};
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::tracker::StoredKeys;
@@ -27,6 +29,17 @@ pub(super) struct KeptStanzas {
     stanzas: Vec<String>,
     /// The write that removes them from the store.
     removal: Write,
+}
+
+impl KeptStanzas {
+    /// Takes the kept stanzas out of a loaded record.
+    pub(super) fn take(address: &BareJid, keys: &mut StoredKeys) -> Option<Self> {
+        let stanzas = std::mem::take(&mut keys.kept);
+        (!stanzas.is_empty()).then(|| Self {
+            stanzas,
+            removal: keys_write(address, keys),
+        })
+    }
 }
 
 /// Adds a stanza without its content to those that wait. Returns `false` if it does not fit.
@@ -52,15 +65,6 @@ pub(super) fn keep(kept: &mut Vec<String>, stanza: &Stanza) -> bool {
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Takes the kept stanzas out of a loaded record.
-    pub(super) fn take_kept(&self, keys: &mut StoredKeys) -> Option<KeptStanzas> {
-        let stanzas = std::mem::take(&mut keys.kept);
-        (!stanzas.is_empty()).then(|| KeptStanzas {
-            stanzas,
-            removal: self.keys_write(keys),
-        })
-    }
-
     /// Passes the stanzas to the machine. The same step removes them from the store, so a new owner
     /// has both changes or neither.
     pub(super) fn deliver_kept(&mut self, kept: KeptStanzas, ctx: &mut Context<Self>) {

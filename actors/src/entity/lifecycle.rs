@@ -31,6 +31,17 @@ pub(super) enum State<M: EntityKind> {
     Gone,
 }
 
+impl<M: EntityKind> State<M> {
+    /// Ends the state `Loading`, and returns its calls. The caller sets the next state.
+    /// `None`: the entity was discarded meanwhile.
+    pub(super) fn end_loading(&mut self) -> Option<VecDeque<Envelope<Call>>> {
+        match std::mem::replace(self, Self::Gone) {
+            Self::Loading(envelopes) => Some(envelopes),
+            Self::Inherited(..) | Self::Ready(_) | Self::Gone => None,
+        }
+    }
+}
+
 /// The end that a ready entity has begun. It still takes steps meanwhile, unless it is evicted.
 pub(super) enum Exit {
     None,

@@ -8,6 +8,7 @@
 //! [kept](super::kept_stanzas) for the time after the maintenance.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
@@ -18,8 +19,9 @@ use muster_proto::machine::{Input, SessionRequest, ToSocket};
 use muster_proto::maintenance::{self, Mark};
 use muster_proto::store::{Query, Reply};
 
-use super::stored_keys::{is_handled, refusal_key};
+use super::stored_keys::{is_handled, keys_write, refusal_key};
 use super::{Call, EntityActor, EntityKind, State, input, kept_stanzas};
+use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::tracker::{DeliveryTracker, StoredKeys};
 use crate::runtime::mailbox::Envelope;
@@ -77,6 +79,84 @@ fn try_keep(kept: &mut Vec<String>, input: &Input) -> bool {
     fits
 }
 
+/// The outcome of each input among these calls. Also returns the record that replaces the stored
+/// keys, if the outcomes change it.
+fn decide(
+    context: &NodeContext,
+    envelopes: &VecDeque<Envelope<Call>>,
+    keys: Option<StoredKeys>,
+    is_account: bool,
+) -> (Vec<Outcome>, Option<StoredKeys>) {
+    // Some keys count only together with the node that has handled their inputs. Without stored
+    // keys, this node's name is stored with the refusals.
+    let former_owner = keys
+        .as_ref()
+        .map_or_else(|| context.membership.me(), |keys| keys.owner);
+    let mut tracker = DeliveryTracker::default();
+    let mut kept = Vec::new();
+    if let Some(mut keys) = keys {
+        kept = std::mem::take(&mut keys.kept);
+        tracker.restore_keys(keys);
+    }
+
+    // Each outcome is stored before the sender learns it. Otherwise a repetition of the input
+    // could be accepted after the maintenance, although its sender has got an error.
+    let time = context.tracker_time();
+    let mut outcomes = Vec::new();
+    let mut has_new_key = false;
+    for envelope in envelopes {
+        let Call::Input(input, delivery) = &envelope.body else {
+            continue;
+        };
+        let key = delivery.key;
+        let (outcome, record) =
+            if key.is_some_and(|key| is_handled(&tracker, former_owner, input, key)) {
+                (Outcome::Duplicate, None)
+            } else if is_account && try_keep(&mut kept, input) {
+                (Outcome::Kept, key)
+            } else {
+                (
+                    Outcome::Refused,
+                    key.and_then(|key| refusal_key(input, key)),
+                )
+            };
+
+        // `record` returns whether the key was known already.
+        has_new_key |= record.is_some_and(|key| !tracker.record(key, time));
+        outcomes.push(outcome);
+    }
+
+    if !has_new_key && !outcomes.contains(&Outcome::Kept) {
+        return (outcomes, None);
+    }
+
+    let mut keys = tracker.stored_keys(former_owner, time, context.clocks().date);
+    keys.kept = kept;
+    (outcomes, Some(keys))
+}
+
+/// Refuses one input because of the maintenance. An order gets no error: if it changes data, it
+/// stays recorded in the store and is repeated.
+fn refuse_input(context: &Arc<NodeContext>, input: Input, delivery: DeliveryContext) {
+    let error = maintenance::refusal();
+    match &input {
+        Input::Login {
+            socket,
+            request: SessionRequest::Bind { .. },
+            ..
+        } => {
+            context.send_to_socket(*socket, ToSocket::Refused(error));
+        }
+        Input::Stanza(stanza) | Input::Undelivered(stanza) => {
+            context.route_error(stanza, error, &delivery);
+        }
+        Input::Order(_) => {}
+        _ => return context.refuse(input, error.condition, delivery),
+    }
+
+    delivery.completion.settle();
+}
+
 impl<M: EntityKind> EntityActor<M> {
     /// Gives each waiting input its [`Outcome`]. Then ends the entity.
     pub(super) fn refuse_in_maintenance(
@@ -103,53 +183,13 @@ impl<M: EntityKind> EntityActor<M> {
             drop(self.write(vec![request.removal()], Retry::UntilTimeout));
         }
 
-        // Some keys count only together with the node that has handled their inputs. Without stored
-        // keys, this node's name is stored with the refusals.
-        let former_owner = keys
-            .as_ref()
-            .map_or_else(|| self.context.membership.me(), |keys| keys.owner);
-        let mut tracker = DeliveryTracker::default();
-        let mut kept = Vec::new();
-        if let Some(mut keys) = keys {
-            kept = std::mem::take(&mut keys.kept);
-            tracker.restore_keys(keys);
-        }
-
-        // Each outcome is stored before the sender learns it. Otherwise a repetition of the input
-        // could be accepted after the maintenance, although its sender has got an error.
-        let time = self.context.tracker_time();
-        let mut outcomes = Vec::new();
-        let mut has_new_key = false;
-        for envelope in envelopes {
-            let Call::Input(input, delivery) = &envelope.body else {
-                continue;
-            };
-            let key = delivery.key;
-            let (outcome, record) =
-                if key.is_some_and(|key| is_handled(&tracker, former_owner, input, key)) {
-                    (Outcome::Duplicate, None)
-                } else if M::IS_ACCOUNT && try_keep(&mut kept, input) {
-                    (Outcome::Kept, key)
-                } else {
-                    (
-                        Outcome::Refused,
-                        key.and_then(|key| refusal_key(input, key)),
-                    )
-                };
-
-            // `record` returns whether the key was known already.
-            has_new_key |= record.is_some_and(|key| !tracker.record(key, time));
-            outcomes.push(outcome);
-        }
+        let (outcomes, keys) = decide(&self.context, envelopes, keys, M::IS_ACCOUNT);
+        let Some(keys) = keys else {
+            return self.answer_in_maintenance(outcomes, true, ctx);
+        };
 
         let has_kept = outcomes.contains(&Outcome::Kept);
-        if !has_new_key && !has_kept {
-            return self.answer_in_maintenance(outcomes, true, ctx);
-        }
-
-        let mut keys = tracker.stored_keys(former_owner, time, self.context.clocks().date);
-        keys.kept = kept;
-        let mut writes = vec![self.keys_write(&keys)];
+        let mut writes = vec![keys_write(&self.address, &keys)];
         // Nodes repeat this harmless order until a machine confirms it. So the account is loaded
         // soon after the maintenance, also if nobody uses it.
         if has_kept {
@@ -182,7 +222,7 @@ impl<M: EntityKind> EntityActor<M> {
         is_stored: bool,
         ctx: &mut Context<Self>,
     ) {
-        let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else {
+        let Some(envelopes) = self.state.end_loading() else {
             return;
         };
         let is_input = |envelope: &Envelope<Call>| matches!(envelope.body, Call::Input(..));
@@ -206,7 +246,7 @@ impl<M: EntityKind> EntityActor<M> {
             match outcome {
                 Outcome::Kept if !is_stored => self.forward_input(input, delivery),
                 Outcome::Kept | Outcome::Duplicate => delivery.completion.settle(),
-                Outcome::Refused => self.refuse_input(input, delivery),
+                Outcome::Refused => refuse_input(&self.context, input, delivery),
             }
         }
 
@@ -217,29 +257,6 @@ impl<M: EntityKind> EntityActor<M> {
 
         let rest = self.retire_or_reload(rest, ctx);
         self.refuse_all(rest, maintenance::refusal().condition);
-    }
-
-    /// Refuses one input because of the maintenance. An order gets no error: if it changes data, it
-    /// stays recorded in the store and is repeated.
-    fn refuse_input(&self, input: Input, delivery: DeliveryContext) {
-        let error = maintenance::refusal();
-        match &input {
-            Input::Login {
-                socket,
-                request: SessionRequest::Bind { .. },
-                ..
-            } => {
-                self.context
-                    .send_to_socket(*socket, ToSocket::Refused(error));
-            }
-            Input::Stanza(stanza) | Input::Undelivered(stanza) => {
-                self.context.route_error(stanza, error, &delivery);
-            }
-            Input::Order(_) => {}
-            _ => return self.context.refuse(input, error.condition, delivery),
-        }
-
-        delivery.completion.settle();
     }
 
     /// Whether no other node can have this entity, or can send it here. If this node is fenced,

@@ -49,7 +49,7 @@ impl Drop for WaitingBatch {
 pub(crate) struct MemoryShare {
     total: Arc<DomainBytes>,
     bytes: u64,
-    pub(super) is_timer_set: bool,
+    is_timer_set: bool,
 }
 
 impl MemoryShare {
@@ -85,6 +85,40 @@ impl MemoryShare {
             1 => QueueState::Full,
             _ => QueueState::Overfull,
         }
+    }
+
+    /// Whether the domain has no memory left for this input. The limit is the quota for a login
+    /// that binds a new session, and `STANZA_FACTOR` times the quota for a stanza.
+    ///
+    /// `true` does not itself refuse the input. The step then gets `QueueState::Overfull`, and the
+    /// machine decides. It refuses new sessions and most stanzas that can cause a write. Other
+    /// stanzas still pass, such as errors, IQs of type `get` and unavailable presence.
+    pub(super) fn lacks_memory_for(
+        &self,
+        input: &Input,
+        context: &NodeContext,
+        address: &BareJid,
+    ) -> bool {
+        let total = self.total.entities.load(Ordering::Relaxed);
+        let max = || quota(context, address);
+        match input {
+            Input::Login {
+                request: SessionRequest::Bind { .. },
+                ..
+            } => total > max(),
+            _ => input::stanza(input).is_some() && total / STANZA_FACTOR > max(),
+        }
+    }
+
+    /// Returns the delay of the next measurement, unless its timer runs already.
+    fn start_timer(&mut self) -> Option<Duration> {
+        let was_set = std::mem::replace(&mut self.is_timer_set, true);
+        (!was_set).then(|| DELAY + Duration::from_micros(self.bytes))
+    }
+
+    /// The timer of the measurement has fired, or has ended with its actor.
+    pub(super) fn end_timer(&mut self) {
+        self.is_timer_set = false;
     }
 
     /// Changes the size of this part. Returns whether the domain of the address still has
@@ -139,11 +173,8 @@ fn quota(context: &NodeContext, address: &BareJid) -> u64 {
 impl<M: EntityKind> EntityActor<M> {
     /// Schedules a measurement, unless one is scheduled.
     pub(super) fn measure_later(&mut self, ctx: &mut Context<Self>) {
-        if let Some(share) = self.memory.as_mut().filter(|share| !share.is_timer_set) {
-            share.is_timer_set = true;
-            ctx.run_later(DELAY + Duration::from_micros(share.bytes), |owner, _| {
-                owner.measure()
-            });
+        if let Some(delay) = self.memory.as_mut().and_then(|share| share.start_timer()) {
+            ctx.run_later(delay, |owner, _| owner.measure());
         }
     }
 
@@ -152,7 +183,7 @@ impl<M: EntityKind> EntityActor<M> {
         let Some(share) = &mut self.memory else {
             return;
         };
-        share.is_timer_set = false;
+        share.end_timer();
 
         let State::Ready(machine) = &self.state else {
             return;
@@ -160,27 +191,5 @@ impl<M: EntityKind> EntityActor<M> {
 
         let bytes = ENTITY_BYTES + machine.sessions() * CLIENT_BYTES + machine.bytes();
         share.update(bytes, &self.context, &self.address);
-    }
-
-    /// Whether the domain has no memory left for this input. The limit is the quota for a login
-    /// that binds a new session, and `STANZA_FACTOR` times the quota for a stanza.
-    ///
-    /// `true` does not itself refuse the input. The step then gets `QueueState::Overfull`, and the
-    /// machine decides. It refuses new sessions and most stanzas that can cause a write. Other
-    /// stanzas still pass, such as errors, IQs of type `get` and unavailable presence.
-    pub(super) fn lacks_memory_for(&self, input: &Input) -> bool {
-        let Some(share) = &self.memory else {
-            return false;
-        };
-
-        let total = share.total.entities.load(Ordering::Relaxed);
-        let max = || quota(&self.context, &self.address);
-        match input {
-            Input::Login {
-                request: SessionRequest::Bind { .. },
-                ..
-            } => total > max(),
-            _ => input::stanza(input).is_some() && total / STANZA_FACTOR > max(),
-        }
     }
 }

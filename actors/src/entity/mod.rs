@@ -196,7 +196,7 @@ impl<M: EntityKind> EntityActor<M> {
         kept: Option<KeptStanzas>,
         ctx: &mut Context<Self>,
     ) {
-        let State::Loading(mut envelopes) = std::mem::replace(&mut self.state, State::Gone) else {
+        let Some(mut envelopes) = self.state.end_loading() else {
             return;
         };
 
@@ -413,7 +413,7 @@ impl<M: EntityKind> EntityActor<M> {
 
         // Nobody repeats the report of a lost connection or node, so overload does not refuse it.
         let condition = if input::is_loss(&input) {
-            return self.check_quarantine(input, delivery);
+            return poison::check_quarantine(&self.context, &self.address, input, delivery);
         } else if self
             .context
             .panic_guard
@@ -424,7 +424,7 @@ impl<M: EntityKind> EntityActor<M> {
         } else if is_overloaded() && !fits_reserve() {
             Condition::ResourceConstraint
         } else {
-            return self.check_quarantine(input, delivery);
+            return poison::check_quarantine(&self.context, &self.address, input, delivery);
         };
 
         self.context.refuse(input, condition, delivery);
@@ -449,7 +449,9 @@ impl<M: EntityKind> EntityActor<M> {
             self.context.report_awaited_refusal(error);
         }
 
-        self.timers.has_new_message |= M::IS_ACCOUNT && input::is_conversation(&input);
+        if M::IS_ACCOUNT && input::is_conversation(&input) {
+            self.timers.linger.disturb();
+        }
 
         // Only a message of the API with a key of its caller has a `retry_key`.
         let retry_key = exactly_once::retry_key(&delivery).filter(|_| is_awaited);

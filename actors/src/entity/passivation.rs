@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use super::idle::NeededKeys;
 use super::memory::MemoryShare;
+use super::timer::QuietTimer;
 use super::{EntityActor, EntityKind, State};
 use crate::delivery::tracker::DeliveryTracker;
 use crate::kinds::RestoreTransient;
@@ -32,17 +33,6 @@ use crate::state::registry::{PassiveEntity, SessionCount};
 /// The actor starts this time before the timer of its machine, because the registry checks its
 /// timers only periodically.
 const TIMER_LEAD: Duration = Duration::from_secs(1);
-
-/// The state of the timer that passivates the entity.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum QuietTimer {
-    #[default]
-    Off,
-    /// The entity has been quiet since the timer was set.
-    Quiet,
-    /// The entity has taken a step since the timer was set.
-    Disturbed,
-}
 
 /// The fields of an actor that has no unfinished work.
 pub(super) struct PassiveState<M: EntityKind> {
@@ -58,9 +48,8 @@ pub(super) struct PassiveState<M: EntityKind> {
 impl<M: EntityKind> EntityActor<M> {
     /// Notes a step, and passivates the entity if no other step follows.
     pub(super) fn passivate_later(&mut self, ctx: &mut Context<Self>) {
-        if self.timers.quiet != QuietTimer::Off {
-            self.timers.quiet = QuietTimer::Disturbed;
-            return;
+        if self.timers.passivation.is_running() {
+            return self.timers.passivation.disturb();
         }
 
         let State::Ready(machine) = &self.state else {
@@ -71,7 +60,7 @@ impl<M: EntityKind> EntityActor<M> {
         if compressed::is_candidate(machine.as_ref())
             && (!self.keys.is_empty() || !machine.is_idle())
         {
-            self.timers.quiet = QuietTimer::Quiet;
+            self.timers.passivation = QuietTimer::Quiet;
             later(ctx, QUIET_TIME, Self::on_quiet_timer);
         }
     }
@@ -79,13 +68,10 @@ impl<M: EntityKind> EntityActor<M> {
     /// Ends or passivates an entity that is at rest and has been quiet. Otherwise the
     /// wait begins again.
     fn on_quiet_timer(&mut self, ctx: &mut Context<Self>) {
-        let is_quiet =
-            std::mem::replace(&mut self.timers.quiet, QuietTimer::Off) == QuietTimer::Quiet;
         // A sleeping account in a busy room is never quiet. Its summary drops most of these
-        // stanzas. `outlast_sessions` means that the tracker has keys for which the entity
-        // must stay in memory.
-        let is_due = is_quiet
-            || self.keys.outlast_sessions && self.sessions.sleeping_devices > 0 && self.is_idle();
+        // stanzas.
+        let is_due = self.timers.passivation.expire()
+            || self.keys.keep_sleeping_account(&self.sessions) && self.is_idle();
 
         if !is_due || self.at_rest().is_none() {
             self.passivate_later(ctx);
@@ -104,7 +90,9 @@ impl<M: EntityKind> EntityActor<M> {
         let now = self.context.now();
         let timer = machine.next_timer().map(|due| due.since(now));
         let timer = timer.map(|wait| wait.saturating_sub(TIMER_LEAD));
-        let end = machine.is_idle().then(|| self.linger_time());
+        let end = machine
+            .is_idle()
+            .then(|| self.keys.linger_time(&self.context));
         // `shrink` frees memory now, and returns the time after which another call can free more.
         let shrink = self
             .tracker
@@ -191,7 +179,7 @@ impl<M: EntityKind> EntityActor<M> {
 
         // The timer has ended with the previous actor.
         if let Some(share) = &mut self.memory {
-            share.is_timer_set = false;
+            share.end_timer();
         }
     }
 }

@@ -10,6 +10,7 @@
 //! may use.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
@@ -19,6 +20,7 @@ use muster_proto::rules::ask::{FilterAnswer, Question};
 use muster_proto::share::Share;
 
 use super::{Call, EntityActor, EntityKind, State, input};
+use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
 use crate::delivery::exactly_once::identity;
 use crate::overload::{RefusalCause, ShareKey, Shares};
@@ -44,6 +46,33 @@ pub(super) struct HeldInputs {
 }
 
 impl HeldInputs {
+    /// Gives an arriving input the number by which its answers find it.
+    fn number(&mut self, envelope: Envelope<Call>) -> HeldInput {
+        let Call::Input(input, delivery) = &envelope.body else {
+            unreachable!("only inputs wait for answers")
+        };
+
+        self.last_number += 1;
+        HeldInput {
+            number: self.last_number,
+            answered: input.clone(),
+            identity: identity(input, delivery).unwrap_or_else(simulation::random),
+            envelope,
+            asked: vec![],
+            is_archived: None,
+            is_open: false,
+        }
+    }
+
+    /// Whether an input cannot be forwarded to another node. A handover waits for such an input.
+    pub(super) fn has_local_input(&self) -> bool {
+        let queue = self.queues.get(&CONNECTIONS);
+        queue
+            .into_iter()
+            .flatten()
+            .any(|it| matches!(it.answered, Input::NodeLost(_)))
+    }
+
     /// The calls as they have arrived.
     pub(super) fn into_calls(self) -> impl Iterator<Item = Call> {
         self.queues
@@ -67,6 +96,53 @@ struct HeldInput {
     is_archived: Option<bool>,
     /// Whether a question has no answer yet.
     is_open: bool,
+}
+
+impl HeldInput {
+    /// Takes a unit of the sender's share in `open`, and returns that share and the future answer.
+    /// `None`: the share is used up, and the input has its answer already.
+    fn ask_filter(
+        &mut self,
+        question: Question,
+        open: &mut Shares,
+        context: &Arc<NodeContext>,
+    ) -> Option<(ShareKey, impl Future<Output = FilterAnswer> + use<>)> {
+        self.asked.push(question.filter.clone());
+
+        let from = question
+            .message
+            .from
+            .as_ref()
+            .map_or("", |from| from.as_bare_str());
+        let share = ShareKey::from(Share::of(from, &context.options.load()));
+        // The sender's share is used up. The filter counts as unavailable, and
+        // `is_open` stays `false`.
+        if !open.admits(share, OPEN_MAX) {
+            RefusalCause::Filter.report(&question.filter);
+            self.apply_answer(&FilterAnswer::Unavailable, context);
+            return None;
+        }
+
+        open.add(share, 1);
+        let context = context.clone();
+        let identity = self.identity;
+        let answer = async move {
+            let client = tokio::time::timeout(START_WAIT_MAX, context.clients.filters.wait()).await;
+            let Ok(client) = client else {
+                return FilterAnswer::Unavailable;
+            };
+            client(identity, question).await
+        };
+        Some((share, answer))
+    }
+
+    /// Writes a filter's answer into the message. A refusal or a drop only adds a mark to it, on
+    /// which the later step acts.
+    fn apply_answer(&mut self, answer: &FilterAnswer, context: &NodeContext) {
+        if let Some(message) = input::stanza_mut(&mut self.answered) {
+            answer.apply(message, &context.options.load().limits.xml());
+        }
+    }
 }
 
 /// The queue whose order an input must keep. `None`: the input never waits.
@@ -95,22 +171,12 @@ impl<M: EntityKind> EntityActor<M> {
     /// The entity takes the held inputs out of its inbox while it works on them.
     /// `release_answered` puts them back.
     pub(super) fn hold(&mut self, sender: u64, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
-        let Call::Input(input, delivery) = &envelope.body else {
-            unreachable!("only inputs wait for answers")
+        let is_uncertain = match &envelope.body {
+            Call::Input(input, delivery) => self.uncertain_message(input, delivery).is_some(),
+            _ => false,
         };
-
-        let is_uncertain = self.uncertain_message(input, delivery).is_some();
         let mut all = self.inbox.for_answer.take().unwrap_or_default();
-        all.last_number += 1;
-        let mut held = HeldInput {
-            number: all.last_number,
-            answered: input.clone(),
-            identity: identity(input, delivery).unwrap_or_else(simulation::random),
-            envelope,
-            asked: vec![],
-            is_archived: None,
-            is_open: false,
-        };
+        let mut held = all.number(envelope);
 
         // The archive is searched only for the first input of a queue. Its step usually makes the
         // further searches unnecessary.
@@ -182,30 +248,8 @@ impl<M: EntityKind> EntityActor<M> {
         let Some(question) = self.question(&held.answered, delivery, &held.asked) else {
             return;
         };
-        held.asked.push(question.filter.clone());
-
-        let from = question
-            .message
-            .from
-            .as_ref()
-            .map_or("", |from| from.as_bare_str());
-        let share = ShareKey::from(Share::of(from, &self.context.options.load()));
-        // The sender's share is used up. The filter counts as unavailable, and
-        // `is_open` stays `false`.
-        if !open.admits(share, OPEN_MAX) {
-            RefusalCause::Filter.report(&question.filter);
-            return self.apply_answer(held, &FilterAnswer::Unavailable);
-        }
-
-        open.add(share, 1);
-        let context = self.context.clone();
-        let identity = held.identity;
-        let answer = async move {
-            let client = tokio::time::timeout(START_WAIT_MAX, context.clients.filters.wait()).await;
-            let Ok(client) = client else {
-                return FilterAnswer::Unavailable;
-            };
-            client(identity, question).await
+        let Some((share, answer)) = held.ask_filter(question, open, &self.context) else {
+            return;
         };
 
         self.await_answer(
@@ -215,7 +259,7 @@ impl<M: EntityKind> EntityActor<M> {
             ctx,
             move |owner, held, open, answer| {
                 open.add(share, -1);
-                owner.apply_answer(held, &answer);
+                held.apply_answer(&answer, &owner.context);
             },
         );
     }
@@ -255,14 +299,6 @@ impl<M: EntityKind> EntityActor<M> {
         }));
     }
 
-    /// Writes a filter's answer into the message. A refusal or a drop only adds a mark to it, on
-    /// which the later step acts.
-    fn apply_answer(&self, held: &mut HeldInput, answer: &FilterAnswer) {
-        if let Some(message) = input::stanza_mut(&mut held.answered) {
-            answer.apply(message, &self.context.options.load().limits.xml());
-        }
-    }
-
     /// Handles the inputs of a sender up to the first one with an open question,
     /// and keeps the others.
     fn release_answered(&mut self, mut all: Box<HeldInputs>, sender: u64, ctx: &mut Context<Self>) {
@@ -293,19 +329,5 @@ impl<M: EntityKind> EntityActor<M> {
             *input = held.answered;
         }
         self.receive_answered(held.envelope, ctx);
-    }
-
-    /// Whether a held input cannot be forwarded to another node.
-    /// A handover waits for such an input.
-    pub(super) fn holds_local_input(&self) -> bool {
-        let queue = self
-            .inbox
-            .for_answer
-            .as_ref()
-            .and_then(|all| all.queues.get(&CONNECTIONS));
-        queue
-            .into_iter()
-            .flatten()
-            .any(|it| matches!(it.answered, Input::NodeLost(_)))
     }
 }

@@ -35,7 +35,7 @@ impl<M: EntityKind> EntityActor<M> {
         self.tracker.done(number);
         // A repeated input is confirmed to its sender only after the effects that were pending at
         // its arrival. This confirms the repeated inputs that have nothing left to wait for.
-        self.settle_repeated();
+        self.duplicates.settle_repeated(&self.tracker);
         self.replica.defer_done(number);
 
         if self.replica.unsent_done() == 1 {
@@ -95,9 +95,9 @@ impl<M: EntityKind> EntityActor<M> {
                 .iter()
                 .any(|effect| Item::receiver_of(effect).is_some())
             {
-                delta
-                    .pending_earlier
-                    .extend(self.replicate_open_steps(now, ctx));
+                let earlier = self.unreplicated.make_pending(&mut self.tracker, now);
+                delta.pending_earlier.extend(earlier);
+                self.check_open_steps_later(ctx);
             }
 
             // If the step only passes its input on or answers it, its effects keep the key of that
@@ -114,7 +114,7 @@ impl<M: EntityKind> EntityActor<M> {
 
         if has_requests {
             // A closed request has left the tracker, and a repeated input can have waited for it.
-            self.settle_repeated();
+            self.duplicates.settle_repeated(&self.tracker);
         }
 
         let was_stale = self.replica.is_stale();
@@ -157,7 +157,8 @@ impl<M: EntityKind> EntityActor<M> {
         ctx: &mut Context<Self>,
     ) -> Lsn {
         if M::FANS_OUT {
-            self.count_growth(&changes, &delta);
+            let size = &mut self.inbox.postponed().size;
+            size.count_growth(&self.context, &changes, &delta);
         }
 
         let State::Ready(machine) = &self.state else {

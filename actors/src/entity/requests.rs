@@ -5,6 +5,8 @@
 //! [tracker](crate::delivery::tracker) holds these records beside the effects that are not safe
 //! yet.
 
+use std::sync::Arc;
+
 use actix::Context;
 use muster_proto::machine::{
     ClusterTime, OpenRequest, ReplicaEntry, ReplicaUpdate, RunningRequest, SocketId, Step,
@@ -13,6 +15,7 @@ use muster_proto::machine::{
 use muster_proto::stanza::Stanza;
 
 use super::{Call, EntityActor, EntityKind};
+use crate::context::NodeContext;
 use crate::delivery::completion::{Completion, DeliveryContext};
 use crate::delivery::exactly_once;
 use crate::delivery::tracker::PendingEffects;
@@ -83,6 +86,39 @@ pub(super) fn finish_step<M: EntityKind>(
     RequestUpdates {
         all: updates,
         is_only_change,
+    }
+}
+
+/// Sends a response with a key. The completion stays open until the node of the
+/// socket has the response.
+pub(super) fn send_response(
+    context: &Arc<NodeContext>,
+    socket: SocketId,
+    response: ToSocket,
+    completion: &Completion,
+) {
+    let receipt = match &response {
+        ToSocket::KeyedStanza(_, stanza) if socket.node != context.membership.me() => context
+            .deliveries
+            .expect_receipt(&context.membership, socket.node, stanza, completion),
+        _ => None,
+    };
+    context.send_to_socket(socket, response);
+
+    // An empty output follows the response on the link, and asks that node for a receipt.
+    if let Some(number) = receipt {
+        let output = UnreplicatedOutput {
+            receipt: Some((number, false)),
+            ..UnreplicatedOutput::default()
+        };
+        let message = NodeMessage::Socket {
+            socket,
+            message: ToSocket::Unreplicated(Box::new(output)),
+        };
+        // No receipt will come, so this node settles the completion itself.
+        if context.send(socket.node, message).is_err() {
+            context.confirmed(socket.node, std::iter::once(number));
+        }
     }
 }
 
@@ -162,39 +198,5 @@ impl<M: EntityKind> EntityActor<M> {
         self.step(ctx, delivery, |machine, step| {
             step.repeat_requests(machine, requests, record)
         });
-    }
-
-    /// Sends a response with a key. The completion stays open until the node of the
-    /// socket has the response.
-    pub(super) fn send_response(
-        &self,
-        socket: SocketId,
-        response: ToSocket,
-        completion: &Completion,
-    ) {
-        let context = &self.context;
-        let receipt = match &response {
-            ToSocket::KeyedStanza(_, stanza) if socket.node != context.membership.me() => context
-                .deliveries
-                .expect_receipt(&context.membership, socket.node, stanza, completion),
-            _ => None,
-        };
-        context.send_to_socket(socket, response);
-
-        // An empty output follows the response on the link, and asks that node for a receipt.
-        if let Some(number) = receipt {
-            let output = UnreplicatedOutput {
-                receipt: Some((number, false)),
-                ..UnreplicatedOutput::default()
-            };
-            let message = NodeMessage::Socket {
-                socket,
-                message: ToSocket::Unreplicated(Box::new(output)),
-            };
-            // No receipt will come, so this node settles the completion itself.
-            if context.send(socket.node, message).is_err() {
-                context.confirmed(socket.node, std::iter::once(number));
-            }
-        }
     }
 }

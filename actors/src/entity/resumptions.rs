@@ -29,9 +29,29 @@ pub(super) struct ExpectedRepetitions {
 }
 
 impl ExpectedRepetitions {
+    pub(super) fn starting_at(number: u32) -> Self {
+        Self {
+            first: number,
+            last: number,
+            digests: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn add(&mut self, number: u32, digest: u64) {
+        if self.end_before(number) {
+            self.last = number;
+        }
+        self.digests.insert((digest, number));
+    }
+
+    /// Whether that number is later than those of all expected repetitions.
+    pub(super) fn end_before(&self, number: u32) -> bool {
+        is_ahead(number, self.last)
+    }
+
     /// Whether the session would ignore this stanza, although it has accepted no equal one.
     fn would_lose(&self, number: u32, digest: u64) -> bool {
-        let has_used_number = !is_ahead(self.first, number) && !is_ahead(number, self.last);
+        let has_used_number = !is_ahead(self.first, number) && !self.end_before(number);
         let is_known = self
             .digests
             .range((digest, 0)..=(digest, u32::MAX))
@@ -54,30 +74,6 @@ pub(super) fn digest(stanza: &Stanza) -> u64 {
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Records the stanzas that the count of a resumption omits. Forgets those of ended sessions.
-    /// Called after a resumption that had to wait for unsafe inputs.
-    pub(super) fn expect_repetitions(&mut self) {
-        let State::Ready(machine) = &self.state else {
-            return;
-        };
-        let sessions = self.duplicates.expected_repetitions();
-
-        for (sid, number, digest) in self.unacked.stanzas() {
-            let new = || ExpectedRepetitions {
-                first: number,
-                last: number,
-                digests: BTreeSet::new(),
-            };
-            let expected = sessions.entry(sid).or_insert_with(new);
-            if is_ahead(number, expected.last) {
-                expected.last = number;
-            }
-            expected.digests.insert((digest, number));
-        }
-
-        sessions.retain(|sid, _| machine.has_connection(*sid));
-    }
-
     /// Refuses a new stanza that has the number of an expected repetition. `completion` belongs to
     /// the stanza's input.
     pub(super) fn refuse_unless_repeated(
@@ -87,7 +83,7 @@ impl<M: EntityKind> EntityActor<M> {
         stanza: &Stanza,
         completion: &Completion,
     ) {
-        let expected = self.duplicates.expected_repetitions_of(sid);
+        let expected = self.duplicates.expected_repetitions(sid);
         if !expected.is_some_and(|expected| expected.would_lose(number, digest(stanza))) {
             return;
         }
@@ -110,18 +106,6 @@ impl<M: EntityKind> EntityActor<M> {
                 error.with_to(client),
                 DeliveryContext::new(completion.clone(), None),
             );
-        }
-    }
-
-    /// The session has accepted the stanza of that number. A later one than all expected
-    /// repetitions ends the check.
-    pub(super) fn finish_repetitions(&mut self, sid: SessionId, number: u32) {
-        if self
-            .duplicates
-            .expected_repetitions_of(sid)
-            .is_some_and(|expected| is_ahead(number, expected.last))
-        {
-            self.duplicates.expected_repetitions().remove(&sid);
         }
     }
 }

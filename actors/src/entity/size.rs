@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use muster_cluster::encoded_len;
 use muster_proto::stanza::Kind;
+use serde::Serialize;
 use tokio::time::Instant;
 
-use super::{EntityActor, EntityKind, Input, State, input};
-use crate::delivery::tracker::TrackerDelta;
+use super::{Input, input};
+use crate::context::NodeContext;
+use crate::delivery::tracker::{DeliveryTracker, TrackerDelta};
 
 /// The size at which messages and presence are refused, in eighths of the largest
 /// message of a link.
@@ -34,10 +36,11 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// The size of a snapshot. A measurement visits the whole state, so it happens only if the
 /// estimate nears the limit.
 #[derive(Default)]
-pub(super) struct SnapshotSize {
-    /// The time of the last measurement.
-    measured_at: Option<Instant>,
-    /// Its result, in bytes.
+pub(super) struct SnapshotSize(Option<Measurement>);
+
+/// The last measurement.
+struct Measurement {
+    at: Instant,
     bytes: usize,
     /// The estimated growth since then, in bytes.
     growth: usize,
@@ -45,70 +48,71 @@ pub(super) struct SnapshotSize {
     full_since: Option<Instant>,
 }
 
-impl<M: EntityKind> EntityActor<M> {
-    /// One eighth of the largest message of a link, in bytes. `None`: no other
-    /// node needs a snapshot.
-    fn eighth_bytes(&self) -> Option<usize> {
-        let cluster = self
-            .context
-            .cluster()
-            .filter(|_| !self.context.membership.is_alone())?;
-        Some(cluster.message_bytes_max() / 8)
+impl Measurement {
+    fn is_outdated(&self, eighth: usize) -> bool {
+        self.bytes + self.growth > FULL_EIGHTHS * eighth
+            && (self.growth > eighth / 2 || self.at.elapsed() >= MEASURE_INTERVAL)
     }
+}
 
+impl SnapshotSize {
     /// Adds a step to the estimate.
-    pub(super) fn count_growth(&mut self, changes: &[M::Change], delta: &TrackerDelta) {
-        let size = &mut self.inbox.for_capacity.get_or_insert_default().size;
-        if self.context.membership.is_alone() {
-            *size = SnapshotSize::default()
-        } else {
-            size.growth += GROWTH_FACTOR * encoded_len(&changes) + encoded_len(delta)
+    pub(super) fn count_growth<C: Serialize>(
+        &mut self,
+        context: &NodeContext,
+        changes: &[C],
+        delta: &TrackerDelta,
+    ) {
+        if context.membership.is_alone() {
+            self.0 = None;
+        } else if let Some(last) = &mut self.0 {
+            last.growth += GROWTH_FACTOR * encoded_len(&changes) + encoded_len(delta);
         }
     }
 
-    /// Measures the entity if necessary. Returns whether inputs must wait. `must_wait` asks this
-    /// before an input. After `WAIT_MAX` the inputs continue, and `is_too_large_for` decides
-    /// which are refused.
-    pub(super) fn waits_at_size_limit(&mut self) -> bool {
-        let (Some(eighth), State::Ready(machine)) = (self.eighth_bytes(), &self.state) else {
+    /// Calls `measure` if necessary. Returns whether the next input must wait. After `WAIT_MAX` the
+    /// inputs continue, and [`Self::is_too_large_for`] decides which are refused.
+    pub(super) fn must_wait(
+        &mut self,
+        context: &NodeContext,
+        tracker: &DeliveryTracker,
+        measure: &dyn Fn() -> usize,
+    ) -> bool {
+        let Some(eighth) = eighth_bytes(context) else {
             return false;
         };
 
-        let size = &mut self.inbox.for_capacity.get_or_insert_default().size;
-        let max = FULL_EIGHTHS * eighth;
-        let is_outdated =
-            |at: Instant| size.growth > eighth / 2 || at.elapsed() >= MEASURE_INTERVAL;
-        if size
-            .measured_at
-            .is_none_or(|at| size.bytes + size.growth > max && is_outdated(at))
-        {
-            size.bytes = encoded_len(&(machine, &self.tracker));
-            size.measured_at = Some(Instant::now());
-            size.growth = 0;
-        }
+        let last = match &mut self.0 {
+            Some(last) if !last.is_outdated(eighth) => last,
+            outdated => {
+                let full_since = outdated.as_ref().and_then(|it| it.full_since);
+                outdated.insert(Measurement {
+                    bytes: measure(),
+                    at: Instant::now(),
+                    growth: 0,
+                    full_since,
+                })
+            }
+        };
 
-        let is_full = size.bytes > max || self.tracker.pending_receivers() > PENDING_RECEIVERS_MAX;
-        size.full_since = is_full.then(|| size.full_since.unwrap_or_else(Instant::now));
+        let is_full = last.bytes > FULL_EIGHTHS * eighth
+            || tracker.pending_receivers() > PENDING_RECEIVERS_MAX;
+        last.full_since = is_full.then(|| last.full_since.unwrap_or_else(Instant::now));
         // `grace` is the additional time that the removal of a dead node can take. It is zero
         // unless a node has lacked processor time lately.
-        size.full_since
-            .is_some_and(|since| since.elapsed() < WAIT_MAX + self.context.grace())
+        last.full_since
+            .is_some_and(|since| since.elapsed() < WAIT_MAX + context.grace())
     }
 
     /// Whether the entity is too large for this input.
     ///
-    /// It uses the last result of `waits_at_size_limit`. At either limit, each groupchat message is
+    /// It uses the last result of [`Self::must_wait`]. At either limit, each groupchat message is
     /// too much. Other stanzas depend only on the measured bytes.
-    pub(super) fn is_too_large_for(&self, input: &Input) -> bool {
-        let Some(full) = self
-            .inbox
-            .for_capacity
-            .as_ref()
-            .filter(|it| it.size.full_since.is_some())
-        else {
+    pub(super) fn is_too_large_for(&self, input: &Input, context: &NodeContext) -> bool {
+        let Some(full) = self.0.as_ref().filter(|it| it.full_since.is_some()) else {
             return false;
         };
-        let (Some(stanza), Some(eighth)) = (input::stanza(input), self.eighth_bytes()) else {
+        let (Some(stanza), Some(eighth)) = (input::stanza(input), eighth_bytes(context)) else {
             return false;
         };
 
@@ -117,6 +121,14 @@ impl<M: EntityKind> EntityActor<M> {
         } else {
             FULL_EIGHTHS
         };
-        input::is_groupchat(input) || full.size.bytes > eighths * eighth
+        input::is_groupchat(input) || full.bytes > eighths * eighth
     }
+}
+
+/// One eighth of the largest message of a link, in bytes. `None`: no other node needs a snapshot.
+fn eighth_bytes(context: &NodeContext) -> Option<usize> {
+    let cluster = context
+        .cluster()
+        .filter(|_| !context.membership.is_alone())?;
+    Some(cluster.message_bytes_max() / 8)
 }

@@ -13,6 +13,7 @@
 //! machine sees that field.
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use jid::BareJid;
 use muster_backoff::Backoff;
 use muster_cluster::{Incarnation, simulation};
 use muster_proto::hooks::FEATURES;
@@ -60,6 +61,11 @@ pub(super) fn refusal_key(input: &Input, key: IdempotencyKey) -> Option<Idempote
     refusal::is_final(stanza).then(|| key.derive(KeySource::RefusedInMaintenance))
 }
 
+/// The write that replaces the stored keys.
+pub(super) fn keys_write(address: &BareJid, keys: &StoredKeys) -> Write {
+    FEATURES.with(Codec::JSON).set(address, KEYS_FIELD, keys)
+}
+
 impl<M: EntityKind> EntityActor<M> {
     /// Removes the field with the keys from the stored states, and returns the keys
     /// that have not expired.
@@ -92,16 +98,8 @@ impl<M: EntityKind> EntityActor<M> {
     /// Gives the stored keys to the tracker. The maintenance is over, and the entity is about
     /// to get its machine.
     pub(super) fn restore_keys(&mut self, keys: StoredKeys) {
-        self.duplicates.set_former_owner(keys.owner);
-        self.tracker.restore_keys(keys);
+        self.duplicates.restore_keys(keys, &mut self.tracker);
         self.keys = NeededKeys::of(&self.tracker, self.context.now());
-    }
-
-    /// The write that replaces the stored keys.
-    pub(super) fn keys_write(&self, keys: &StoredKeys) -> Write {
-        FEATURES
-            .with(Codec::JSON)
-            .set(&self.address, KEYS_FIELD, keys)
     }
 
     /// Repeats this write of keys until the store accepts it, and then continues the eviction.
@@ -122,20 +120,9 @@ impl<M: EntityKind> EntityActor<M> {
     /// Whether this entity, or its predecessor before a maintenance, has handled an input.
     pub(super) fn has_handled(&self, input: &Input, key: IdempotencyKey) -> bool {
         is_handled(&self.tracker, self.context.membership.me(), input, key)
-            || self.was_handled_before_maintenance(input, key)
-    }
-
-    /// Whether the node that has stored the keys has passed this message on. A key that the tracker
-    /// has in its plain form gives `false`, because the usual check for duplicates finds it.
-    pub(super) fn was_handled_before_maintenance(
-        &self,
-        input: &Input,
-        key: IdempotencyKey,
-    ) -> bool {
-        let owner = self.duplicates.former_owner();
-        owner.is_some_and(|owner| {
-            !self.tracker.contains(key) && is_handled(&self.tracker, owner, input, key)
-        })
+            || self
+                .duplicates
+                .was_handled_before_maintenance(input, key, &self.tracker)
     }
 
     /// Repeats the error, if a maintenance or this node has refused the first attempt of this

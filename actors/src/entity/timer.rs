@@ -6,7 +6,6 @@ use actix::{AsyncContext, Context, SpawnHandle};
 use muster_proto::machine::ClusterTime;
 
 use super::ack_requests::AckDeadlines;
-use super::passivation::QuietTimer;
 use super::{EntityActor, EntityKind, Exit, State};
 use crate::delivery::completion::DeliveryContext;
 use crate::poison::Fingerprint;
@@ -20,13 +19,40 @@ const WAIT_MIN: Duration = Duration::from_millis(100);
 pub(super) struct Timers {
     machine: Option<(ClusterTime, SpawnHandle)>,
     pub(super) acks: AckDeadlines,
-    pub(super) quiet: QuietTimer,
+    /// Passivates the entity. Each step disturbs it.
+    pub(super) passivation: QuietTimer,
+    /// Ends an idle entity. A message for the user of an account disturbs it.
+    pub(super) linger: QuietTimer,
     /// Whether the timer that reports safe inputs runs.
     pub(super) reports: bool,
-    /// Whether the timer that ends an idle entity runs.
-    pub(super) lingers: bool,
-    /// Whether an account has got a message for its user since that timer began.
-    pub(super) has_new_message: bool,
+}
+
+/// The state of a timer that waits for a time without activity.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum QuietTimer {
+    #[default]
+    Off,
+    /// There was no activity since the timer was set.
+    Quiet,
+    Disturbed,
+}
+
+impl QuietTimer {
+    pub(super) fn is_running(self) -> bool {
+        self != Self::Off
+    }
+
+    /// Notes activity, if the timer runs.
+    pub(super) fn disturb(&mut self) {
+        if self.is_running() {
+            *self = Self::Disturbed;
+        }
+    }
+
+    /// Ends the timer. Returns whether its whole time was quiet.
+    pub(super) fn expire(&mut self) -> bool {
+        std::mem::take(self) == Self::Quiet
+    }
 }
 
 impl<M: EntityKind> EntityActor<M> {

@@ -22,7 +22,7 @@ use muster_proto::machine::{ClusterTime, Effect};
 use super::{EntityActor, EntityKind};
 use crate::delivery::completion::{CompletionState, DeliveryContext, IdempotencyKey};
 use crate::delivery::exactly_once;
-use crate::delivery::tracker::{Item, PendingEffects};
+use crate::delivery::tracker::{DeliveryTracker, Item, PendingEffects};
 use crate::runtime::mailbox::later;
 
 /// An entity without steps looks at this interval for inputs that have become safe, while the
@@ -81,69 +81,80 @@ impl UnreplicatedSteps {
             input,
         });
     }
-}
 
-impl<M: EntityKind> EntityActor<M> {
     /// Turns the stanzas of the open steps into pending effects, and returns these. Called before a
     /// replicated step that sends a stanza.
-    pub(super) fn replicate_open_steps(
+    pub(super) fn make_pending(
         &mut self,
+        tracker: &mut DeliveryTracker,
         now: ClusterTime,
-        ctx: &mut Context<Self>,
     ) -> Vec<PendingEffects> {
-        let Some(steps) = &mut self.unreplicated.0 else {
+        let Some(steps) = &mut self.0 else {
             return Vec::new();
         };
 
         let mut added = Vec::new();
         for step in steps.local.drain(..).filter(|step| step.input.is_open()) {
             reached!("unreplicated-stanza-becomes-pending");
-            let pending = self.tracker.add_routed(step.items, step.key, now);
+            let pending = tracker.add_routed(step.items, step.key, now);
             steps.pending.push_back((pending.number, step.input));
             added.push(pending);
         }
-
-        self.check_open_steps_later(ctx);
         added
     }
 
-    /// Forgets the oldest steps, as far as their inputs are no longer open.
-    /// Called after each step.
-    pub(super) fn remove_finished_steps(&mut self, ctx: &mut Context<Self>) {
-        let Some(mut steps) = self.unreplicated.0.take() else {
-            return;
-        };
+    /// Forgets the oldest steps, as far as their inputs are no longer open. Stops at a step that
+    /// the tracker has, and returns its number. Called until there is none.
+    fn pop_finished(&mut self) -> Option<u32> {
+        let steps = self.0.as_mut()?;
 
         while steps
             .local
             .pop_front_if(|step| !step.input.is_open())
             .is_some()
         {}
-        while let Some((number, _)) = steps.pending.pop_front_if(|(_, input)| !input.is_open()) {
+        let finished = steps.pending.pop_front_if(|(_, input)| !input.is_open());
+
+        if steps.local.is_empty() && steps.pending.is_empty() && !steps.has_timer {
+            self.0 = None;
+        }
+        finished.map(|(number, _)| number)
+    }
+
+    /// Returns whether the caller must set the timer: the replica has stanzas of open steps, and no
+    /// timer runs.
+    fn start_timer(&mut self) -> bool {
+        self.0.as_mut().is_some_and(|steps| {
+            !steps.pending.is_empty() && !std::mem::replace(&mut steps.has_timer, true)
+        })
+    }
+
+    fn end_timer(&mut self) {
+        if let Some(steps) = &mut self.0 {
+            steps.has_timer = false;
+        }
+    }
+}
+
+impl<M: EntityKind> EntityActor<M> {
+    /// Forgets the oldest steps, as far as their inputs are no longer open.
+    /// Called after each step.
+    pub(super) fn remove_finished_steps(&mut self, ctx: &mut Context<Self>) {
+        while let Some(number) = self.unreplicated.pop_finished() {
             // This removes the step from the tracker, and later from the replica.
             self.on_effects_safe(number, ctx);
-        }
-
-        if !steps.local.is_empty() || !steps.pending.is_empty() || steps.has_timer {
-            self.unreplicated.0 = Some(steps);
         }
     }
 
     /// Starts the timer that looks for inputs that have become safe, if the replica has
     /// stanzas of open steps.
-    fn check_open_steps_later(&mut self, ctx: &mut Context<Self>) {
-        let Some(steps) = &mut self.unreplicated.0 else {
-            return;
-        };
-        if steps.pending.is_empty() || steps.has_timer {
+    pub(super) fn check_open_steps_later(&mut self, ctx: &mut Context<Self>) {
+        if !self.unreplicated.start_timer() {
             return;
         }
 
-        steps.has_timer = true;
         later(ctx, CHECK_INTERVAL, |owner: &mut Self, ctx| {
-            if let Some(steps) = &mut owner.unreplicated.0 {
-                steps.has_timer = false;
-            }
+            owner.unreplicated.end_timer();
             // `after_step` calls `remove_finished_steps`.
             owner.after_step(ctx);
             owner.check_open_steps_later(ctx);

@@ -21,6 +21,7 @@ use std::rc::Rc;
 use std::task::{self, Poll, ready};
 
 use actix::{AsyncContext, Context};
+use jid::BareJid;
 use muster_backoff::Backoff;
 use muster_cluster::{Epoch, Incarnation, reached, simulation};
 use muster_proto::machine::{Effect, OnPersisted, OnReply, Order};
@@ -29,7 +30,9 @@ use muster_proto::store::{Reply, StoreError, Write};
 use muster_proto::write_queue::QueueState;
 use tokio::time::{Sleep, sleep};
 
+use super::poison::takeover_delivery;
 use super::{Call, EntityActor, EntityKind, Input, UncommittedEffects, input};
+use crate::context::NodeContext;
 use crate::delivery::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::delivery::tracker::DeliveryTracker;
 use crate::overload::RefusalCause;
@@ -52,14 +55,97 @@ pub(super) struct AcceptedWrites<M: EntityKind> {
     replayed: usize,
     /// The highest fencing token that one of them has had.
     epoch: Epoch,
-    /// The number of failures since the last success.
-    failures: u32,
-    /// The store has rejected the first write for another reason than its fencing token.
-    is_rejected: bool,
-    pause: Option<Pin<Box<Sleep>>>,
+    /// `None`: the first write has not failed.
+    failure: Option<Failure>,
     /// A key that the next owner has got together with these writes: see
     /// [`EntityActor::detach_writes`].
     handover_key: Option<IdempotencyKey>,
+}
+
+impl<M: EntityKind> AcceptedWrites<M> {
+    fn new() -> Self {
+        Self {
+            queue: VecDeque::new(),
+            replayed: 0,
+            epoch: Epoch::ZERO,
+            failure: None,
+            handover_key: None,
+        }
+    }
+
+    /// Adds a write that has this fencing token.
+    fn push(&mut self, write: AcceptedWrite<M>, epoch: Epoch) {
+        self.epoch = self.epoch.max(epoch);
+        self.replayed += usize::from(matches!(write.next, AfterWrite::Takeover));
+        self.queue.push_back(write);
+    }
+
+    /// Removes the first write, which the store has confirmed.
+    fn pop_written(&mut self) -> Option<AcceptedWrite<M>> {
+        let write = self.queue.pop_front()?;
+        self.failure = None;
+        self.replayed -= usize::from(matches!(write.next, AfterWrite::Takeover));
+        Some(write)
+    }
+
+    fn is_rejected(&self) -> bool {
+        self.failure.as_ref().is_some_and(|it| it.is_rejected)
+    }
+}
+
+/// The failed attempts of one write.
+struct Failure {
+    count: u32,
+    /// The store has rejected the last attempt for another reason than its fencing token.
+    is_rejected: bool,
+    /// `None`: the next attempt is running.
+    pause: Option<Pin<Box<Sleep>>>,
+}
+
+impl Failure {
+    /// Begins the pause after a failed attempt. `earlier` has the attempts before it.
+    fn new(earlier: Option<Self>, error: &StoreError) -> Self {
+        let count = earlier.map_or(0, |it| it.count);
+        Self {
+            count: count + 1,
+            // `Stale` only says that a newer owner has written to the slot. That is no fault of
+            // the write, so it blocks no stanzas.
+            is_rejected: *error != StoreError::Stale,
+            pause: Some(Box::pin(sleep(RETRY.pause(count, simulation::random())))),
+        }
+    }
+
+    /// Tells the operator of a rejection. Work such as the trim of an archive has no sender who
+    /// would get an error.
+    fn report(
+        &self,
+        context: &NodeContext,
+        address: &BareJid,
+        writes: &[Write],
+        error: &StoreError,
+    ) {
+        if self.is_rejected && self.count >= FAILURES_FOR_REPORT {
+            let table = writes.first().map_or("", |write| write.key().collection);
+            RefusalCause::RejectedWrite.report(table);
+        }
+        if self.is_rejected && self.count == 1 && !crate::storage::has_outage() {
+            let jid = context.redacted(address);
+            tracing::warn!(%jid, %error, "the store has rejected a write; it is repeated");
+        }
+    }
+
+    /// Waits for the end of the pause, if there is one. Returns whether the next attempt is due.
+    fn poll_pause(&mut self, context: &NodeContext, task: &mut task::Context<'_>) -> Poll<bool> {
+        let was_paused = self.pause.is_some();
+        while let Some(pause) = &mut self.pause {
+            ready!(pause.as_mut().poll(task));
+            // A node without a lease may have lost the slot. Then its successor repeats the writes.
+            self.pause = context
+                .is_fenced()
+                .then(|| Box::pin(sleep(RETRY.pause(0, simulation::random()))));
+        }
+        Poll::Ready(was_paused)
+    }
 }
 
 struct AcceptedWrite<M: EntityKind> {
@@ -116,25 +202,15 @@ impl<M: EntityKind> EntityActor<M> {
 
         let accepted = self.writes.get_or_insert_with(|| {
             ctx.spawn(PollFn(Self::poll_writes));
-            Box::new(AcceptedWrites {
-                queue: VecDeque::new(),
-                replayed: 0,
-                epoch: Epoch::ZERO,
-                failures: 0,
-                is_rejected: false,
-                pause: None,
-                handover_key: None,
-            })
+            Box::new(AcceptedWrites::new())
         });
-
-        accepted.epoch = accepted.epoch.max(epoch);
-        accepted.replayed += usize::from(matches!(next, AfterWrite::Takeover));
-        accepted.queue.push_back(AcceptedWrite {
+        let write = AcceptedWrite {
             writes,
             answer,
             done,
             next,
-        });
+        };
+        accepted.push(write, epoch);
     }
 
     /// The number of unconfirmed writes that this entity repeats for a previous owner.
@@ -177,7 +253,7 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn awaits_writes(&self, to: Incarnation) -> bool {
         // A rejected write may never succeed, so it does not hold the handover. The next owner gets
         // it with the tracker, and repeats it.
-        let Some(writes) = self.writes.as_ref().filter(|writes| !writes.is_rejected) else {
+        let Some(writes) = self.writes.as_ref().filter(|writes| !writes.is_rejected()) else {
             return false;
         };
 
@@ -194,16 +270,20 @@ impl<M: EntityKind> EntityActor<M> {
     /// that can cause a write at `Overfull`. A lack of memory or an oversized room counts
     /// as `Overfull` too.
     pub(super) fn queue_state(&self, input: &Input, is_of_client: bool) -> QueueState {
-        let (state, cause) = if self.lacks_memory_for(input) {
-            (QueueState::Overfull, RefusalCause::Memory)
-        } else if self.is_too_large_for(input) {
-            (QueueState::Overfull, RefusalCause::Overload)
-        } else {
-            (
-                self.write_queue_state(input, is_of_client),
-                RefusalCause::Store,
-            )
-        };
+        let context = &self.context;
+        let share = self.memory.as_ref();
+        let postponed = self.inbox.for_capacity.as_ref();
+        let (state, cause) =
+            if share.is_some_and(|it| it.lacks_memory_for(input, context, &self.address)) {
+                (QueueState::Overfull, RefusalCause::Memory)
+            } else if postponed.is_some_and(|it| it.size.is_too_large_for(input, context)) {
+                (QueueState::Overfull, RefusalCause::Overload)
+            } else {
+                (
+                    self.write_queue_state(input, is_of_client),
+                    RefusalCause::Store,
+                )
+            };
 
         // The report only lists the fault for the operator. The machine does the refusing.
         if state >= QueueState::Full && input::stanza(input).is_some() {
@@ -228,7 +308,7 @@ impl<M: EntityKind> EntityActor<M> {
         let has_rejected_write = self
             .writes
             .as_ref()
-            .is_some_and(|writes| writes.is_rejected);
+            .is_some_and(|writes| writes.is_rejected());
         if has_rejected_write
             && (input::stanza(input).is_some() || matches!(input, Input::Outbox(_)))
         {
@@ -371,7 +451,8 @@ impl<M: EntityKind> EntityActor<M> {
                 let left = self.replayed_writes();
                 // `None`: the takeover step of this entity is in quarantine, because it has
                 // crashed processes.
-                let Some(delivery) = self.takeover_delivery("takeover") else {
+                let Some(delivery) = takeover_delivery(&self.context, &self.address, "takeover")
+                else {
                     return done.effect.settle();
                 };
                 (
@@ -413,17 +494,10 @@ impl<M: EntityKind> EntityActor<M> {
     /// Handles the answers to the accepted writes. It is ready when all are written.
     fn poll_writes(&mut self, ctx: &mut Context<Self>, task: &mut task::Context<'_>) -> Poll<()> {
         while let Some(accepted) = &mut self.writes {
-            if let Some(pause) = &mut accepted.pause {
-                ready!(pause.as_mut().poll(task));
-                // A node without a lease may have lost the slot. Then its successor
-                // repeats the writes.
-                accepted.pause = self
-                    .context
-                    .is_fenced()
-                    .then(|| Box::pin(sleep(RETRY.pause(0, simulation::random()))));
-                if accepted.pause.is_none() {
-                    self.repeat_writes();
-                }
+            if let Some(failure) = &mut accepted.failure
+                && ready!(failure.poll_pause(&self.context, task))
+            {
+                self.repeat_writes();
                 continue;
             }
 
@@ -432,30 +506,10 @@ impl<M: EntityKind> EntityActor<M> {
             };
             if let Err(error) = ready!(Pin::new(&mut first.answer).poll(task)) {
                 first.answer = Pending::ready(Err(error.clone()));
-                accepted.pause = Some(Box::pin(sleep(
-                    RETRY.pause(accepted.failures, simulation::random()),
-                )));
-
-                accepted.failures += 1;
-                // `Stale` only says that a newer owner has written to the slot. That is no fault of
-                // the write, so it blocks no stanzas.
-                accepted.is_rejected = error != StoreError::Stale;
-                // Work such as the trim of an archive has no sender who would get an error.
-                if accepted.is_rejected && accepted.failures >= FAILURES_FOR_REPORT {
-                    let table = first
-                        .writes
-                        .first()
-                        .map_or("", |write| write.key().collection);
-                    RefusalCause::RejectedWrite.report(table);
-                }
-                if accepted.failures == 1 && accepted.is_rejected && !crate::storage::has_outage() {
-                    let jid = self.context.redacted(&self.address);
-                    tracing::warn!(%jid, %error, "the store has rejected a write; it is repeated");
-                }
-            } else if let Some(write) = accepted.queue.pop_front() {
-                accepted.failures = 0;
-                accepted.is_rejected = false;
-                accepted.replayed -= usize::from(matches!(write.next, AfterWrite::Takeover));
+                let failure = Failure::new(accepted.failure.take(), &error);
+                failure.report(&self.context, &self.address, &first.writes, &error);
+                accepted.failure = Some(failure);
+            } else if let Some(write) = accepted.pop_written() {
                 self.written(write, ctx);
             }
         }
