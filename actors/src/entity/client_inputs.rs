@@ -47,6 +47,11 @@ impl<M: EntityKind> EntityActor<M> {
         delivery: DeliveryContext,
         ctx: &mut Context<Self>,
     ) {
+        debug_assert!(
+            matches!(self.state, State::Ready(_) | State::Gone),
+            "an input runs only after the start"
+        );
+
         if input::is_relocation(&input) {
             return self.relocate(input, delivery, ctx);
         }

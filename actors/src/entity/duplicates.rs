@@ -287,6 +287,11 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Confirms the duplicates that have waited for continuations. Call it when none is left.
     pub(super) fn confirm_duplicates(&mut self, ctx: &mut Context<Self>) {
+        debug_assert!(
+            self.continuations.is_empty(),
+            "a duplicate is confirmed only after all continuations"
+        );
+
         for delivery in self.duplicates.take_after_continuations() {
             self.confirm_duplicate(delivery, ctx);
         }

@@ -94,6 +94,7 @@ impl<M: EntityKind> EntityActor<M> {
         let Exit::Eviction(eviction) = &mut self.exit else {
             return;
         };
+        debug_assert!(!eviction.is_revoking, "the revocation begins once");
         eviction.is_revoking = true;
 
         // The next entity at this address knows of no replica, and would commit
@@ -153,6 +154,10 @@ impl<M: EntityKind> EntityActor<M> {
         let Exit::Eviction(eviction) = &mut self.exit else {
             return true;
         };
+        debug_assert!(
+            eviction.is_revoking,
+            "the successor starts only after the keys are stored"
+        );
 
         // The next owner of a leaving slot parks all inputs, and restores their order.
         let is_leaving = eviction

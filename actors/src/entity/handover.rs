@@ -138,6 +138,10 @@ impl<M: EntityKind> EntityActor<M> {
             self.continuations.is_empty(),
             "an entity moves only without open queries"
         );
+        debug_assert!(
+            to == STORE || self.replica.is_quiet(),
+            "an entity moves only with a quiet replica"
+        );
 
         let mut tracker = self.tracker_with_writes();
         // The machine contains all deferred changes.

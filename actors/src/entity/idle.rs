@@ -163,6 +163,11 @@ impl<M: EntityKind> EntityActor<M> {
             return false;
         };
 
+        debug_assert!(
+            self.replica.is_quiet() && self.tracker.is_settled(),
+            "an idle entity ends only with a quiet replica and without pending effects"
+        );
+
         let context = &self.context;
         let address = &self.address;
         let session = (machine.as_ref() as &dyn Any).downcast_ref();

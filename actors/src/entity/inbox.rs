@@ -55,6 +55,10 @@ impl Inbox {
 
     /// Adds a resumption, or an input behind a relocation, to stage 4.
     pub(super) fn wait_for_safety(&mut self, input: Input, delivery: DeliveryContext) {
+        debug_assert!(
+            !input::is_relocation(&input),
+            "at most one relocation waits"
+        );
         self.for_safety.push((input, delivery));
     }
 

@@ -35,6 +35,11 @@ impl<M: EntityKind> State<M> {
     /// Ends the state `Loading`, and returns its calls. The caller sets the next state.
     /// `None`: the entity was discarded meanwhile.
     pub(super) fn end_loading(&mut self) -> Option<VecDeque<Envelope<Call>>> {
+        debug_assert!(
+            matches!(self, Self::Loading(_) | Self::Gone),
+            "an entity with a machine never loads"
+        );
+
         match std::mem::replace(self, Self::Gone) {
             Self::Loading(envelopes) => Some(envelopes),
             Self::Inherited(..) | Self::Ready(_) | Self::Gone => None,

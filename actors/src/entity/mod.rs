@@ -653,6 +653,11 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// After a step: moves to the new owner if requested, and ends if the machine is idle.
     fn after_step(&mut self, ctx: &mut Context<Self>) {
+        debug_assert!(
+            !self.exit.is_eviction() || matches!(self.state, State::Gone),
+            "an evicted entity never gets a machine again"
+        );
+
         // Steps without changes are remembered until their stanzas are safe. This forgets
         // the finished ones.
         self.remove_finished_steps(ctx);

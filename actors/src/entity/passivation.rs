@@ -104,6 +104,14 @@ impl<M: EntityKind> EntityActor<M> {
     /// Gives the compressed entity to the registry, and stops this actor. If the entity is not
     /// ready for that, or a call has arrived, it stays active.
     fn passivate(&mut self, ctx: &mut Context<Self>) {
+        debug_assert!(
+            self.inbox.is_empty()
+                && self.commits.is_empty()
+                && self.continuations.is_empty()
+                && self.writes.is_none(),
+            "only an entity without unfinished work becomes passive"
+        );
+
         let context = self.context.clone();
         let due = self.next_activation();
         let State::Ready(machine) = &mut self.state else {
