@@ -12,14 +12,10 @@ use muster_cluster::Slot;
 use tokio_postgres::{Client, Error};
 
 use super::super::slots::SLOTS;
-use super::connection::Connection;
-use super::direct::WorkerConnections;
+use super::connection::{Connection, WorkerConnections};
+use super::errors::{self, WORKER_UNAVAILABLE};
 use super::server::Server;
-use super::session::{STARTED, run};
-use super::{errors, schema};
-
-/// The start of the reason that the error of `SHARDS` quotes.
-pub(super) const WORKER_UNAVAILABLE: &str = "a Citus worker is unavailable: ";
+use super::sql::{STARTED, exists, run};
 
 /// The fields of each [`Shard`]. For an unreachable worker, the cast fails and quotes the reason.
 const SHARDS: &str = "SELECT shard.shardid, groupid,
@@ -260,7 +256,7 @@ pub(super) async fn is_distributed(client: &Client) -> Result<bool, Error> {
 
 /// A number that rises with each move or split of a shard. `None`: the tables are not distributed.
 pub(super) async fn newest_placement(client: &Client) -> Result<Option<i64>, Error> {
-    if !schema::exists(client, "pg_dist_partition").await? {
+    if !exists(client, "pg_dist_partition").await? {
         return Ok(None);
     }
     let text = "SELECT max(placementid) FROM pg_dist_placement JOIN pg_dist_shard USING (shardid)

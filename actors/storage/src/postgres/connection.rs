@@ -3,6 +3,7 @@
 //! PostgreSQL does not notice a closed socket while a statement waits. Such a connection would
 //! count for `max_connections`.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::ops::Deref;
 use std::pin::pin;
@@ -26,6 +27,10 @@ const CANCELS_MAX: usize = 3;
 const STANDBY_WAIT: &str = "SyncRepWaitForLSN";
 /// A part of that warning. The coordinator of Citus forwards a worker's warning without its routine.
 const STANDBY_WAIT_TEXT: &str = "wait for synchronous replication";
+
+/// One connection to each worker of Citus, by its group id. Empty: the coordinator delegates
+/// all calls.
+pub(super) type WorkerConnections = BTreeMap<i32, Connection>;
 
 /// An open connection.
 pub(super) struct Connection {

@@ -6,7 +6,6 @@
 //! A task opens them, and repeats its attempt until it succeeds. Meanwhile the coordinator
 //! delegates the calls.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
@@ -16,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::super::remote::queue::LATE;
 use super::citus::Placement;
-use super::connection::Connection;
+use super::connection::WorkerConnections;
 use super::server::Server;
 
 // queue: Attempts to reach the workers of Citus | one for each connection to the coordinator | – | {RETRY} | Requests pass the coordinator meanwhile.
@@ -28,9 +27,6 @@ muster_metrics::declare! {
 
 /// The pauses between the attempts.
 const RETRY: Backoff = Backoff::millis(500, 30_000);
-
-/// One connection to each worker, by its group id. Empty: the coordinator delegates all calls.
-pub(super) type WorkerConnections = BTreeMap<i32, Connection>;
 
 /// The time in which a session lacks its connections to the workers. Dropping it ends the attempts.
 pub(super) struct Detour(JoinHandle<WorkerConnections>);

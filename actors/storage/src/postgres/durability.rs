@@ -22,15 +22,9 @@ use super::super::remote::worker::PROBE_TIME;
 use super::super::{Config, Risk, RiskKind, StartError};
 use super::errors::{self, RetryAction};
 use super::listed_standbys::ListedStandbys;
+use super::refusal;
 use super::server::Server;
-use super::session::{Value, run};
-use super::{refusal, schema};
-
-/// Columns that make the commit of their transaction wait for the disk and the synchronous
-/// standbys, and let the warning of a cancelled wait arrive. Both settings end with the
-/// transaction, so they work behind a pooler.
-pub(super) const DURABLE_COMMIT: &str = "set_config('client_min_messages', 'warning', true), \
-    CASE WHEN current_setting('synchronous_commit') IN ('off', 'local') THEN set_config('synchronous_commit', 'on', true) END";
+use super::sql::{DURABLE_COMMIT, Value, exists, run};
 
 /// Whether the server flushes its log, whether a commit waits for a standby, and the names of the
 /// standbys for which it does not wait. A role without `pg_monitor` sees no states, so the settings
@@ -133,7 +127,7 @@ async fn read_risks(
 
     let mut is_awaited = false;
     if state.is_unprotected() && !listed.hosts.is_empty() {
-        if schema::exists(client, "register").await? {
+        if exists(client, "register").await? {
             let text = format!("SELECT {}", is_recorded());
             let hosts = listed.hosts.join(",");
             is_awaited = run(client, &text, &[Value::Text(&hosts)]).await?[0].try_get(0)?;
@@ -142,7 +136,7 @@ async fn read_risks(
     }
     let mut risks = state.risks("PostgreSQL", is_awaited);
 
-    if schema::exists(client, "pg_dist_node").await? {
+    if exists(client, "pg_dist_node").await? {
         let as_json = format!("SELECT to_json(server) FROM ({STATE}) AS server");
         for worker in run(client, OF_WORKERS, &[Value::Text(&as_json)]).await? {
             risks.extend(State::of(&worker)?.risks(worker.try_get(3)?, false));

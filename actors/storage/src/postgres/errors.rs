@@ -5,6 +5,9 @@ use std::error::Error as _;
 use tokio_postgres::Error;
 use tokio_postgres::error::SqlState;
 
+/// The start of the reason that the failed query of Citus's shards quotes.
+pub(super) const WORKER_UNAVAILABLE: &str = "a Citus worker is unavailable: ";
+
 /// The reaction to an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RetryAction {
@@ -71,7 +74,7 @@ pub(super) fn is_login_refused(error: &Error) -> bool {
 pub(super) fn text(error: &Error) -> String {
     match (error.as_db_error(), error.source()) {
         // The query of the shards reports an unavailable worker through a failed cast.
-        (Some(error), _) => match error.message().find(super::citus::WORKER_UNAVAILABLE) {
+        (Some(error), _) => match error.message().find(WORKER_UNAVAILABLE) {
             Some(start) => error.message()[start..].trim_end_matches('"').to_owned(),
             None => error.message().to_owned(),
         },

@@ -15,10 +15,8 @@ use tokio_postgres::{Client, Error, Row};
 
 use super::super::{compression, slots};
 use super::citus::{self, Placement};
-use super::direct::WorkerConnections;
-use super::durability::DURABLE_COMMIT;
-use super::schema;
-use super::session::{STARTED, Value, run, signed};
+use super::connection::WorkerConnections;
+use super::sql::{DURABLE_COMMIT, SCHEMA_LOCK, STARTED, Value, run, signed};
 
 /// One execution of a statement within a function, with its arguments. A statement reads
 /// `field` as `_field[i]`.
@@ -303,10 +301,8 @@ impl Definition {
                 )
             }
         };
-        let create = format!(
-            "SELECT {}; CREATE OR REPLACE FUNCTION {name}{text}; {distribute}",
-            schema::LOCK
-        );
+        let create =
+            format!("SELECT {SCHEMA_LOCK}; CREATE OR REPLACE FUNCTION {name}{text}; {distribute}");
         client.batch_execute(&create).await
     }
 }
@@ -507,7 +503,7 @@ impl Function {
 macro_rules! statements {
     ($($name:ident = $text:expr;)*) => {
         #[derive(Clone, Copy)]
-        enum Sql { $($name),* }
+        pub(super) enum Sql { $($name),* }
 
         const STATEMENTS: &[&str] = &[$($text),*];
     };

@@ -10,17 +10,16 @@
 //! commits. It does not ask a replaced worker, so that worker delays no statement for ever.
 //!
 //! A cancel request can still arrive just after a commit has begun to wait. That attempt then
-//! fails, and the repeated [write](super::writes) waits for the standby again.
+//! fails, and the repeated [write](super::write_sql) waits for the standby again.
 
 use tokio::time::{self, Instant};
 use tokio_postgres::Error;
 
 use super::super::remote::worker::RETRY;
-use super::connection::Connection;
-use super::direct::WorkerConnections;
+use super::connection::{Connection, WorkerConnections};
 use super::errors::{self, RetryAction};
 use super::server::Server;
-use super::session::{Value, run, signed};
+use super::sql::{Value, run, signed};
 
 /// A statement whose result is needed late may take this many timeouts before it is cancelled. The
 /// connection for checks is replaced after the same time.
@@ -44,10 +43,6 @@ const FIND_ON_WORKERS: &str = "SELECT CASE WHEN bool_or(success AND result = 't'
         (SELECT '^(' || concat_ws('|', $2, string_agg('citus_internal gpid=[0-9]*' || lpad(pid::TEXT, 10, '0'), '|')) || ')$'
             FROM pg_stat_activity WHERE application_name = $1)))
     JOIN pg_dist_node USING (nodeid) WHERE groupid IN (SELECT groupid FROM pg_dist_placement)";
-
-/// The connection for the checks of all workers, and the time until which they use it. The first
-/// late statement opens it.
-pub(super) type Monitor = tokio::sync::Mutex<Option<(Instant, Connection)>>;
 
 /// Awaits `work`, which runs on the connection with this name and on `workers`. After each timeout
 /// it asks the primary whether that connection is still served. `is_needed_late` says that `work`

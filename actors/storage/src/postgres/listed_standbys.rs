@@ -16,7 +16,7 @@ use super::super::remote::worker::PROBE_TIME;
 use super::super::{Config, StartError};
 use super::connection::Connection;
 use super::server::Server;
-use super::session::run;
+use super::sql::run;
 
 /// The pause between two questions to a standby.
 const POLL_PAUSE: Duration = Duration::from_millis(1);

@@ -6,9 +6,10 @@ use std::time::Duration;
 use tokio::time;
 use tokio_postgres::Error;
 
+use super::errors;
+use super::partitions;
 use super::server::Server;
 use super::session::PostgresSession;
-use super::{errors, partitions};
 
 /// The pause between two runs, and the time limit of one.
 const INTERVAL: Duration = Duration::from_secs(600);

@@ -17,6 +17,7 @@ mod maintenance;
 mod partitions;
 mod plan;
 mod queries;
+mod query_sql;
 mod refusal;
 mod register;
 mod scan;
@@ -24,11 +25,13 @@ mod schema;
 mod search;
 mod server;
 mod session;
+mod sql;
 mod standbys;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tls;
 mod worker;
+mod write_sql;
 mod writes;
 
 use std::sync::Arc;
@@ -94,6 +97,6 @@ pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
 /// Reads the clock of the primary.
 pub(super) async fn clock_offset(config: &Config) -> Result<ClockOffset, String> {
     let server = Server::new(config).map_err(|error| error.to_string())?;
-    let reading = async { ClockOffset::measure(session::time(&*server.connect().await?)).await };
+    let reading = async { ClockOffset::measure(sql::time(&*server.connect().await?)).await };
     reading.await.map_err(|error| errors::text(&error))
 }

@@ -11,8 +11,8 @@ use std::ops::Range;
 
 use tokio_postgres::Error;
 
-use super::schema::LOCK;
-use super::session::{self, PostgresSession, run};
+use super::session::PostgresSession;
+use super::sql::{self, SCHEMA_LOCK, run};
 
 /// A day in microseconds.
 pub(super) const DAY: i64 = 86_400_000_000;
@@ -52,7 +52,7 @@ pub(super) async fn create(session: &PostgresSession, ids: &[i64]) -> Result<(),
         FOR start IN SELECT DISTINCT date_trunc('year', TIMESTAMP 'epoch' + days * interval '1 day')
             FROM unnest(ARRAY[{days}]::INT[]) AS days LOOP
             CONTINUE WHEN {exists};
-            PERFORM {LOCK};
+            PERFORM {SCHEMA_LOCK};
             CONTINUE WHEN {exists};
             IF {IS_DIVIDED} THEN
                 EXECUTE format('CREATE TABLE %I (LIKE archives) PARTITION BY HASH (slot)', to_char(start, {NAME}));
@@ -72,7 +72,7 @@ pub(super) async fn create(session: &PostgresSession, ids: &[i64]) -> Result<(),
 
 /// Creates the partitions for new messages.
 pub(super) async fn create_ahead(session: &PostgresSession) -> Result<(), Error> {
-    let now = (session::time(&session.client).await? * 1e6) as i64;
+    let now = (sql::time(&session.client).await? * 1e6) as i64;
     create(session, &[now, now + DAYS_AHEAD * DAY]).await
 }
 

@@ -6,8 +6,8 @@ use muster_cluster::{Epoch, Incarnation};
 use tokio_postgres::{Client, Error};
 
 use super::super::remote::LEASE_KEY_TIME_MAX;
-use super::durability::DURABLE_COMMIT;
-use super::session::{PostgresSession, Value, run, signed};
+use super::session::PostgresSession;
+use super::sql::{DURABLE_COMMIT, Value, run, signed};
 
 const FIRST_VIEW: &str = "INSERT INTO register (key, epoch, value) VALUES ('view', $2, $3)
     ON CONFLICT (key) DO NOTHING RETURNING epoch";

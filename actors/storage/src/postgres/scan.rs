@@ -13,8 +13,13 @@ use tokio_postgres::{Error, Row};
 
 use super::super::slots::SLOTS;
 use super::super::{Config, Position, Record, ScanError, StartError, Visitor};
+use super::citus;
+use super::errors;
+use super::long_fields;
+use super::refusal;
+use super::schema;
 use super::server::Server;
-use super::{citus, errors, long_fields, refusal, schema};
+use super::sql;
 
 /// How long the server may send nothing. It can sort a large table before the first row.
 const SILENCE_TIME_MAX: Duration = Duration::from_secs(1_800);
@@ -78,7 +83,7 @@ pub(crate) async fn scan(
     let client = client.map_err(|error| refusal::of_connection(&error))?;
 
     answer(client.batch_execute(BEGIN)).await?;
-    if !answer(schema::exists(&client, "register")).await? {
+    if !answer(sql::exists(&client, "register")).await? {
         return Ok(ControlFlow::Continue(()));
     }
     schema::check_version(&client).await?;

@@ -3,21 +3,20 @@
 use tokio_postgres::{Client, Error};
 
 use super::super::error::StartError;
+use super::citus;
 use super::errors::{self, RetryAction};
 use super::partitions::{self, IDS};
+use super::refusal;
+use super::search;
 use super::server::Server;
-use super::session::{PostgresSession, Value, run};
-use super::{citus, refusal, search};
+use super::session::PostgresSession;
+use super::sql::{exists, run};
 
 /// The version of the tables, and of the formats of archived messages.
 const VERSION: i64 = 4;
 
 /// Attempts to create the tables. Nodes that start at the same time can conflict.
 const ATTEMPTS: u32 = 10;
-
-/// After `SELECT` or `PERFORM`, this keeps other nodes from creating functions or partitions until
-/// the transaction ends.
-pub(super) const LOCK: &str = "FROM register WHERE key = 'schema' FOR UPDATE";
 
 /// `marks` changes with each write. Free space in its pages lets PostgreSQL update a row without
 /// touching the index.
@@ -47,17 +46,6 @@ const TABLES: &str = "
     CREATE TABLE slots (slot INT PRIMARY KEY, epoch BIGINT NOT NULL);
     CREATE TABLE marks (slot INT NOT NULL, writer BIGINT NOT NULL, number BIGINT NOT NULL, at TIMESTAMPTZ NOT NULL,
         PRIMARY KEY (slot, writer)) WITH (fillfactor = 50);";
-
-/// Whether a table or an index with this name exists.
-pub(super) async fn exists(client: &Client, name: &str) -> Result<bool, Error> {
-    run(
-        client,
-        "SELECT to_regclass($1) IS NOT NULL",
-        &[Value::Text(name)],
-    )
-    .await?[0]
-        .try_get(0)
-}
 
 /// The version of the tables. 0: the table `register` has none.
 async fn version(client: &Client) -> Result<i64, Error> {

@@ -11,7 +11,8 @@ use tokio_postgres::{Client, Error, Row};
 
 use super::super::search::{self, Entries, Operators};
 use super::super::slots;
-use super::session::{PostgresSession, signed};
+use super::session::PostgresSession;
+use super::sql::signed;
 
 /// A stale row has `NULL` as its tokens. Each lookup reads the pending list of the GIN index, so
 /// that list is short.

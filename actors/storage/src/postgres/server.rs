@@ -15,8 +15,8 @@ use super::super::config::{Config, read_password};
 use super::super::error::StartError;
 use super::super::remote::worker::RETRY;
 use super::connection::Connection;
-use super::late::Monitor;
-use super::{errors, tls};
+use super::errors;
+use super::tls;
 
 /// The longest wait for a host before the next one is tried too.
 const HEAD_START_MAX: Duration = Duration::from_secs(1);
@@ -32,7 +32,9 @@ pub(super) struct Server {
     pub(super) checked_at: Mutex<Instant>,
     /// Whether Citus has distributed the tables.
     pub(super) is_distributed: bool,
-    pub(super) monitor: Monitor,
+    /// The connection on which all workers check [late](super::late) statements, and the time until
+    /// which they use it. The first late statement opens it.
+    pub(super) monitor: tokio::sync::Mutex<Option<(tokio::time::Instant, Connection)>>,
 }
 
 impl Server {
@@ -63,7 +65,7 @@ impl Server {
             identity: RwLock::new(0),
             checked_at: Instant::now().into(),
             is_distributed: false,
-            monitor: Monitor::default(),
+            monitor: tokio::sync::Mutex::default(),
         })
     }
 

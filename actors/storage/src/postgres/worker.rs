@@ -17,12 +17,18 @@ use super::super::remote::queue::LATE;
 use super::super::remote::recent_writes::{MarkKey, RecentWrites, Replay};
 use super::super::remote::worker::{PROBE_TIME, Worker};
 use super::super::remote::{Request, RequestBody};
-use super::direct::WorkerConnections;
+use super::connection::WorkerConnections;
 use super::durability::DurabilityWatch;
 use super::errors::{self, RetryAction};
+use super::late;
+use super::plan;
+use super::queries;
+use super::register;
+use super::search;
 use super::server::Server;
-use super::session::{PostgresSession, started};
-use super::{late, plan, queries, register, search, writes};
+use super::session::PostgresSession;
+use super::sql::started;
+use super::writes;
 
 /// The time limit for the first connection. Several attempts can go to a silent host.
 const FIRST_CONNECT_TIME_MAX: Duration = Duration::from_secs(60);

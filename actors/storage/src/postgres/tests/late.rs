@@ -12,8 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio_postgres::Client;
 
 use super::super::Server;
-use super::super::connection::Connection;
-use super::super::direct::WorkerConnections;
+use super::super::connection::{Connection, WorkerConnections};
 use super::super::late::is_served;
 use super::{config, connect, number, open, put, start_server};
 use crate::contract::{self, document};
