@@ -8,14 +8,12 @@ use std::cell::RefCell;
 use std::io;
 use std::sync::{Arc, LazyLock};
 
-use async_trait::async_trait;
-use muster_cluster::ViewRegister;
-use muster_store::{Collection, Key, Query, QueueState, Reply, StoreError, Write, collection};
+use muster_store::{Collection, Key, Query, Reply, StoreError, Write, collection};
 use zstd::bulk::{Compressor, Decompressor};
 use zstd::dict::{DecoderDictionary, EncoderDictionary};
 use zstd::zstd_safe::get_frame_content_size;
 
-use super::{Batch, Pending, Storage, packing};
+use super::{Batch, Pending, Storage, layer, packing};
 
 /// The logs with messages.
 pub(super) const ARCHIVES: [Collection; 2] = [collection::ARCHIVE, collection::HISTORY];
@@ -170,8 +168,11 @@ fn decompress_page(owner: &str, reply: Reply) -> Result<Reply, StoreError> {
     Ok(Reply::Page(entries))
 }
 
-#[async_trait]
-impl Storage for CompressedArchives {
+impl layer::Layer for CompressedArchives {
+    fn inner(&self) -> &dyn Storage {
+        &*self.store
+    }
+
     fn query(&self, query: Query) -> Pending<Reply> {
         let Some(owner) = archive_owner(&query) else {
             return self.store.query(query);
@@ -204,42 +205,6 @@ impl Storage for CompressedArchives {
             }
         }
         self.store.write(batch)
-    }
-
-    fn register(&self) -> Arc<dyn ViewRegister> {
-        self.store.register()
-    }
-
-    fn is_reachable(&self) -> bool {
-        self.store.is_reachable()
-    }
-
-    fn waiting(&self) -> usize {
-        self.store.waiting()
-    }
-
-    fn take_rollback(&self) -> Option<std::time::Instant> {
-        self.store.take_rollback()
-    }
-
-    fn access_log(&self) -> Option<crate::AccessLog> {
-        self.store.access_log()
-    }
-
-    fn losses(&self) -> u64 {
-        self.store.losses()
-    }
-
-    fn queue_state(&self) -> QueueState {
-        self.store.queue_state()
-    }
-
-    fn write_delay(&self) -> std::time::Duration {
-        self.store.write_delay()
-    }
-
-    async fn close(&self) {
-        self.store.close().await;
     }
 }
 

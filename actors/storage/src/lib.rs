@@ -25,6 +25,7 @@ mod contract;
 mod durability;
 mod error;
 mod group_limit;
+mod layer;
 mod measured;
 mod memory;
 mod outage;

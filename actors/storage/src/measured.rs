@@ -3,12 +3,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use async_trait::async_trait;
-use muster_cluster::ViewRegister;
 use muster_metrics::{Counter, Gauge, Histogram};
-use muster_store::{Query, QueueState, Reply, StoreError};
+use muster_store::{Query, Reply, StoreError};
 
-use super::{Batch, Pending, Storage};
+use super::{Batch, Pending, Storage, layer};
 
 muster_metrics::declare! {
     Histogram muster_storage_seconds(op): "Latency of requests to the store, by op (query, write).";
@@ -90,8 +88,11 @@ fn observe_write(since: Instant, answer: &Result<(), StoreError>) {
     meters.count(answer);
 }
 
-#[async_trait]
-impl Storage for MeteredStorage {
+impl layer::Layer for MeteredStorage {
+    fn inner(&self) -> &dyn Storage {
+        &*self.store
+    }
+
     fn query(&self, query: Query) -> Pending<Reply> {
         let since = Instant::now();
         let pending = self.store.query(query).observed(since, observe_query);
@@ -113,42 +114,10 @@ impl Storage for MeteredStorage {
         pending
     }
 
-    fn register(&self) -> Arc<dyn ViewRegister> {
-        self.store.register()
-    }
-
     fn is_reachable(&self) -> bool {
         let reachable = self.store.is_reachable();
         self.update_gauges();
         reachable
-    }
-
-    fn waiting(&self) -> usize {
-        self.store.waiting()
-    }
-
-    fn take_rollback(&self) -> Option<std::time::Instant> {
-        self.store.take_rollback()
-    }
-
-    fn access_log(&self) -> Option<crate::AccessLog> {
-        self.store.access_log()
-    }
-
-    fn losses(&self) -> u64 {
-        self.store.losses()
-    }
-
-    fn queue_state(&self) -> QueueState {
-        self.store.queue_state()
-    }
-
-    fn write_delay(&self) -> std::time::Duration {
-        self.store.write_delay()
-    }
-
-    async fn close(&self) {
-        self.store.close().await;
     }
 }
 

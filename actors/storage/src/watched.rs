@@ -4,13 +4,11 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use async_trait::async_trait;
-use muster_cluster::ViewRegister;
 use muster_store::catalogue::{Flag, has_flag};
-use muster_store::{Key, Query, QueueState, Reply, Write};
+use muster_store::{Key, Write};
 use parking_lot::Mutex;
 
-use super::{Batch, Pending, Storage};
+use super::{Batch, Pending, Storage, layer};
 
 /// The number of names that are noted for one list.
 const NAMES_MAX: usize = 50_000;
@@ -52,14 +50,9 @@ fn note(changes: &mut ListChanges, fields: Vec<(Key, String)>) {
     }
 }
 
-#[async_trait]
-impl<S: Storage> Storage for WatchedLists<S> {
-    fn query(&self, query: Query) -> Pending<Reply> {
-        self.store.query(query)
-    }
-
-    fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
-        self.store.query_all(queries)
+impl<S: Storage> layer::Layer for WatchedLists<S> {
+    fn inner(&self) -> &dyn Storage {
+        &self.store
     }
 
     fn write(&self, batch: Batch) -> Pending<()> {
@@ -78,44 +71,8 @@ impl<S: Storage> Storage for WatchedLists<S> {
         pending
     }
 
-    fn register(&self) -> Arc<dyn ViewRegister> {
-        self.store.register()
-    }
-
-    fn is_reachable(&self) -> bool {
-        self.store.is_reachable()
-    }
-
-    fn waiting(&self) -> usize {
-        self.store.waiting()
-    }
-
-    fn take_rollback(&self) -> Option<std::time::Instant> {
-        self.store.take_rollback()
-    }
-
-    fn access_log(&self) -> Option<crate::AccessLog> {
-        self.store.access_log()
-    }
-
-    fn losses(&self) -> u64 {
-        self.store.losses()
-    }
-
-    fn queue_state(&self) -> QueueState {
-        self.store.queue_state()
-    }
-
-    fn write_delay(&self) -> std::time::Duration {
-        self.store.write_delay()
-    }
-
     fn take_list_changes(&self) -> ListChanges {
         std::mem::take(&mut self.changes.lock())
-    }
-
-    async fn close(&self) {
-        self.store.close().await;
     }
 }
 
