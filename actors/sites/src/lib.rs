@@ -13,10 +13,8 @@
 //! - [`PrimaryCopy`]: this site's copy of the primary site's domains, settings and groups.
 //! - [`Homes`]: the registry of homes, and moves.
 
-mod administration;
 mod copy;
 mod fence;
-mod handlers;
 mod homes;
 mod inbox;
 mod links;
@@ -27,12 +25,12 @@ mod repair;
 #[cfg(test)]
 mod testing;
 
-pub use administration::{SiteCall, call_site};
 pub use copy::PrimaryCopy;
 pub use homes::Homes;
 pub use links::reads::LIST_TIME_MAX;
 pub use links::table::{SiteTableError, read_site_table, recovery_proof};
 pub use links::tls::{SiteJoinRequest, SiteTls};
 pub use links::{LinkReport, LinkState, Links};
+pub use local_site::administration::{SiteCall, call_site};
 pub use local_site::{HasSite, LocalSite, SITES};
 pub use logs::Logs;

@@ -1,5 +1,8 @@
 //! Builds the parts of a site, and passes the calls of the actors to them.
 
+pub(crate) mod administration;
+pub(crate) mod handlers;
+
 use std::any::Any;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -25,7 +28,7 @@ use muster_proto::stanza::{Stanza, StanzaError};
 use muster_proto::store::StoreError;
 use serde_json::Value;
 
-use crate::administration::SiteCall;
+use self::administration::SiteCall;
 use crate::homes::invitations::RegisterInvited;
 use crate::inbox::Inboxes;
 use crate::links::connections::Purpose;
@@ -96,7 +99,7 @@ impl LocalSite {
             Self::new(context, links, logs, repairs, copy, homes)
         });
 
-        crate::handlers::register_requests(&site);
+        handlers::register_requests(&site);
         context.sites.attach(Arc::<Self>::downgrade(&site));
         site
     }

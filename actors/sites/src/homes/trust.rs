@@ -150,7 +150,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::handlers::NOTICES;
+    use crate::local_site::handlers::NOTICES;
 
     #[test]
     fn a_record_needs_a_prepared_address_and_an_existing_site() {

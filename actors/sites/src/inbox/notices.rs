@@ -20,8 +20,8 @@ use tokio::time::sleep;
 
 use super::InboxTask;
 use crate::fence::store_token;
-use crate::handlers::{NOTICES, NoticeHandler};
 use crate::homes::HomeError;
+use crate::local_site::handlers::{NOTICES, NoticeHandler};
 
 // queue: Notices of another site that fail | one for each inbox | FIFO | {RETRY}, without jitter | The notice is set aside after {FAILURES_MAX} rejections in a row.
 

@@ -25,7 +25,7 @@ use super::connections::{GuardedStream, Purpose};
 use super::frames::{read_json, write_json};
 use super::tls::{JOIN_TIME_MAX, PeerCertificate, SecuredStream, SiteJoinRequest};
 use crate::Links;
-use crate::handlers::NOTICES;
+use crate::local_site::handlers::NOTICES;
 
 /// The maximum size of a greeting. The largest table of sites fits.
 pub(crate) const GREETING_BYTES_MAX: usize = 512 * 1024;

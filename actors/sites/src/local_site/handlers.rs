@@ -55,10 +55,10 @@ pub fn register_requests(local: &Arc<LocalSite>) {
     requests.register::<crate::links::reads::ReadStore>(links);
     requests.register::<crate::copy::CopyChanges>(copy);
     requests.register::<crate::copy::GroupsChanged>(copy);
-    requests.register::<crate::administration::Announce>(local);
-    requests.register::<crate::administration::CountOnlineUsers>(local);
-    requests.register::<crate::administration::CallApi>(local);
-    requests.register::<crate::administration::IsNamedHome>(local);
+    requests.register::<super::administration::Announce>(local);
+    requests.register::<super::administration::CountOnlineUsers>(local);
+    requests.register::<super::administration::CallApi>(local);
+    requests.register::<super::administration::IsNamedHome>(local);
     requests.register::<crate::homes::records::HomesChanged>(homes);
     requests.register::<crate::homes::records::ListRooms>(homes);
     requests.register::<crate::homes::records::NodeRequest>(homes);
