@@ -23,7 +23,7 @@ use muster_proto::site::trust::Senders;
 use muster_proto::store::{Query, Reply, Store, StoreError, Write};
 use serde::{Deserialize, Serialize};
 
-use crate::Links;
+use crate::links::Links;
 use crate::repair::Repairs;
 
 /// The owner of this name keeps the copy.

@@ -7,13 +7,17 @@
 //! earlier ones:
 //!
 //! - [`Links`]: the table of sites, connections, and requests to other sites.
-//! - [`Logs`]: the stored, ordered logs that carry stanzas and notices to another site. The module
-//!   `inbox` is their receiving end.
+//! - [`Logs`]: the stored, ordered logs that carry stanzas and notices to another site.
 //! - The module `repair`: restores presence and rooms after a link was down.
 //! - [`PrimaryCopy`]: this site's copy of the primary site's domains, settings and groups.
 //! - [`Homes`]: the registry of homes, and moves.
+//! - The module `inbox`: the receiving end of the logs.
+//!
+//! Only the links call later parts, when a connection or a table arrives or changes. They do so
+//! through [`LocalSite`], in `local_site/handlers.rs`.
 
 mod copy;
+mod error;
 mod fence;
 mod homes;
 mod inbox;

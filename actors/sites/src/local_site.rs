@@ -1,7 +1,7 @@
 //! Builds the parts of a site, and passes the calls of the actors to them.
 
 pub(crate) mod administration;
-pub(crate) mod handlers;
+mod handlers;
 
 use std::any::Any;
 use std::sync::{Arc, OnceLock};
@@ -29,12 +29,15 @@ use muster_proto::store::StoreError;
 use serde_json::Value;
 
 use self::administration::SiteCall;
+use crate::copy::PrimaryCopy;
+use crate::homes::Homes;
 use crate::homes::invitations::RegisterInvited;
 use crate::inbox::Inboxes;
+use crate::links::Links;
 use crate::links::connections::Purpose;
+use crate::logs::Logs;
 use crate::logs::retries::RetryQueues;
 use crate::repair::Repairs;
-use crate::{Homes, Links, Logs, PrimaryCopy};
 
 /// Lets a cluster be a site, or become one while it runs.
 pub static SITES: SiteSupport = SiteSupport {
@@ -54,12 +57,11 @@ crate::parts::part! {
         /// The copy of the primary site's domains, settings and groups.
         pub copy: Arc<PrimaryCopy>,
         /// The home registry, and the moves.
-        pub homes: Arc<Homes>
+        pub homes: Arc<Homes>,
+        pub(crate) inboxes: Arc<Inboxes>
     )
-    pub(crate) uses accounts, cluster, lifecycle, membership, options, overload, providers, requests,
-        router, sites, storage, store_outage {
-        pub(crate) inboxes: Inboxes,
-        pub(crate) calls: OnceLock<tokio::sync::mpsc::Sender<SiteCall>>,
+    pub(crate) uses cluster, options, providers, requests, router, sites {
+        calls: OnceLock<tokio::sync::mpsc::Sender<SiteCall>>,
     }
 }
 
@@ -96,7 +98,12 @@ impl LocalSite {
                 repairs.clone(),
                 copy.clone(),
             ));
-            Self::new(context, links, logs, repairs, copy, homes)
+
+            let notices = handlers::notices(&homes, &repairs);
+            links.announce_notices(notices.iter().map(|handler| handler.name).collect());
+            let inboxes = Arc::new(Inboxes::new(context, logs.clone(), homes.clone(), notices));
+
+            Self::new(context, links, logs, repairs, copy, homes, inboxes)
         });
 
         handlers::register_requests(&site);
@@ -123,7 +130,7 @@ impl OtherSites for LocalSite {
         match event {
             NodeEvent::Tick => {
                 self.logs.wake_outboxes();
-                crate::inbox::wake_if_draining(self);
+                crate::inbox::wake_if_draining(&self.inboxes);
             }
             NodeEvent::StateLost => self.repairs.report_lost_state(),
             NodeEvent::GroupChanged => self.copy.share_groups(),

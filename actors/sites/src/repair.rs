@@ -15,7 +15,7 @@ use jid::BareJid;
 use muster_actors::extension::{Call, DeliveryContext};
 use muster_actors::requests::Request;
 use muster_actors::{EntityKind, KindId, sabotage};
-use muster_cluster::{Epoch, Slot};
+use muster_cluster::Epoch;
 use muster_proto::machine::{Input, LostAddresses};
 use muster_proto::room::Room;
 use muster_proto::session::Session;
@@ -28,10 +28,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use self::lost_rooms::{LeaveState, LostRooms};
-use crate::LocalSite;
-use crate::Logs;
-use crate::homes::HomeError;
-use crate::logs::{SiteNotice, partition_of};
+use crate::error::HomeError;
+use crate::logs::{Logs, Resync, SiteNotice, partition_of};
 
 /// The interval at which a node visits entities.
 const TICK: Duration = Duration::from_millis(100);
@@ -169,15 +167,6 @@ struct RepairState {
     generations: BTreeMap<SiteId, u64>,
 }
 
-/// Presence of this partition's senders may be missing before this entry, or these senders may
-/// have lost their state.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Resync {
-    /// The slots of the senders whose presence or room traffic was refused, or has expired.
-    pub(crate) lost_senders: BTreeSet<Slot>,
-}
-
 /// The sending site doubts the presence of the receiving site's senders in these partitions.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Refresh {
@@ -186,6 +175,7 @@ pub(crate) struct Refresh {
 
 impl SiteNotice for Resync {
     const NAME: &'static str = "resync";
+    type State = Repairs;
 
     fn senders(&self) -> Senders<'_> {
         Senders::All
@@ -193,7 +183,7 @@ impl SiteNotice for Resync {
 
     async fn apply(
         self,
-        local: Arc<LocalSite>,
+        repairs: Arc<Repairs>,
         from: SiteId,
         partition: Partition,
         _: Write,
@@ -203,7 +193,7 @@ impl SiteNotice for Resync {
             ..RepairWork::default()
         };
         if self.lost_senders.is_empty() {
-            return local.repairs.request_repair_everywhere(from, work).await;
+            return repairs.request_repair_everywhere(from, work).await;
         }
 
         // A client may have left a room without effect. Only the checks of all rooms
@@ -212,9 +202,8 @@ impl SiteNotice for Resync {
             refresh: Partitions::ALL,
             ..work
         };
-        local.repairs.request_repair_everywhere(from, work).await?;
-        local
-            .repairs
+        repairs.request_repair_everywhere(from, work).await?;
+        repairs
             .leave_rooms_everywhere(from, LostRooms::InSlots(self.lost_senders))
             .await
     }
@@ -222,6 +211,7 @@ impl SiteNotice for Resync {
 
 impl SiteNotice for Refresh {
     const NAME: &'static str = "refresh";
+    type State = Repairs;
 
     fn senders(&self) -> Senders<'_> {
         Senders::All
@@ -229,7 +219,7 @@ impl SiteNotice for Refresh {
 
     async fn apply(
         self,
-        local: Arc<LocalSite>,
+        repairs: Arc<Repairs>,
         from: SiteId,
         _: Partition,
         _: Write,
@@ -238,7 +228,7 @@ impl SiteNotice for Refresh {
             refresh: self.partitions,
             ..RepairWork::default()
         };
-        local.repairs.request_repair_everywhere(from, work).await
+        repairs.request_repair_everywhere(from, work).await
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use muster_actors::extension::NodeContext;
 use muster_actors::storage::Memory;
 use muster_proto::hooks::Features;
 use muster_proto::site::{Site, SiteId, SiteTable};
@@ -9,18 +10,16 @@ use muster_proto::site::{Site, SiteId, SiteTable};
 use crate::{LocalSite, SITES};
 
 /// A single node on this thread, with two accounts. Its cluster is no site yet.
-pub async fn node() -> Arc<LocalSite> {
+pub async fn context() -> Arc<NodeContext> {
     let storage = Arc::new(Memory::default());
     let features = Features::new(vec![]);
-    LocalSite::attach(
-        &muster_actors::testing::context_with_kinds(
-            storage,
-            features,
-            Default::default(),
-            SITES.kinds,
-        )
-        .await,
-    )
+    muster_actors::testing::context_with_kinds(storage, features, Default::default(), SITES.kinds)
+        .await
+}
+
+/// The parts for sites on a new [`context`].
+pub async fn node() -> Arc<LocalSite> {
+    LocalSite::attach(&context().await)
 }
 
 /// As [`node`], at the first of two sites. The node has not loaded the home registry, and

@@ -17,9 +17,9 @@ use muster_proto::site::SiteId;
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState, decisions, stored};
 use muster_proto::store::{Codec, FieldRange, Map};
 
-use super::HomeError;
+use super::Homes;
 use super::records::ListRooms;
-use crate::Homes;
+use crate::error::HomeError;
 
 const NAMES_PER_PAGE: usize = 1_000;
 /// The record of an address that existed before its cluster became a site.

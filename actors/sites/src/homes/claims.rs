@@ -26,8 +26,8 @@ use muster_proto::token_bucket::Rate;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::{HomeError, POLL};
-use crate::Homes;
+use super::{Homes, POLL};
+use crate::error::HomeError;
 
 // queue: Loads at a site that is being recovered | {RECOVERY_TIME_MAX} | – | {RECOVERY_CHECK} | The inputs are refused.
 

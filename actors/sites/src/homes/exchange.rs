@@ -19,8 +19,8 @@ use muster_proto::site::{SiteId, SiteTable};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
-use super::HomeError;
-use crate::Homes;
+use super::Homes;
+use crate::error::HomeError;
 
 /// The owner of this name fetches the records.
 const TASK: &str = "home-exchange";

@@ -15,7 +15,7 @@ use muster_proto::site::homes::stored::{
 };
 use muster_proto::store::{CLUSTER, Page, StoreError};
 
-use crate::Homes;
+use super::Homes;
 
 /// The interval at which a node reads the changes that it was not told.
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -21,10 +21,10 @@ use muster_proto::store::{Store, StoreError, Write};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::HomeError;
+use super::Homes;
 use super::lost::ConfirmForgotten;
+use crate::error::HomeError;
 use crate::logs::{SiteNotice, partition_of};
-use crate::{Homes, LocalSite};
 
 /// The number of memberships in one notice.
 const MEMBERSHIPS_PER_NOTICE_MAX: usize = 256;
@@ -41,6 +41,7 @@ pub(crate) struct Memberships {
 
 impl SiteNotice for Memberships {
     const NAME: &'static str = "memberships";
+    type State = Homes;
 
     fn senders(&self) -> Senders<'_> {
         Senders::HomeOf(&self.room)
@@ -48,7 +49,7 @@ impl SiteNotice for Memberships {
 
     async fn apply(
         self,
-        local: Arc<LocalSite>,
+        homes: Arc<Homes>,
         _: SiteId,
         _: Partition,
         fence: Write,
@@ -60,7 +61,7 @@ impl SiteNotice for Memberships {
             .into_iter()
             .chain(self.accounts.into_iter().map(write))
             .collect();
-        Ok(local.providers.write(writes).await?)
+        Ok(homes.providers.write(writes).await?)
     }
 }
 
@@ -75,6 +76,7 @@ pub(crate) struct ForgetAccount {
 
 impl SiteNotice for ForgetAccount {
     const NAME: &'static str = "forget-account";
+    type State = Homes;
 
     fn senders(&self) -> Senders<'_> {
         Senders::HomeOf(&self.account)
@@ -82,7 +84,7 @@ impl SiteNotice for ForgetAccount {
 
     async fn apply(
         self,
-        local: Arc<LocalSite>,
+        homes: Arc<Homes>,
         _: SiteId,
         _: Partition,
         fence: Write,
@@ -93,7 +95,7 @@ impl SiteNotice for ForgetAccount {
             version,
         } = self;
 
-        let service = local.accounts.service();
+        let service = homes.accounts.service();
         let forgotten =
             accounts::forget_removed(&service, &account, removed_at, version, Some(fence)).await;
         // Only one small write can fail, so each error counts as an outage. Without this notice, a

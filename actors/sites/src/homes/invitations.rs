@@ -18,7 +18,7 @@ use muster_proto::site::trust::Senders;
 use muster_proto::stanza::{Condition, StanzaError};
 use serde::{Deserialize, Serialize};
 
-use crate::Homes;
+use super::Homes;
 
 /// Asks for an invitation that is open, or has expired a moment ago. The text is [`Token::path`].
 #[derive(Serialize, Deserialize)]

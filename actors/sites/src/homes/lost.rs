@@ -17,9 +17,9 @@ use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use muster_proto::site::trust::Senders;
 use serde::{Deserialize, Serialize};
 
-use super::HomeError;
+use super::Homes;
 use super::records::NodeRequest;
-use crate::Homes;
+use crate::error::HomeError;
 
 /// The interval at which a node looks for removed sites in its table.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -24,22 +24,18 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jid::BareJid;
-use muster_actors::other_sites::SiteError;
 use muster_actors::tasks::Refresher;
 use muster_cluster::{Role, Slot};
-use muster_proto::accounts::AccountError;
-use muster_proto::machine::store_error;
 use muster_proto::site::homes::stored::{LogEnd, Progress};
 use muster_proto::site::{SiteId, SiteTable};
-use muster_proto::stanza::{Condition, ErrorType, StanzaError};
-use muster_proto::store::StoreError;
 use muster_proto::token_bucket::TokenBucket;
 use parking_lot::Mutex;
 
-use crate::Links;
-use crate::Logs;
-use crate::PrimaryCopy;
+use crate::copy::PrimaryCopy;
+use crate::error::HomeError;
+use crate::links::Links;
 use crate::links::table::RETRY_INTERVAL;
+use crate::logs::Logs;
 use crate::repair::Repairs;
 
 /// The interval at which a task looks at a condition that it waits for.
@@ -68,60 +64,6 @@ crate::parts::part! {
         moves: Mutex<BTreeMap<BareJid, bool>>,
         gates: Mutex<BTreeMap<BareJid, moves::held::Gate>>,
         unlocated: Mutex<muster_cluster::map::HashMap<BareJid, unlocated::UnlocatedAddress>>,
-    }
-}
-
-/// Why the registry could not answer or change. A later attempt can succeed. The texts are for
-/// users and administrators.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HomeError {
-    /// The store of this site has failed.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// Another site has failed.
-    #[error(transparent)]
-    Site(#[from] SiteError),
-    /// The text says why a site that decides cannot be reached.
-    #[error("{0}")]
-    Unreachable(String),
-    /// The text says what must end first.
-    #[error("{0}")]
-    Busy(String),
-}
-
-impl HomeError {
-    fn busy(text: &str) -> Self {
-        Self::Busy(format!("{text} Please try again later."))
-    }
-}
-
-impl From<HomeError> for StanzaError {
-    fn from(error: HomeError) -> Self {
-        match error {
-            HomeError::Store(error) => store_error(&error),
-            HomeError::Site(error) => error.into(),
-            HomeError::Unreachable(text) => Condition::RemoteServerTimeout
-                .text(text)
-                .of_type(ErrorType::Wait),
-            HomeError::Busy(text) => Condition::ResourceConstraint
-                .text(text)
-                .of_type(ErrorType::Wait),
-        }
-    }
-}
-
-impl From<HomeError> for AccountError {
-    fn from(error: HomeError) -> Self {
-        match error {
-            HomeError::Store(error) => Self::Store(error),
-            error => Self::Site(error.to_string()),
-        }
-    }
-}
-
-impl From<HomeError> for String {
-    fn from(error: HomeError) -> Self {
-        error.to_string()
     }
 }
 

@@ -20,9 +20,9 @@ use muster_proto::site::{Partition, SiteId};
 use muster_proto::store::{StoreError, Write};
 use serde::{Deserialize, Serialize};
 
-use super::{HomeError, POLL};
+use super::{Homes, POLL};
+use crate::error::HomeError;
 use crate::logs::SiteNotice;
-use crate::{Homes, LocalSite};
 
 /// The number of attempts to change a record that other nodes change at the same time.
 const ATTEMPTS_MAX: usize = 20;
@@ -117,6 +117,7 @@ pub(crate) struct NewRecord(pub(super) HomeEntry);
 
 impl SiteNotice for NewRecord {
     const NAME: &'static str = "home";
+    type State = Homes;
 
     fn senders(&self) -> Senders<'_> {
         Senders::Checked
@@ -124,12 +125,12 @@ impl SiteNotice for NewRecord {
 
     async fn apply(
         self,
-        local: Arc<LocalSite>,
+        homes: Arc<Homes>,
         from: SiteId,
         _: Partition,
         _: Write,
     ) -> Result<(), HomeError> {
-        local.homes.keep_records(from, vec![self.0]).await.map(drop)
+        homes.keep_records(from, vec![self.0]).await.map(drop)
     }
 }
 
@@ -562,6 +563,7 @@ mod tests {
                 let local = crate::testing::site().await;
                 let members = [("me", 7, State::Up), ("silent", 8, state)];
                 local
+                    .homes
                     .membership
                     .set_table(Arc::new(muster_actors::testing::table(2, &members)));
                 let address = BareJid::new("nurse@capulet.lit").unwrap();

@@ -10,7 +10,7 @@ use muster_proto::site::entry::{Class, Content, FANOUT_BYTES_MAX};
 use muster_proto::site::{Location, SiteId};
 use muster_proto::stanza::{Kind, MessageType, Stanza};
 
-use crate::Homes;
+use super::Homes;
 use crate::logs::log_metrics;
 
 /// The receivers of one entry. More receivers at one site get further entries.

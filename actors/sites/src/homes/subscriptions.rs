@@ -21,8 +21,8 @@ use muster_proto::site::homes::stored::{self, Progress};
 use muster_proto::site::repair::SITE_COMPARED;
 use muster_proto::store::CLUSTER;
 
-use super::HomeError;
-use crate::Homes;
+use super::Homes;
+use crate::error::HomeError;
 
 /// The interval at which a node looks for new generations in its table.
 const INTERVAL: Duration = Duration::from_secs(1);

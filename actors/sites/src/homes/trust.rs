@@ -16,7 +16,7 @@ use muster_proto::stanza::{Condition, ErrorType};
 use muster_proto::store::StoreError;
 use serde_json::Value;
 
-use crate::Homes;
+use super::Homes;
 
 impl Homes {
     /// Refuses the request or notice of this name, unless the site is one of its senders.
@@ -150,7 +150,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::local_site::handlers::NOTICES;
 
     #[test]
     fn a_record_needs_a_prepared_address_and_an_existing_site() {
@@ -185,9 +184,9 @@ mod tests {
             }
             let rows = json!({ "entry": entry, "rows": [], "is_last": true });
             for (name, body) in [("home", entry), ("move-rows", rows)] {
-                let (_, handler) = NOTICES.iter().find(|(known, _)| *known == name).unwrap();
+                let handler = local.inboxes.notice_handler(name).unwrap();
                 let fence = LOCK.with(Codec::JSON).require("notices", &0_u64);
-                (handler.apply)(local.clone(), SiteId(1), Partition(0), fence, body).unwrap().await.unwrap();
+                (handler.apply)(local.homes.clone(), SiteId(1), Partition(0), fence, body).unwrap().await.unwrap();
             }
             assert_eq!(local.options.home_record(&juliet), Some(record));
             assert!(local.providers.exists(&juliet).await.unwrap().is_some());

@@ -17,8 +17,8 @@ use muster_proto::stanza::Stanza;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::HomeError;
-use crate::Homes;
+use super::Homes;
+use crate::error::HomeError;
 
 /// The number of later stanzas that a node keeps for one address. Further ones get an error.
 const LATER_MAX: usize = 4_096;
@@ -234,7 +234,7 @@ mod tests {
                     ..Page::default()
                 },
             );
-            let entries = all.read(&*local.storage).await.unwrap();
+            let entries = all.read(&*local.homes.storage).await.unwrap();
             let position = |id| {
                 entries
                     .iter()

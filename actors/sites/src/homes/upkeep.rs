@@ -30,8 +30,8 @@ use muster_proto::store::CLUSTER;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::HomeError;
-use crate::Homes;
+use super::Homes;
+use crate::error::HomeError;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The task counts as failing for this time after a failed check, because the steps before its

@@ -22,7 +22,7 @@ impl InboxTask {
             return Ok(None);
         }
 
-        let membership = &self.local.membership;
+        let membership = &self.inboxes.membership;
         if attempts.is_in_doubt(entry.cursor, |node| membership.is_dead(node)) {
             let text =
                 "The server of this room has failed. Your message may not have reached everybody.";
@@ -64,7 +64,7 @@ impl InboxTask {
         };
         matches!(stanza.kind, Kind::Message(kind) if kind != MessageType::Error)
             && stanza.to.as_ref().is_some_and(|to| {
-                let options = self.local.options.load();
+                let options = self.inboxes.options.load();
                 options.conference(to.domain().as_str()).is_some()
             })
     }

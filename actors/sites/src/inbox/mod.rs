@@ -6,7 +6,7 @@
 
 mod attempts;
 mod decode;
-mod notices;
+pub(crate) mod notices;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -38,10 +38,11 @@ use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::LocalSite;
+use self::notices::NoticeHandler;
+use crate::homes::Homes;
 use crate::homes::moves::held::HeldEntries;
 use crate::links::frames::{read_frame, write_json};
-use crate::logs::{LogId, NODE_TIME_MAX, log_metrics};
+use crate::logs::{LogId, Logs, NODE_TIME_MAX, log_metrics};
 
 /// The inbox sends a frame at least at this interval.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
@@ -129,8 +130,13 @@ impl Drop for OpenEntry {
     }
 }
 
-/// The inboxes that this node runs.
-pub(crate) type Inboxes = Mutex<BTreeMap<LogId, Arc<InboxHandle>>>;
+crate::parts::part! {
+    /// The inboxes that this node runs.
+    pub struct Inboxes(logs: Arc<Logs>, homes: Arc<Homes>, notices: Vec<NoticeHandler>)
+    uses cluster, lifecycle, membership, options, overload, requests, router, sites, storage, store_outage {
+        running: Mutex<BTreeMap<LogId, Arc<InboxHandle>>>,
+    }
+}
 
 /// A node of this site ends its inbox for that site and partition, because the sender has
 /// a newer connection.
@@ -140,25 +146,25 @@ pub(crate) struct CloseInbox(SiteId, Partition);
 impl Request for CloseInbox {
     const NAME: &'static str = "close-inbox";
     const TIME_MAX: Duration = NODE_TIME_MAX;
-    type State = LocalSite;
+    type State = Inboxes;
     type Response = ();
 
-    fn on_arrival(&self, local: &Arc<LocalSite>) {
-        local
-            .inboxes
+    fn on_arrival(&self, inboxes: &Arc<Inboxes>) {
+        inboxes
+            .running
             .lock()
             .remove(&(self.0, self.1))
             .inspect(|inbox| inbox.close());
     }
 
-    async fn answer(self, _: Arc<LocalSite>, _: SiteId) -> Result<(), String> {
+    async fn answer(self, _: Arc<Inboxes>, _: SiteId) -> Result<(), String> {
         Ok(())
     }
 }
 
 /// Runs one connection of an outbox of another site.
 struct InboxTask {
-    local: Arc<LocalSite>,
+    inboxes: Arc<Inboxes>,
     site: SiteId,
     partition: Partition,
     handle: Arc<InboxHandle>,
@@ -171,24 +177,24 @@ struct InboxTask {
 type Receipts = HashMap<String, Vec<Cursor>>;
 
 /// Runs the inbox of a partition with a connection that another site has opened.
-pub(crate) fn run_inbox(local: &Arc<LocalSite>, partition: Partition, connection: SiteConnection) {
+pub(crate) fn run_inbox(inboxes: &Arc<Inboxes>, partition: Partition, connection: SiteConnection) {
     // A node that is not ready may lack homes. The other site tries another node.
-    if partition.0 >= PARTITIONS || !can_run_inbox(local) || is_draining(local) {
+    if partition.0 >= PARTITIONS || !can_run_inbox(inboxes) || is_draining(inboxes) {
         return;
     }
 
     let site = connection.peer;
     let handle = Arc::new(InboxHandle::default());
-    local
-        .inboxes
+    inboxes
+        .running
         .lock()
         .insert((site, partition), handle.clone())
         .inspect(|older| older.close());
 
     let began = Instant::now();
-    let incarnation = local.membership.me();
+    let incarnation = inboxes.membership.me();
     let task = InboxTask {
-        local: local.clone(),
+        inboxes: inboxes.clone(),
         site,
         partition,
         handle,
@@ -196,16 +202,16 @@ pub(crate) fn run_inbox(local: &Arc<LocalSite>, partition: Partition, connection
         incarnation,
     };
 
-    let guard = local.lifecycle.connection_guard();
+    let guard = inboxes.lifecycle.connection_guard();
     actix_rt::spawn(async move {
         if let Err(error) = task.run(connection).await {
-            let site = task.local.logs.site_label(site);
+            let site = task.inboxes.logs.site_label(site);
             tracing::debug!(site, partition = partition.0, %error, "the connection of an inbox has ended");
         }
 
         task.store_last_cursors().await;
-        task.local
-            .inboxes
+        task.inboxes
+            .running
             .lock()
             .retain(|_, other| !Arc::ptr_eq(other, &task.handle));
         drop(guard);
@@ -213,25 +219,25 @@ pub(crate) fn run_inbox(local: &Arc<LocalSite>, partition: Partition, connection
 }
 
 /// Whether this node can route entries: it is an active member with a lease, and knows the homes.
-fn can_run_inbox(local: &LocalSite) -> bool {
-    let table = local.membership.table();
+fn can_run_inbox(inboxes: &Inboxes) -> bool {
+    let table = inboxes.membership.table();
     let has_owners = table.owner(Role::Sessions, Slot(0)).is_some();
     // A joining member can lack a link for any time, so a new inbox does not wait for it.
     let is_active = table
-        .member_of(local.membership.me())
+        .member_of(inboxes.membership.me())
         .is_some_and(Member::is_active);
 
-    has_owners && is_active && local.homes.knows_homes() && !local.cluster.is_fenced()
+    has_owners && is_active && inboxes.homes.knows_homes() && !inboxes.cluster.is_fenced()
 }
 
-fn is_draining(local: &LocalSite) -> bool {
-    local.lifecycle.is_draining()
+fn is_draining(inboxes: &Inboxes) -> bool {
+    inboxes.lifecycle.is_draining()
 }
 
 /// Lets the idle inboxes of a draining node notice the drain.
-pub(crate) fn wake_if_draining(local: &LocalSite) {
-    if is_draining(local) {
-        for inbox in local.inboxes.lock().values() {
+pub(crate) fn wake_if_draining(inboxes: &Inboxes) {
+    if is_draining(inboxes) {
+        for inbox in inboxes.running.lock().values() {
             inbox.routable.notify_one();
         }
     }
@@ -241,9 +247,9 @@ impl InboxTask {
     /// Closes older inboxes of the partition, and sends the stored cursors to the outbox. Then
     /// reads, routes and confirms entries until one of the three fails.
     async fn run(&self, connection: SiteConnection) -> io::Result<()> {
-        let others = self.local.membership.active_others();
+        let others = self.inboxes.membership.active_others();
         let close = CloseInbox(self.site, self.partition);
-        let closed = self.local.requests.ask_each(others, &close).await;
+        let closed = self.inboxes.requests.ask_each(others, &close).await;
         // A silent node can still be a member, because pings use another connection. The
         // outbox connects again.
         if closed.iter().any(Result::is_err) {
@@ -251,12 +257,12 @@ impl InboxTask {
         }
 
         let stored = Inbox::select(self.site, self.partition)
-            .read(&*self.local.storage)
+            .read(&*self.inboxes.storage)
             .await;
         let inbox = stored.map_err(io::Error::other)?;
         let attempts = Attempts::select(inbox::owner(self.site, self.partition));
         let attempts = attempts
-            .read(&*self.local.storage)
+            .read(&*self.inboxes.storage)
             .await
             .map_err(io::Error::other)?;
 
@@ -284,7 +290,7 @@ impl InboxTask {
         if writes.is_empty() {
             return Ok(());
         }
-        self.local
+        self.inboxes
             .storage
             .write(Batch::unfenced(writes))
             .await
@@ -294,8 +300,8 @@ impl InboxTask {
     /// Fails if this inbox was closed, or if its node can no longer route.
     fn check_open(&self) -> io::Result<()> {
         let is_replaced = self.handle.is_closed.load(Ordering::Acquire)
-            || self.incarnation != self.local.membership.me();
-        if is_replaced || !can_run_inbox(&self.local) {
+            || self.incarnation != self.inboxes.membership.me();
+        if is_replaced || !can_run_inbox(&self.inboxes) {
             Err(io::Error::other(
                 "a newer connection exists, an entry was lost, or this node cannot route",
             ))
@@ -352,7 +358,7 @@ impl InboxTask {
             }
 
             if !batch.entries.is_empty() {
-                self.local.logs.count_entries(
+                self.inboxes.logs.count_entries(
                     log_metrics::muster_site_entries_received_total,
                     self.site,
                     batch.entries.len(),
@@ -367,7 +373,7 @@ impl InboxTask {
         let owner = inbox::owner(self.site, self.partition);
         self.write(entry::set_aside(&owner, number, entry)).await?;
 
-        let site = self.local.logs.site_label(self.site);
+        let site = self.inboxes.logs.site_label(self.site);
         let partition = self.partition.0;
         tracing::error!(
             site,
@@ -375,7 +381,7 @@ impl InboxTask {
             number,
             "an entry of another site is unusable and was set aside"
         );
-        self.local.logs.count_entries(
+        self.inboxes.logs.count_entries(
             log_metrics::muster_site_entries_unreadable_total,
             self.site,
             1,
@@ -385,7 +391,7 @@ impl InboxTask {
 
     async fn store_cursor(&self, cursor: Cursor) -> io::Result<()> {
         let owner = inbox::owner(self.site, self.partition);
-        inbox::store_cursor(&*self.local.storage, &owner, cursor)
+        inbox::store_cursor(&*self.inboxes.storage, &owner, cursor)
             .await
             .map_err(io::Error::other)?;
         self.handle.inbox.lock().stored(cursor);
@@ -406,7 +412,7 @@ impl InboxTask {
             }
 
             let is_settled = self.handle.inbox.lock().is_settled();
-            if is_settled || is_draining(&self.local) || self.check_open().is_err() {
+            if is_settled || is_draining(&self.inboxes) || self.check_open().is_err() {
                 return;
             }
             _ = timeout(HEARTBEAT_INTERVAL, self.handle.confirmable.notified()).await;
@@ -423,9 +429,9 @@ impl InboxTask {
             let next = {
                 let inbox = self.handle.inbox.lock();
                 if inbox.open_time(self.began.elapsed()) > OPEN_TIME_MAX
-                    && !self.local.store_outage.is_recent()
+                    && !self.inboxes.store_outage.is_recent()
                 {
-                    let site = self.local.logs.site_label(self.site);
+                    let site = self.inboxes.logs.site_label(self.site);
                     let partition = self.partition.0;
                     tracing::warn!(
                         site,
@@ -468,13 +474,13 @@ impl InboxTask {
 
     /// Whether this node would have to refuse new stanzas, or let them wait in memory.
     fn must_pause(&self) -> bool {
-        let local = &self.local;
-        let storage = &self.local.storage;
+        let inboxes = &self.inboxes;
+        let storage = &self.inboxes.storage;
         let has_store = storage.is_reachable() && storage.queue_state() == QueueState::Normal;
         !has_store
-            || local.store_outage.is_ongoing()
-            || local.cluster.is_congested()
-            || local.sites.are_retries_full()
+            || inboxes.store_outage.is_ongoing()
+            || inboxes.cluster.is_congested()
+            || inboxes.sites.are_retries_full()
     }
 
     /// Routes the queued entries until this node drains. A backlog is routed at the rate that
@@ -485,7 +491,7 @@ impl InboxTask {
         let mut unpaced_entries = 0;
         let mut unpaced_copies = 0;
 
-        while !is_draining(&self.local) {
+        while !is_draining(&self.inboxes) {
             self.check_open()?;
 
             let has_waiting = self.handle.inbox.lock().has_waiting();
@@ -498,10 +504,10 @@ impl InboxTask {
                 // Writes that an earlier connection has caused can finish during the pause.
                 receipts.clear();
                 sleep(PAUSE_INTERVAL).await;
-                if !self.local.storage.is_reachable() {
+                if !self.inboxes.storage.is_reachable() {
                     // Only a request shows that the store is back.
                     let _ = Inbox::select(self.site, self.partition)
-                        .read(&*self.local.storage)
+                        .read(&*self.inboxes.storage)
                         .await;
                 }
                 continue;
@@ -528,7 +534,7 @@ impl InboxTask {
                     let units = unpaced_copies / COPIES_PER_UNIT;
                     unpaced_entries = 0;
                     unpaced_copies = 0;
-                    if let Some(admitted) = self.local.overload.pacer.pace(units) {
+                    if let Some(admitted) = self.inboxes.overload.pacer.pace(units) {
                         admitted.await;
                     }
                 }
@@ -563,7 +569,7 @@ impl InboxTask {
             Content::Fanout { stanza, .. } => match stanza.kind {
                 Kind::Message(MessageType::Chat | MessageType::Normal) => true,
                 // An account stores these messages only in events.
-                Kind::Message(_) => !self.local.options.load().receivers.is_empty(),
+                Kind::Message(_) => !self.inboxes.options.load().receivers.is_empty(),
                 Kind::Presence(_) | Kind::Iq(_) => false,
             },
             Content::Order { .. } | Content::Notice { .. } | Content::Empty => false,
@@ -580,7 +586,7 @@ impl InboxTask {
             if !receipts.contains_key(receiver.as_str()) {
                 let queries = receipts::queries(receiver.as_str(), self.site, self.partition);
                 let replies =
-                    try_join_all(queries.map(|query| query.read(&*self.local.storage))).await;
+                    try_join_all(queries.map(|query| query.read(&*self.inboxes.storage))).await;
                 let cursors = replies
                     .map_err(io::Error::other)?
                     .into_iter()
@@ -621,7 +627,7 @@ impl InboxTask {
         age: Duration,
         refusal: Option<StanzaError>,
     ) -> io::Result<()> {
-        let local = &self.local;
+        let inboxes = &self.inboxes;
         let Received {
             cursor,
             mut content,
@@ -629,14 +635,14 @@ impl InboxTask {
             ..
         } = entry;
         if is_replay {
-            content.restrict_to_replay(&local.options.load());
+            content.restrict_to_replay(&inboxes.options.load());
             HeldEntries::mark_replay(&mut content);
         }
 
         let written_at = now().before(age);
         let is_backlog = age >= BACKLOG_AGE_MIN;
         if is_backlog {
-            content.stamp(written_at, &local.options.load());
+            content.stamp(written_at, &inboxes.options.load());
         }
 
         // A delivery tracker compares the lower half of the number, which wraps around.
@@ -662,7 +668,7 @@ impl InboxTask {
         };
         delivery.arrival = Some(Box::new(arrival));
 
-        let is_admitted = local
+        let is_admitted = inboxes
             .homes
             .admit_content(self.site, &content, &delivery)
             .await
@@ -671,22 +677,22 @@ impl InboxTask {
             content = Content::Empty;
         }
         if let Some((stanza, error)) = content.stanza().zip(refusal) {
-            local.router.route_error(stanza, error, &delivery);
+            inboxes.router.route_error(stanza, error, &delivery);
             content = Content::Empty;
         }
 
         match content {
             Content::Stanza(stanza)
                 if age >= REQUEST_AGE_MAX
-                    && entry::is_urgent_request(&stanza, &local.options.load()) =>
+                    && entry::is_urgent_request(&stanza, &inboxes.options.load()) =>
             {
-                let error = Refusal::Expired.error(local.options.sites.me(), &local.options);
-                local.router.route_error(&stanza, error, &delivery);
+                let error = Refusal::Expired.error(inboxes.options.sites.me(), &inboxes.options);
+                inboxes.router.route_error(&stanza, error, &delivery);
                 delivery.completion.settle();
             }
-            Content::Stanza(stanza) => local.router.route(stanza, delivery),
-            Content::Fanout { stanza, to } => local.router.fanout(stanza, to, delivery),
-            Content::Order { to, order } => local.router.order(&to, order, delivery),
+            Content::Stanza(stanza) => inboxes.router.route(stanza, delivery),
+            Content::Fanout { stanza, to } => inboxes.router.fanout(stanza, to, delivery),
+            Content::Order { to, order } => inboxes.router.order(&to, order, delivery),
             Content::Notice { name, notice } => {
                 self.handle_notice(cursor.number, name, notice, &delivery)
                     .await?;
@@ -727,13 +733,13 @@ mod tests {
             let cursor = |producer, number| Cursor { producer, number };
 
             for written in [cursor(1, 5), cursor(2, 9), cursor(1, 3), cursor(2, 8)] {
-                inbox::store_cursor(&*local.storage, &owner, written)
+                inbox::store_cursor(&*local.inboxes.storage, &owner, written)
                     .await
                     .unwrap();
             }
 
             let stored = Inbox::select(SiteId(1), Partition(0))
-                .read(&*local.storage)
+                .read(&*local.inboxes.storage)
                 .await
                 .unwrap();
             assert_eq!(stored.cursors(), [cursor(1, 5), cursor(2, 9)]);
@@ -751,10 +757,11 @@ mod tests {
                 let local = crate::testing::site().await;
                 let members = [("me", 7, State::Up), ("silent", 8, state)];
                 local
+                    .inboxes
                     .membership
                     .set_table(Arc::new(muster_actors::testing::table(2, &members)));
                 let task = InboxTask {
-                    local,
+                    inboxes: local.inboxes.clone(),
                     site: SiteId(1),
                     partition: Partition(0),
                     handle: Arc::default(),

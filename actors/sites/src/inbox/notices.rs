@@ -7,21 +7,24 @@
 
 use std::io;
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
 use muster_actors::extension::DeliveryContext;
 use muster_backoff::Backoff;
 use muster_proto::site::entry::Content;
-use muster_proto::site::inbox;
+use muster_proto::site::{Partition, SiteId, inbox};
 use muster_proto::store::{StoreError, Write};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::InboxTask;
+use super::{InboxTask, Inboxes};
+use crate::error::HomeError;
 use crate::fence::store_token;
-use crate::homes::HomeError;
-use crate::local_site::handlers::{NOTICES, NoticeHandler};
+use crate::homes::Homes;
+use crate::logs::SiteNotice;
 
 // queue: Notices of another site that fail | one for each inbox | FIFO | {RETRY}, without jitter | The notice is set aside after {FAILURES_MAX} rejections in a row.
 
@@ -29,6 +32,57 @@ use crate::local_site::handlers::{NOTICES, NoticeHandler};
 const RETRY: Backoff = Backoff::millis(100, 10_000);
 /// A notice is set aside after this number of rejections in a row.
 const FAILURES_MAX: u32 = 20;
+
+/// See [`SiteNotice::apply`].
+type NoticeWork = LocalBoxFuture<'static, Result<(), HomeError>>;
+/// Decodes a notice, and returns the work that applies it.
+type Apply = dyn Fn(Arc<Homes>, SiteId, Partition, Write, Value) -> serde_json::Result<NoticeWork>
+    + Send
+    + Sync;
+/// Decodes a notice, and calls [`SiteNotice::refuse`].
+type Refuse = dyn Fn(Value, &DeliveryContext) + Send + Sync;
+
+/// A [`SiteNotice`] without its type.
+pub(crate) struct NoticeHandler {
+    pub(crate) name: &'static str,
+    pub(crate) apply: Box<Apply>,
+    refuse: Box<Refuse>,
+}
+
+impl NoticeHandler {
+    /// The handler of a type of notice. It checks the sender before it applies a notice.
+    pub(crate) fn of<N: SiteNotice>(state: &Arc<N::State>) -> Self {
+        let decode = |json| jid::untrusted(|| serde_json::from_value::<N>(json));
+        let (applying, refusing) = (state.clone(), state.clone());
+
+        Self {
+            name: N::NAME,
+            apply: Box::new(move |homes, from, partition, fence, json| {
+                let notice = decode(json)?;
+                let state = applying.clone();
+                Ok(Box::pin(async move {
+                    match homes.check_sender(from, N::NAME, notice.senders()).await {
+                        Ok(()) => notice.apply(state, from, partition, fence).await,
+                        // The audit log has the refusal, and later entries must not wait.
+                        Err(_) => Ok(()),
+                    }
+                }))
+            }),
+            refuse: Box::new(move |json, delivery| {
+                if let Ok(notice) = decode(json) {
+                    notice.refuse(&refusing, delivery);
+                }
+            }),
+        }
+    }
+}
+
+impl Inboxes {
+    /// `None`: this version does not know the notice.
+    pub(crate) fn notice_handler(&self, name: &str) -> Option<&NoticeHandler> {
+        self.notices.iter().find(|handler| handler.name == name)
+    }
+}
 
 /// Why an attempt to apply a notice has failed.
 #[derive(Debug, thiserror::Error)]
@@ -82,10 +136,7 @@ impl InboxTask {
         notice: Value,
         delivery: &DeliveryContext,
     ) -> io::Result<()> {
-        let handler = NOTICES
-            .iter()
-            .find(|(known, _)| *known == name)
-            .map(|(_, handler)| handler);
+        let handler = self.inboxes.notice_handler(&name);
         if let Some(handler) = handler
             && self.apply_notice(handler, &name, &notice).await?
         {
@@ -102,7 +153,7 @@ impl InboxTask {
         self.set_aside(number, content.as_bytes()).await?;
 
         if let Some(handler) = handler {
-            (handler.refuse)(&self.local, notice, delivery);
+            (handler.refuse)(notice, delivery);
         }
         Ok(())
     }
@@ -116,7 +167,7 @@ impl InboxTask {
         notice: &Value,
     ) -> io::Result<bool> {
         let mut failures = Failures::default();
-        let site = self.local.logs.site_label(self.site);
+        let site = self.inboxes.logs.site_label(self.site);
         let outage = muster_metrics::Outage::of("site notices", &site);
 
         loop {
@@ -143,11 +194,11 @@ impl InboxTask {
                 Err(error) => error,
             };
 
-            if !self.local.store_outage.is_ongoing() && outage.begins() {
+            if !self.inboxes.store_outage.is_ongoing() && outage.begins() {
                 tracing::warn!(site, name, %error, "a change from another site cannot be applied; later messages wait for it");
             }
 
-            let is_node_healthy = !self.must_pause() && !self.local.store_outage.is_recent();
+            let is_node_healthy = !self.must_pause() && !self.inboxes.store_outage.is_recent();
             let Some(pause) = failures.count(&error, is_node_healthy) else {
                 return Ok(false);
             };
@@ -164,7 +215,7 @@ impl InboxTask {
         fence: Write,
     ) -> Result<bool, NoticeError> {
         let work = (handler.apply)(
-            self.local.clone(),
+            self.inboxes.homes.clone(),
             self.site,
             self.partition,
             fence.clone(),
@@ -190,7 +241,7 @@ impl InboxTask {
         }
 
         let name = format!("notices@{}", inbox::owner(self.site, self.partition));
-        store_token(&*self.local.storage, &name).await
+        store_token(&*self.inboxes.storage, &name).await
     }
 }
 

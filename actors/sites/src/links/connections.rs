@@ -5,9 +5,27 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use muster_actors::other_sites::SiteStream;
+use muster_proto::site::greeting::Greeting;
 use muster_proto::site::{Partition, SiteId, Sites};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// The maximum size of a greeting. The largest table of sites fits.
+pub(crate) const GREETING_BYTES_MAX: usize = 512 * 1024;
+
+/// The first frame of the dialling side.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Opening {
+    /// A site opens a connection. The purpose is a [`Purpose`], perhaps of a newer version.
+    Link {
+        greeting: Box<Greeting>,
+        purpose: Value,
+    },
+    /// A cluster presents a token. It gets one frame with a result.
+    Join(Value),
+}
 
 /// The use of a connection. The dialling site names it in its greeting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,10 +14,10 @@ use muster_proto::site::SiteId;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout};
 
+use super::Links;
 use super::connections::Purpose;
 use super::handshake::{ConnectError, in_time};
 use super::tls::{PeerCertificate, SecuredStream};
-use crate::Links;
 
 /// The time limit for all addresses together.
 const DIAL_TIME_MAX: Duration = Duration::from_secs(15);

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_actors::other_sites::SiteConnection;
-use muster_actors::requests::Requests;
 use muster_actors::{KeyedSemaphore, network, sabotage};
 use muster_cluster::simulation::{self, Pipe};
 use muster_proto::site::SiteId;
@@ -17,18 +16,14 @@ use muster_proto::site::greeting::{
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::connections::{GuardedStream, Purpose};
+use super::Links;
+use super::connections::{GREETING_BYTES_MAX, GuardedStream, Opening, Purpose};
 use super::frames::{read_json, write_json};
 use super::tls::{JOIN_TIME_MAX, PeerCertificate, SecuredStream, SiteJoinRequest};
-use crate::Links;
-use crate::local_site::handlers::NOTICES;
 
-/// The maximum size of a greeting. The largest table of sites fits.
-pub(crate) const GREETING_BYTES_MAX: usize = 512 * 1024;
 /// The maximum size of the first frame of a peer without a valid certificate.
 const ANONYMOUS_BYTES_MAX: usize = 32 * 1024;
 /// The time limit for TLS, and then for the other side's greeting.
@@ -76,19 +71,6 @@ impl HandshakeLimits {
     }
 }
 
-/// The first frame of the dialling side.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum Opening {
-    /// A site opens a connection. The purpose is a [`Purpose`], perhaps of a newer version.
-    Link {
-        greeting: Box<Greeting>,
-        purpose: Value,
-    },
-    /// A cluster presents a token. It gets one frame with a result.
-    Join(Value),
-}
-
 /// The first frame of the accepting side.
 #[derive(Serialize, Deserialize)]
 struct Acceptance {
@@ -106,20 +88,6 @@ pub(crate) enum ConnectError {
     Failed(#[from] io::Error),
 }
 
-/// The versions and capabilities of this node.
-pub fn own_version(requests: &Requests) -> SiteVersion {
-    let names = requests
-        .site_names()
-        .into_iter()
-        .chain(NOTICES.iter().map(|(name, _)| *name));
-    SiteVersion {
-        protocol: PROTOCOL,
-        protocol_min: PROTOCOL_MIN,
-        records: muster_proto::wire::VERSION,
-        capabilities: names.map(str::to_owned).collect(),
-    }
-}
-
 /// Runs one step of a handshake within [`STEP_TIME_MAX`].
 pub(crate) async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     timeout(STEP_TIME_MAX, step)
@@ -128,9 +96,26 @@ pub(crate) async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io:
 }
 
 impl Links {
+    /// Adds the names of notices to the capabilities. Only the first call has an effect.
+    pub(crate) fn announce_notices(&self, names: Vec<&'static str>) {
+        drop(self.notice_names.set(names));
+    }
+
+    /// The versions and capabilities of this node.
+    pub(crate) fn own_version(&self) -> SiteVersion {
+        let notices = self.notice_names.get().into_iter().flatten().copied();
+        let names = self.requests.site_names().into_iter().chain(notices);
+        SiteVersion {
+            protocol: PROTOCOL,
+            protocol_min: PROTOCOL_MIN,
+            records: muster_proto::wire::VERSION,
+            capabilities: names.map(str::to_owned).collect(),
+        }
+    }
+
     /// The facts about this node that must fit those of other sites.
     pub fn site_profile(&self) -> SiteProfile {
-        SiteProfile::new(&self.options.load(), own_version(&self.requests))
+        SiteProfile::new(&self.options.load(), self.own_version())
     }
 
     fn greeting(&self) -> io::Result<Greeting> {

@@ -36,7 +36,7 @@ use self::handshake::{ConnectError, HandshakeLimits};
 use self::multiplexer::RequestQueue;
 use self::table::ReportLinks;
 use self::tls::{SiteJoinRequest, SiteTls};
-use crate::LocalSite;
+use crate::local_site::LocalSite;
 
 // queue: Connections to other sites | one for requests, and one for each outbox | – | {REDIAL} | The link is down after {DOWN_AFTER}.
 
@@ -71,6 +71,8 @@ crate::parts::part! {
         join_requests: OnceLock<mpsc::Sender<SiteJoinRequest>>,
         /// The reason why other sites cannot connect to this node.
         listener_error: Mutex<Option<String>>,
+        /// The names of the notices that this node applies.
+        notice_names: OnceLock<Vec<&'static str>>,
         handshakes: HandshakeLimits,
         /// The permits for the requests of each other site that this node is answering.
         answers: Mutex<BTreeMap<SiteId, Arc<Semaphore>>>,
@@ -168,7 +170,7 @@ impl SiteLink {
         }
 
         if let Some(local) = links.local.upgrade() {
-            local.repairs.repair_after_link_change(self.site, is_down);
+            local.on_link_change(self.site, is_down);
         }
     }
 

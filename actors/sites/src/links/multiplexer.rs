@@ -28,8 +28,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::frames::{TREE_BYTES_MAX, read_frame, write_frame};
-use super::{DOWN_AFTER, SiteLink};
-use crate::Links;
+use super::{DOWN_AFTER, Links, SiteLink};
 
 // queue: Requests to another site | {OPEN_PARTS_MAX} open | FIFO | none | A request waits until its deadline, and is not sent afterwards.
 // queue: Requests of another site | {ANSWERS_MAX} at once | concurrent | none | The caller gets an error. A costly read is cancelled at its deadline, other work after {ANSWER_TIME_MAX}.
@@ -468,7 +467,7 @@ impl Links {
                         .permits
                         .clone()
                         .try_acquire_many_owned(bytes.div_ceil(PERMIT_BYTES) as u32);
-                    let outcome = match (local.homes.answer_site(peer, name, body), permit) {
+                    let outcome = match (local.on_site_request(peer, name, body), permit) {
                         (None, _) => Outcome::Unsupported,
                         (_, Err(_)) => Outcome::Failed(BUSY.into()),
                         (Some(work), Ok(permit)) => {

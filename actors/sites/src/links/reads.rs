@@ -15,7 +15,7 @@ use muster_proto::store::{Reply, StoreError};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use crate::Links;
+use super::Links;
 
 /// A list waits this long for another site. A site whose link is down causes no delay.
 pub const LIST_TIME_MAX: Duration = Duration::from_secs(3);

@@ -14,8 +14,7 @@ use muster_proto::site::{Site, SiteId, SiteTable};
 use muster_proto::store::{CLUSTER, StoreError};
 use serde::{Deserialize, Serialize};
 
-use super::LinkReport;
-use crate::Links;
+use super::{LinkReport, Links};
 
 /// The time limit for other nodes to answer.
 const NODES_TIME_MAX: Duration = Duration::from_secs(2);
@@ -192,7 +191,7 @@ impl Links {
                     && self
                         .local
                         .upgrade()
-                        .is_some_and(|local| local.homes.is_replaying());
+                        .is_some_and(|local| local.is_replaying());
                 ours.credible(theirs, from, is_replaying, is_proven)
             }
         };

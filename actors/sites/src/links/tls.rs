@@ -22,8 +22,8 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_openssl::SslStream;
 
+use super::connections::{GREETING_BYTES_MAX, Opening};
 use super::frames::{read_json, write_json};
-use super::handshake::{GREETING_BYTES_MAX, Opening};
 
 /// The TCP user timeout, and the idle time before keep-alive probes.
 const SILENCE_MAX: Duration = Duration::from_secs(30);

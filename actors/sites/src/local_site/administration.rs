@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::LocalSite;
+use super::LocalSite;
 use crate::links::reads::LIST_TIME_MAX;
 
 /// The time limit for a site to confirm an announcement. Its own nodes have three seconds.

@@ -1,33 +1,20 @@
-//! The lists of everything that another site can ask of this one.
+//! The lists of everything that another site can ask of this one, and the events of the links.
 
 use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
-use muster_actors::extension::DeliveryContext;
 use muster_actors::other_sites::SiteConnection;
-use muster_proto::site::{Partition, SiteId};
-use muster_proto::store::Write;
+use muster_proto::site::SiteId;
 use serde_json::Value;
 
-use crate::LocalSite;
-use crate::homes::HomeError;
+use super::LocalSite;
+use crate::homes::Homes;
+use crate::inbox::notices::NoticeHandler;
 use crate::links::connections::Purpose;
-use crate::logs::SiteNotice;
-
-/// See [`SiteNotice::apply`].
-pub type NoticeWork = LocalBoxFuture<'static, Result<(), HomeError>>;
-
-/// A [`SiteNotice`] without its type.
-pub struct NoticeHandler {
-    /// Decodes a notice and returns the work that applies it.
-    pub apply:
-        fn(Arc<LocalSite>, SiteId, Partition, Write, Value) -> serde_json::Result<NoticeWork>,
-    /// Decodes a notice and calls [`SiteNotice::refuse`].
-    pub refuse: fn(&Arc<LocalSite>, Value, &DeliveryContext),
-}
+use crate::repair::Repairs;
 
 /// Registers the requests of other sites, and those that the nodes of a site send to each other.
-pub fn register_requests(local: &Arc<LocalSite>) {
+pub(super) fn register_requests(local: &Arc<LocalSite>) {
     let LocalSite {
         requests,
         links,
@@ -35,6 +22,7 @@ pub fn register_requests(local: &Arc<LocalSite>) {
         repairs,
         copy,
         homes,
+        inboxes,
         ..
     } = &**local;
 
@@ -65,25 +53,27 @@ pub fn register_requests(local: &Arc<LocalSite>) {
     requests.register::<crate::links::table::ReloadSiteTable>(links);
     requests.register::<crate::links::table::ReportLinks>(links);
     requests.register::<crate::logs::ReportOutboxes>(logs);
-    requests.register::<crate::inbox::CloseInbox>(local);
+    requests.register::<crate::inbox::CloseInbox>(inboxes);
     requests.register::<crate::copy::RunPass>(copy);
     requests.register::<crate::repair::BeginRepair>(repairs);
     requests.register::<crate::repair::IsRepaired>(repairs);
     requests.register::<crate::repair::lost_rooms::LeaveRooms>(repairs);
 }
 
-/// The notices that this site applies, by name.
-pub const NOTICES: &[(&str, NoticeHandler)] = &[
-    notice::<crate::homes::records::NewRecord>(),
-    notice::<crate::repair::Resync>(),
-    notice::<crate::repair::Refresh>(),
-    notice::<crate::homes::indexes::Memberships>(),
-    notice::<crate::homes::indexes::ForgetAccount>(),
-    notice::<crate::homes::moves::copy::CopiedRows>(),
-    notice::<crate::homes::moves::held::HeldEntries>(),
-    // Add: notice::<YourNotice>(),
-];
+/// The notices that this site applies.
+pub(super) fn notices(homes: &Arc<Homes>, repairs: &Arc<Repairs>) -> Vec<NoticeHandler> {
+    vec![
+        NoticeHandler::of::<crate::homes::records::NewRecord>(homes),
+        NoticeHandler::of::<crate::logs::Resync>(repairs),
+        NoticeHandler::of::<crate::repair::Refresh>(repairs),
+        NoticeHandler::of::<crate::homes::indexes::Memberships>(homes),
+        NoticeHandler::of::<crate::homes::indexes::ForgetAccount>(homes),
+        NoticeHandler::of::<crate::homes::moves::copy::CopiedRows>(homes),
+        NoticeHandler::of::<crate::homes::moves::held::HeldEntries>(homes),
+    ]
+}
 
+/// Everything that the links call in later parts.
 impl LocalSite {
     /// Passes on a connection that another site has opened, on the thread that will run it.
     pub(crate) fn on_site_connection(
@@ -93,7 +83,9 @@ impl LocalSite {
     ) {
         match purpose {
             Purpose::Requests => self.links.answer_site_requests(connection),
-            Purpose::Log(partition) => crate::inbox::run_inbox(self, partition, connection),
+            Purpose::Log(partition) => {
+                crate::inbox::run_inbox(&self.inboxes, partition, connection)
+            }
             Purpose::Relay => self.router.accept_relay(connection),
         }
     }
@@ -112,31 +104,24 @@ impl LocalSite {
         self.homes.compare_homes_with(site);
         self.copy.refresher.request(Some("".into()));
     }
-}
 
-/// The name and the handler of a type of notice. The handler checks the sender before
-/// it applies a notice.
-const fn notice<N: SiteNotice>() -> (&'static str, NoticeHandler) {
-    let handler = NoticeHandler {
-        apply: |local, from, partition, fence, notice| {
-            let notice = jid::untrusted(|| serde_json::from_value::<N>(notice))?;
-            Ok(Box::pin(async move {
-                match local
-                    .homes
-                    .check_sender(from, N::NAME, notice.senders())
-                    .await
-                {
-                    Ok(()) => notice.apply(local, from, partition, fence).await,
-                    // The audit log has the refusal, and later entries must not wait.
-                    Err(_) => Ok(()),
-                }
-            }))
-        },
-        refuse: |local, notice, delivery| {
-            if let Ok(it) = jid::untrusted(|| serde_json::from_value::<N>(notice)) {
-                it.refuse(local, delivery);
-            }
-        },
-    };
-    (N::NAME, handler)
+    /// Runs on each node whose link to a site has gone down, or is up again.
+    pub(crate) fn on_link_change(&self, site: SiteId, is_down: bool) {
+        self.repairs.repair_after_link_change(site, is_down);
+    }
+
+    /// See [`Homes::answer_site`].
+    pub(crate) fn on_site_request(
+        &self,
+        from: SiteId,
+        name: String,
+        body: Value,
+    ) -> Option<LocalBoxFuture<'static, Result<Value, String>>> {
+        self.homes.answer_site(from, name, body)
+    }
+
+    /// See [`Homes::is_replaying`].
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.homes.is_replaying()
+    }
 }

@@ -5,7 +5,7 @@ use muster_proto::site::SiteId;
 use muster_proto::site::entry::Refusal;
 use muster_proto::site::outbox::Backlog;
 
-use crate::Logs;
+use super::Logs;
 
 muster_metrics::declare! {
     pub Counter muster_site_entries_sent_total(site): "Entries sent to a site, including repeated ones.";

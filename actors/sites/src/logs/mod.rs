@@ -32,10 +32,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use self::retries::RetryQueues;
 use self::routing::outbox_call;
 use self::sender::OutboxFeed;
-use crate::Links;
-use crate::LocalSite;
-use crate::homes::HomeError;
-use crate::repair::Resync;
+use crate::error::HomeError;
+use crate::links::Links;
 
 /// The time limit for another node to answer.
 pub(crate) const NODE_TIME_MAX: Duration = Duration::from_secs(3);
@@ -47,6 +45,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub trait SiteNotice: Serialize + DeserializeOwned + 'static {
     /// Its name in the protocol between sites.
     const NAME: &'static str;
+    /// The part of the site that applies it.
+    type State: Send + Sync + 'static;
 
     /// The sites that may send this notice.
     fn senders(&self) -> Senders<'_>;
@@ -60,14 +60,23 @@ pub trait SiteNotice: Serialize + DeserializeOwned + 'static {
     /// newer data must begin with it.
     fn apply(
         self,
-        local: Arc<LocalSite>,
+        state: Arc<Self::State>,
         from: SiteId,
         partition: Partition,
         fence: Write,
     ) -> impl Future<Output = Result<(), HomeError>>;
 
     /// Informs the senders of the stanzas in a notice that is set aside.
-    fn refuse(self, _context: &Arc<LocalSite>, _delivery: &DeliveryContext) {}
+    fn refuse(self, _state: &Self::State, _delivery: &DeliveryContext) {}
+}
+
+/// Presence of this partition's senders may be missing before this entry, or these senders may
+/// have lost their state.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Resync {
+    /// The slots of the senders whose presence or room traffic was refused, or has expired.
+    pub(crate) lost_senders: BTreeSet<Slot>,
 }
 
 /// The other site and the partition.

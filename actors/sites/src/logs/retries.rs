@@ -21,8 +21,7 @@ use muster_proto::site::outbox::Append;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::LogId;
-use crate::Logs;
+use super::{LogId, Logs};
 
 // queue: Orders and notices that an outbox has refused | {ENTRIES_MAX} for each outbox | FIFO | the first entry every {RETRY_AFTER} | Their sources wait or fail.
 
@@ -266,16 +265,13 @@ mod tests {
     #[test]
     fn tasks_and_rooms_answer_with_errors_until_a_full_queue_has_room() {
         actix_rt::System::new().block_on(async {
-            let local = testing::node().await;
+            let context = testing::context().await;
+            let local = crate::LocalSite::attach(&context);
             let retries = &local.logs.retries;
             let is_refused_by_room = async || {
                 let xml = "<iq xmlns='jabber:client' type='set' id='1' to='hall@conference.capulet.lit'>\
                     <query xmlns='http://jabber.org/protocol/muc#admin'/></iq>";
-                let answer = local
-                    .accounts
-                    .service()
-                    .node()
-                    .unwrap()
+                let answer = context
                     .request_entity(Stanza::parse(xml.as_bytes()).unwrap())
                     .await
                     .unwrap();

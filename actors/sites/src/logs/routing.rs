@@ -10,8 +10,7 @@ use muster_proto::site::entry::{CONTENT_BYTES_MAX, Class, Content, Refusal};
 use muster_proto::site::outbox::{self, Append, Outbox};
 use muster_proto::site::{Partition, SiteId};
 
-use super::log_metrics;
-use crate::Logs;
+use super::{Logs, log_metrics};
 
 impl Logs {
     /// Appends a stanza or an order to the log for that site. The completion is settled when this

@@ -24,8 +24,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::routing::outbox_call;
-use super::{LogId, log_metrics, outbox_slot};
-use crate::Logs;
+use super::{LogId, Logs, log_metrics, outbox_slot};
 use crate::links::REDIAL;
 use crate::links::connections::Purpose;
 use crate::links::frames::{read_json, write_frame};

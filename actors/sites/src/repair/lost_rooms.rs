@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::Repairs;
-use crate::homes::HomeError;
+use crate::error::HomeError;
 
 /// The pause before each attempt to leave the rooms of a recovered site.
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);

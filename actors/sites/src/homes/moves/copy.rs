@@ -24,10 +24,10 @@ use muster_proto::site::{Partition, SiteId};
 use muster_proto::store::{Page, Write};
 use serde::{Deserialize, Serialize};
 
-use crate::homes::HomeError;
+use crate::error::HomeError;
+use crate::homes::Homes;
 use crate::homes::records::{NodeRequest, partition_of};
 use crate::logs::SiteNotice;
-use crate::{Homes, LocalSite};
 
 /// The usual size of one notice, in bytes. Other entries of the partition wait behind it.
 const NOTICE_BYTES: usize = 256 << 10;
@@ -49,6 +49,7 @@ pub(crate) struct CopiedRows {
 
 impl SiteNotice for CopiedRows {
     const NAME: &'static str = "move-rows";
+    type State = Homes;
 
     fn senders(&self) -> Senders<'_> {
         Senders::Checked
@@ -56,12 +57,12 @@ impl SiteNotice for CopiedRows {
 
     async fn apply(
         self,
-        local: Arc<LocalSite>,
+        homes: Arc<Homes>,
         from: SiteId,
         _: Partition,
         _: Write,
     ) -> Result<(), HomeError> {
-        local.homes.receive_rows(from, self).await
+        homes.receive_rows(from, self).await
     }
 }
 

@@ -15,7 +15,7 @@ use muster_proto::store::{CLUSTER, Page, StoreError};
 use muster_proto::upload::day;
 use serde::{Deserialize, Serialize};
 
-use crate::Homes;
+use crate::homes::Homes;
 
 fn newest() -> Page {
     Page {

@@ -37,11 +37,11 @@ use muster_proto::store::{Page, StoreError, Write};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::error::HomeError;
 use crate::fence::store_token;
-use crate::homes::HomeError;
+use crate::homes::Homes;
 use crate::homes::records::{NodeRequest, partition_of};
 use crate::logs::SiteNotice;
-use crate::{Homes, LocalSite};
 
 // queue: Stanzas for an address at the end of its move | {PAUSED_MAX} | FIFO | – | The stanza is refused.
 
@@ -109,6 +109,7 @@ impl HeldEntries {
 
 impl SiteNotice for HeldEntries {
     const NAME: &'static str = "move-held";
+    type State = Homes;
 
     fn senders(&self) -> Senders<'_> {
         Senders::Checked
@@ -116,7 +117,7 @@ impl SiteNotice for HeldEntries {
 
     async fn apply(
         mut self,
-        local: Arc<LocalSite>,
+        homes: Arc<Homes>,
         from: SiteId,
         partition: Partition,
         fence: Write,
@@ -124,19 +125,18 @@ impl SiteNotice for HeldEntries {
         if let Some(entry) = self
             .entry
             .clone()
-            .filter(|it| local.homes.record_in_use(&it.address) < Some(it.record))
+            .filter(|it| homes.record_in_use(&it.address) < Some(it.record))
         {
-            local.homes.keep_records(from, vec![entry]).await?;
+            homes.keep_records(from, vec![entry]).await?;
         }
 
         for mut held in std::mem::take(&mut self.entries) {
             if held.is_replay {
-                held.content.restrict_to_replay(&local.options.load());
+                held.content.restrict_to_replay(&homes.options.load());
             }
             let is_for_address = matches!(held.content.receivers(), [to] if to.as_bare_str() == self.address.as_str());
             if is_for_address
-                && local
-                    .homes
+                && homes
                     .admit_content(from, &held.content, &DeliveryContext::default())
                     .await?
             {
@@ -144,14 +144,11 @@ impl SiteNotice for HeldEntries {
             }
         }
 
-        local
-            .homes
-            .deliver_held(self, from, partition, Some(fence))
-            .await
+        homes.deliver_held(self, from, partition, Some(fence)).await
     }
 
-    fn refuse(self, local: &Arc<LocalSite>, delivery: &DeliveryContext) {
-        let options = &local.options.load();
+    fn refuse(self, homes: &Homes, delivery: &DeliveryContext) {
+        let options = &homes.options.load();
         let refusal = Refusal::Expired;
         for HeldEntry { id, content, .. } in self.entries.into_iter().filter(|held| !held.is_replay)
         {
@@ -160,7 +157,7 @@ impl SiteNotice for HeldEntries {
                 refusal.error(options.sites.me(), options),
             );
             if let Some(error) = error {
-                local
+                homes
                     .router
                     .route(error, delivery.for_effect(KeySource::Refusal(id)))
             }
@@ -724,7 +721,7 @@ mod tests {
             local.options.sites.homes().merge(address.as_str(), record);
             tokio::time::pause();
 
-            let condition = store_token(&*local.storage, &token_name(&address)).await.unwrap();
+            let condition = store_token(&*local.homes.storage, &token_name(&address)).await.unwrap();
             assert!(local.homes.pause_holding(&address).await);
             let xml = b"<message xmlns='jabber:client' to='juliet@capulet.lit'><body>Hist!</body></message>";
             local.router.route(Stanza::parse(xml).unwrap(), DeliveryContext::default());

@@ -25,9 +25,9 @@ use muster_proto::site::trust::Senders;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::{HomeError, POLL};
-use crate::Homes;
-use crate::links::handshake::own_version;
+use super::POLL;
+use crate::error::HomeError;
+use crate::homes::Homes;
 
 /// A move waits this long for the end of the previous move of its address.
 const PREVIOUS_TIME_MAX: Duration = Duration::from_secs(5);
@@ -253,7 +253,7 @@ impl Homes {
                         "A move needs all sites, and the site {name} cannot be reached now."
                     ));
                 }
-                Some(version) if version != own_version(&self.requests) => {
+                Some(version) if version != self.links.own_version() => {
                     let own = table.name(table.me);
                     return Err(format!(
                         "A move needs equal versions, and those of the sites {own} and {name} differ."

@@ -17,7 +17,7 @@ use muster_proto::site::homes::movers::{MoveEnd, site_bit};
 use muster_proto::site::trust::Senders;
 use serde::{Deserialize, Serialize};
 
-use crate::Homes;
+use crate::homes::Homes;
 use crate::homes::records::NodeRequest;
 
 /// The pause between two rounds of requests.

@@ -23,9 +23,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::Homes;
+use crate::error::HomeError;
 use crate::homes::records::{NodeRequest, partition_of};
-use crate::homes::{HomeError, POLL, running};
+use crate::homes::{Homes, POLL, running};
 
 // queue: Steps of a move between sites | one for each address | – | {RETRY} | –
 
