@@ -332,3 +332,78 @@ fn the_context_of_a_node_stays_small() {
         "the limits are {CONTEXT_MAX:?}: give the new part a type with its own methods"
     );
 }
+
+/// The modules of `actors/sites/src`, in the order of their imports.
+const SITES_LAYERS: &[&str] = &[
+    "error",
+    "fence",
+    "parts",
+    "links",
+    "logs",
+    "repair",
+    "copy",
+    "homes",
+    "inbox",
+    "local_site",
+];
+
+#[test]
+fn the_layers_of_sites_import_in_one_direction() {
+    // The one exception: the links report their events to the site that owns them.
+    let exception = "use crate::local_site::LocalSite;";
+    let mut files = server_sources();
+    let (_, links) = files
+        .iter_mut()
+        .find(|(name, _)| name == "actors/sites/src/links/mod.rs")
+        .unwrap();
+    *links = links.replace(exception, "");
+
+    check_layers(&files, "actors/sites/src/", SITES_LAYERS, &["lib.rs"]);
+}
+
+/// The modules of `actors/storage/src/postgres`, in the order of their imports.
+const POSTGRES_LAYERS: &[&str] = &[
+    "sql",
+    "errors",
+    "refusal",
+    "tls",
+    "connection",
+    "server",
+    "citus",
+    "direct",
+    "late",
+    "long_fields",
+    "function",
+    "query_sql",
+    "write_sql",
+    "session",
+    "partitions",
+    "search",
+    "schema",
+    "queries",
+    "writes",
+    "register",
+    "plan",
+    "listed_standbys",
+    "durability",
+    "standbys",
+    "scan",
+    "maintenance",
+    "worker",
+];
+
+#[test]
+fn the_layers_of_postgres_import_in_one_direction() {
+    // The directory counts as a crate, and the rest of its real crate as another one.
+    let as_crate = |(name, text): (String, String)| {
+        let text = text
+            .replace("crate::postgres::", "super::")
+            .replace("super::super::", "storage::")
+            .replace("crate::", "storage::");
+        (name, text)
+    };
+    let files: Vec<_> = server_sources().into_iter().map(as_crate).collect();
+
+    let directory = "actors/storage/src/postgres/";
+    check_layers(&files, directory, POSTGRES_LAYERS, &["mod.rs"]);
+}
