@@ -76,7 +76,7 @@ pub use state::stops::{
     discard_room_snapshot, discard_snapshot, discard_unconfirmed, invalidate_snapshots,
     is_batch_of_stop, is_record_of_stop, without_entity_state,
 };
-pub use system::assembly::KindSpec;
+pub use system::assembly::{KindSpec, SITE_KINDS};
 pub use system::queued_messages::keep_longest;
 pub use system::sites::SiteSupport;
 pub use system::stop::IncompleteStop;

@@ -13,15 +13,13 @@ use muster_actors::extension::{DeliveryContext, NodeContext};
 use muster_actors::other_sites::{
     Lookup, NameChange, NodeEvent, OtherSites, Residence, SiteConnection, SiteData, SiteError,
 };
-use muster_actors::{KindSpec, SiteSupport, System};
+use muster_actors::{SITE_KINDS, SiteSupport, System};
 use muster_proto::accounts::{AccountError, Outcome};
 use muster_proto::invitations::{Invitation, Token};
 use muster_proto::machine::Read;
 use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
 use muster_proto::sasl::Credentials;
 use muster_proto::site::entry::Content;
-use muster_proto::site::homes::held::HeldStanzas;
-use muster_proto::site::outbox::Outbox;
 use muster_proto::site::reads::Gathered;
 use muster_proto::site::{Location, SiteId};
 use muster_proto::stanza::{Stanza, StanzaError};
@@ -41,7 +39,7 @@ use crate::repair::Repairs;
 
 /// Lets a cluster be a site, or become one while it runs.
 pub static SITES: SiteSupport = SiteSupport {
-    kinds: &[KindSpec::of::<HeldStanzas>(), KindSpec::of::<Outbox>()],
+    kinds: &SITE_KINDS,
     admit: |storage, sites| Box::pin(crate::links::table::admit(storage, sites)),
     attach: |context| LocalSite::attach(context),
 };

@@ -11,6 +11,8 @@ use muster_proto::pubsub::PubsubNode;
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::room::Room;
 use muster_proto::session::Session;
+use muster_proto::site::homes::held::HeldStanzas;
+use muster_proto::site::outbox::Outbox;
 
 use crate::context::{ContextParts, NodeContext};
 use crate::entity::EntityActor;
@@ -32,6 +34,10 @@ fn built_in() -> Vec<KindSpec> {
         KindSpec::of::<RemoteDomain>(),
     ]
 }
+
+/// The kinds that sites add. As a static of this crate, their actors are compiled here, and share
+/// generic code with the other kinds.
+pub static SITE_KINDS: [KindSpec; 2] = [KindSpec::of::<HeldStanzas>(), KindSpec::of::<Outbox>()];
 
 type Start = fn(&Executor, Arc<NodeContext>, BareJid, Slot, InitialState) -> Recipient<Call>;
 
