@@ -304,22 +304,25 @@ impl Requests {
         respond: impl FnOnce(Response) + Send + 'static,
     ) {
         let admitted = self.handler(name).and_then(|handler| {
+            let unknown = || RequestError::Unknown(name.into());
+            let (from_node, executor) = handler.from_node.ok_or_else(unknown)?;
+
             // `from_node` decodes the request and runs its `on_arrival`. It returns the function
             // that starts the answer. That happens before the check for a free permit, because
             // `on_arrival` depends on the order of messages and must also run on a busy node.
-            let answer = (handler.from_node)(self, json)?;
+            let answer = from_node(self, json)?;
             let permit = self
                 .answers
                 .clone()
                 .try_acquire_owned()
                 .map_err(|_| RequestError::Busy)?;
-            Ok((handler.executor, answer, permit))
+            Ok((executor, answer, permit))
         });
 
         match admitted {
             Ok((executor, answer, permit)) => executor.run(move || {
                 actix_rt::spawn(async move {
-                    respond(answer(site).await);
+                    respond(answer(site).await.map_err(RequestError::Failed));
                     drop(permit);
                 });
             }),

@@ -9,6 +9,7 @@ mod exchange;
 #[cfg(test)]
 mod tests;
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -112,52 +113,53 @@ impl<R: Request> Received for (R, Arc<R::State>, fn(&R) -> Senders<'_>) {
     fn answer(self: Box<Self>, from: SiteId) -> LocalBoxFuture<'static, Result<Value, String>> {
         let (request, state, _) = *self;
         request.on_arrival(&state);
-        let arrival = Instant::now();
-        Box::pin(async move {
-            serde_json::to_value(answer_in_time(request, state, from, arrival).await?)
-                .map_err(|error| error.to_string())
-        })
+        let answer = Box::pin(async move {
+            let response = request.answer(state, from).await?;
+            serde_json::to_value(response).map_err(|error| error.to_string())
+        });
+        in_time(deadline::<R>(), answer)
     }
 }
 
-/// Answers a request. A read neither begins nor continues after its deadline.
-async fn answer_in_time<R: Request>(
-    request: R,
-    state: Arc<R::State>,
-    from: SiteId,
-    arrival: Instant,
-) -> Result<R::Response, String> {
-    let deadline = arrival + R::TIME_MAX;
-    let late = || Err(RequestError::Timeout.to_string());
-    if R::IS_READ && deadline <= Instant::now() {
-        return late();
-    }
+/// The work that gives the JSON of a response. It is boxed, so that the code around it is compiled
+/// only once for all requests.
+type Answering<Json> = LocalBoxFuture<'static, Result<Json, String>>;
 
-    let answer = request.answer(state, from);
-    if R::IS_READ {
+/// The deadline of a request that arrives now. Only a read has one.
+fn deadline<R: Request>() -> Option<Instant> {
+    R::IS_READ.then(|| Instant::now() + R::TIME_MAX)
+}
+
+/// Lets an answer neither begin nor continue after its deadline.
+fn in_time<Json: 'static>(deadline: Option<Instant>, answer: Answering<Json>) -> Answering<Json> {
+    let Some(deadline) = deadline else {
+        return answer;
+    };
+
+    Box::pin(async move {
+        let late = || Err(RequestError::Timeout.to_string());
+        if deadline <= Instant::now() {
+            return late();
+        }
         timeout_at(deadline, answer)
             .await
             .unwrap_or_else(|_| late())
-    } else {
-        answer.await
-    }
+    })
 }
 
-/// Starts the answer to a node, which gives JSON. The future cannot change its thread, but
-/// this function can.
-type Answer =
-    Box<dyn FnOnce(SiteId) -> LocalBoxFuture<'static, Result<String, RequestError>> + Send>;
+/// Starts the answer to a node. The future cannot change its thread, but this function can.
+type Answer = Box<dyn FnOnce(SiteId) -> Answering<String> + Send>;
+type NodeDecoder = fn(&Requests, &str) -> Result<Answer, RequestError>;
 type SiteDecoder = fn(&Requests, Value) -> Result<Box<dyn Received>, RequestError>;
 
 /// A registered [`Request`] without its type.
 #[derive(Clone)]
 struct Handler {
-    state: Weak<dyn std::any::Any + Send + Sync>,
-    /// The thread that answers nodes.
-    executor: Executor,
-    is_for_sites: bool,
-    from_node: fn(&Requests, &str) -> Result<Answer, RequestError>,
-    from_site: SiteDecoder,
+    state: Weak<dyn Any + Send + Sync>,
+    /// With the thread that answers. `None`: no node sends this request.
+    from_node: Option<(NodeDecoder, Executor)>,
+    /// `None`: no other site may send this request.
+    from_site: Option<SiteDecoder>,
 }
 
 /// The requests that this node answers, and those for whose responses it waits.
@@ -193,32 +195,37 @@ impl Requests {
     /// # Panics
     /// Another request has the same name.
     pub fn register<R: Request>(&self, state: &Arc<R::State>) {
-        self.register_on::<R>(state, self.executors[0].clone());
+        let executor = self.executors[0].clone();
+        self.add::<R>(state, Some((Self::arrive::<R>, executor)));
     }
 
     /// As [`Requests::register`], but the calling arbiter answers nodes. Slow answers
     /// then delay no actor.
     pub fn register_on_this_thread<R: Request>(&self, state: &Arc<R::State>) {
-        self.register_on::<R>(state, Executor::Arbiter(Arbiter::current()));
+        let executor = Executor::Arbiter(Arbiter::current());
+        self.add::<R>(state, Some((Self::arrive::<R>, executor)));
     }
 
-    /// Registers the handler of a request, which answers nodes on `executor`. The handler refers to
-    /// `state` weakly, so the request counts as unknown once the state is dropped.
-    fn register_on<R: Request>(&self, state: &Arc<R::State>, executor: Executor) {
+    /// As [`Requests::register`], for a request that is only sent to a site, and never to a node.
+    /// The code that reads it from a node is then not compiled.
+    pub fn register_for_sites<R: Request>(&self, state: &Arc<R::State>) {
+        const { assert!(R::SENDERS.is_some(), "no site may send this request") };
+        self.add::<R>(state, None);
+    }
+
+    /// Adds the handler of a request. The handler refers to `state` weakly, so the request counts
+    /// as unknown once the state is dropped.
+    fn add<R: Request>(&self, state: &Arc<R::State>, from_node: Option<(NodeDecoder, Executor)>) {
         let handler = Handler {
             state: Arc::<R::State>::downgrade(state),
-            executor,
-            is_for_sites: R::SENDERS.is_some(),
-            from_node: Self::arrive::<R>,
-            from_site: |requests, json| {
-                let senders = R::SENDERS.ok_or_else(|| RequestError::Unknown(R::NAME.into()))?;
-                Ok(Box::new((
-                    // Addresses from another site are validated, unlike those from
-                    // nodes of this cluster.
-                    jid::untrusted(|| serde_json::from_value::<R>(json))?,
-                    requests.state::<R>()?,
-                    senders,
-                )))
+            from_node,
+            // In a constant, the decoder is compiled only if sites may send the request.
+            from_site: const {
+                if R::SENDERS.is_some() {
+                    Some(Self::arrive_from_site::<R> as SiteDecoder)
+                } else {
+                    None
+                }
             },
         };
 
@@ -231,7 +238,7 @@ impl Requests {
         self.handlers
             .read()
             .iter()
-            .filter(|(_, it)| it.is_for_sites)
+            .filter(|(_, it)| it.from_site.is_some())
             .map(|(name, _)| *name)
             .collect()
     }
@@ -246,7 +253,8 @@ impl Requests {
         name: &str,
         json: Value,
     ) -> Result<Box<dyn Received>, RequestError> {
-        (self.handler(name)?.from_site)(self, json)
+        let decode = self.handler(name)?.from_site;
+        decode.ok_or_else(|| RequestError::Unknown(name.into()))?(self, json)
     }
 
     /// Answers a request of this node in the caller's task, without JSON and without a time limit.
@@ -254,7 +262,7 @@ impl Requests {
     /// # Errors
     /// The request is not registered, or its answer has failed.
     pub async fn answer_here<R: Request>(&self, request: R) -> Result<R::Response, RequestError> {
-        let state = self.state::<R>()?;
+        let state = self.state::<R::State>(R::NAME)?;
         let site = self.links()?.site();
         request.on_arrival(&state);
         request
@@ -267,18 +275,29 @@ impl Requests {
     /// answer later, on the thread of the handler.
     fn arrive<R: Request>(&self, json: &str) -> Result<Answer, RequestError> {
         let request = serde_json::from_str::<R>(json)?;
-        let state = self.state::<R>()?;
+        let state = self.state::<R::State>(R::NAME)?;
         request.on_arrival(&state);
 
-        let arrival = Instant::now();
+        let deadline = deadline::<R>();
         Ok(Box::new(move |site| {
-            Box::pin(async move {
-                let response = answer_in_time(request, state, site, arrival).await;
-                Ok(serde_json::to_string(
-                    &response.map_err(RequestError::Failed)?,
-                )?)
-            })
+            let answer = Box::pin(async move {
+                let response = request.answer(state, site).await?;
+                serde_json::to_string(&response).map_err(|error| error.to_string())
+            });
+            in_time(deadline, answer)
         }))
+    }
+
+    /// Decodes the request of another site. Its addresses are validated, unlike those from nodes
+    /// of this cluster.
+    fn arrive_from_site<R: Request>(&self, json: Value) -> Result<Box<dyn Received>, RequestError> {
+        let senders = R::SENDERS.ok_or_else(|| RequestError::Unknown(R::NAME.into()))?;
+        let request = jid::untrusted(|| serde_json::from_value::<R>(json))?;
+        Ok(Box::new((
+            request,
+            self.state::<R::State>(R::NAME)?,
+            senders,
+        )))
     }
 
     fn handler(&self, name: &str) -> Result<Handler, RequestError> {
@@ -289,13 +308,13 @@ impl Requests {
             .ok_or_else(|| RequestError::Unknown(name.into()))
     }
 
-    fn state<R: Request>(&self) -> Result<Arc<R::State>, RequestError> {
+    fn state<S: Send + Sync + 'static>(&self, name: &str) -> Result<Arc<S>, RequestError> {
         let state = self
-            .handler(R::NAME)?
+            .handler(name)?
             .state
             .upgrade()
             .and_then(|state| state.downcast().ok());
-        state.ok_or_else(|| RequestError::Unknown(R::NAME.into()))
+        state.ok_or_else(|| RequestError::Unknown(name.into()))
     }
 
     fn links(&self) -> Result<Arc<dyn NodeLinks>, RequestError> {

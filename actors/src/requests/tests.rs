@@ -125,6 +125,18 @@ fn a_request_without_senders_is_unknown_to_other_sites() {
     });
 }
 
+#[test]
+fn a_request_for_sites_is_unknown_to_nodes() {
+    with_node(async |requests, me, sum| {
+        requests.register_for_sites::<Endless>(&sum);
+        assert!(requests.decode_from_site("endless", json!(null)).is_ok());
+        assert_eq!(
+            requests.ask(me, &Endless).await,
+            Err(RequestError::Unknown("endless".into()))
+        );
+    });
+}
+
 /// Counts its beginning, and its end a minute later.
 #[derive(Serialize, Deserialize)]
 struct Slow<const IS_READ: bool>;
