@@ -42,7 +42,7 @@ pub(crate) use part;
 macro_rules! handles {
     ($($name:ident $(: $type:ty)?,)*) => {$(
         pub(crate) mod $name {
-            pub(crate) struct Handle(pub(super) super::Arc<super::NodeContext>);
+            pub(crate) struct Handle(pub(super) std::sync::Arc<muster_actors::extension::NodeContext>);
         }
 
         impl From<&Arc<NodeContext>> for $name::Handle {
