@@ -39,7 +39,7 @@ fn start_recorder(nodes: &SimulatedNodes) {
         ));
         UsageRecorder {
             system,
-            admin: Arc::default(),
+            ledger: Arc::default(),
             domains,
             node: "n0".into(),
         }

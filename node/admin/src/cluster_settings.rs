@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 
 use muster_actors::System;
-use muster_actors::requests::Request;
 use muster_proto::revisions::{self, Revision, Subject};
 use muster_proto::site::SiteId;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use super::rpc::{self, query_all, query_all_within};
+use super::rpc::{query_all, query_all_within};
+use crate::tenant_requests;
+use muster_actors::requests::Request;
 use muster_config::{Config, cluster_keys, reference};
 use muster_runtime::settings::{
     Edit, Editor, SettingChange, SettingsDocument, SettingsError, SettingsOutcome, Stored, shown,
@@ -220,7 +221,9 @@ impl History {
 
 /// See [`SettingList::notes`].
 pub async fn notes(system: &System) -> Vec<String> {
-    let answers = query_all(system, &rpc::SettingNotes).await.into_iter();
+    let answers = query_all(system, &tenant_requests::SettingNotes)
+        .await
+        .into_iter();
     answers
         .flat_map(|(node, notes)| {
             notes
@@ -250,8 +253,12 @@ pub async fn change(
             tracing::warn!(author, "{warning}");
         }
     }
-    for (node, problems) in
-        query_all_within(system, &rpc::ReadSettings, rpc::ReadSettings::TIME_MAX).await
+    for (node, problems) in query_all_within(
+        system,
+        &tenant_requests::ReadSettings,
+        tenant_requests::ReadSettings::TIME_MAX,
+    )
+    .await
     {
         let problems = problems.unwrap_or_else(|| {
             vec!["has not confirmed the revision, and will read it later".into()]

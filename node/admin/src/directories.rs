@@ -8,8 +8,9 @@ use muster_sync::Report;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::health::{Check, Finding, Severity};
-use super::rpc::{self, query_all};
+use super::findings::{Check, Finding, Severity};
+use super::rpc::query_all;
+use crate::directory_requests;
 use muster_runtime::directories::{self, Progress};
 use muster_runtime::domains::StoredDomains;
 
@@ -43,7 +44,7 @@ pub async fn status(
         return vec![];
     }
     let mut known = BTreeMap::new();
-    for (node, answer) in query_all(system, &rpc::Directories(domain.into())).await {
+    for (node, answer) in query_all(system, &directory_requests::Directories(domain.into())).await {
         known.extend(
             answer
                 .into_iter()
@@ -72,7 +73,11 @@ pub async fn status(
 /// Requests a pass. Returns the responsible node and the number of the request; `None`: no node
 /// synchronises the domain now.
 pub async fn request_pass(system: &System, domain: &str, is_full: bool) -> Option<(String, u64)> {
-    let answers = query_all(system, &rpc::Synchronise(domain.into(), is_full)).await;
+    let answers = query_all(
+        system,
+        &directory_requests::Synchronise(domain.into(), is_full),
+    )
+    .await;
     answers
         .into_iter()
         .find_map(|(node, request)| Some((node, request??)))

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use muster_actors::tasks::TaskStatus;
 use muster_actors::{FailingAppServer, RefusalCause, Status, System};
 use muster_cluster::{Load, Member, MemberStatus, State};
 use muster_proto::push::PushFailure;
-use muster_proto::store::{StoreError, catalogue};
+use muster_proto::store::catalogue;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::settings;
+use crate::findings::{Check, Finding, Severity, stored_findings};
 use muster_config::{CertificateFiles, Config, HIDDEN};
 use muster_runtime::certificates::{self, Certificates, Problem, Source};
 use muster_runtime::domains::StoredDomains;
@@ -23,8 +23,6 @@ use muster_runtime::{events, metrics};
 const DESCRIPTORS_WARN: u64 = 80;
 /// A task causes a warning at the latest when it has been failing for this number of milliseconds.
 const TASK_FAILING_WARN: u64 = 5 * 60 * 1_000;
-/// The time for which Health waits for the store. Health must also answer during an outage.
-const READ_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The state that a node reports of itself.
 #[derive(Default, Serialize, Deserialize, ToSchema)]
@@ -98,83 +96,14 @@ struct Certificate {
     days: i32,
 }
 
-/// The subject of a finding.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-#[allow(missing_docs)] // comments would enter the OpenAPI document
-pub enum Check {
-    Cluster,
-    Dns,
-    Certificates,
-    Ports,
-    Federation,
-    Turn,
-    Clocks,
-    Store,
-    Backups,
-    Uploads,
-    Directory,
-    Sites,
-}
-
-/// One result of a check.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-#[allow(missing_docs)] // comments would enter the OpenAPI document
-pub struct Finding {
-    pub check: Check,
-    pub level: Severity,
-    pub what: String,
-    /// The action that resolves it; empty if none is needed.
-    pub fix: String,
-}
-
-impl Check {
-    /// A finding of this check.
-    pub fn finding(
-        self,
-        level: Severity,
-        what: impl Into<String>,
-        fix: impl Into<String>,
-    ) -> Finding {
-        Finding {
-            check: self,
-            level,
-            what: what.into(),
-            fix: fix.into(),
-        }
-    }
-}
-
-/// The result of a check, the worst first. Only probes give `skipped` and `ok`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-#[allow(missing_docs)] // comments would enter the OpenAPI document
-pub enum Severity {
-    Error,
-    Warning,
-    Skipped,
-    Ok,
-}
-
-impl From<Problem> for Finding {
-    fn from(
-        Problem {
-            is_error,
-            what,
-            fix,
-            ..
-        }: Problem,
-    ) -> Self {
-        Check::Certificates.finding(
-            if is_error {
-                Severity::Error
-            } else {
-                Severity::Warning
-            },
-            what,
-            fix,
-        )
-    }
+/// A problem of a certificate as a finding.
+pub fn certificate_warning(problem: Problem) -> Finding {
+    let level = if problem.is_error {
+        Severity::Error
+    } else {
+        Severity::Warning
+    };
+    Check::Certificates.finding(level, problem.what, problem.fix)
 }
 
 impl Certificate {
@@ -237,23 +166,6 @@ fn task_warnings(task: &TaskStatus) -> Vec<String> {
     warnings
 }
 
-/// The findings that `read` gets from the store. If the store fails or is slow, one warning says
-/// that the state of `subject` is unknown.
-pub(crate) async fn stored_findings(
-    check: Check,
-    subject: &str,
-    read: impl Future<Output = Result<Vec<Finding>, StoreError>>,
-) -> Vec<Finding> {
-    let cause = match tokio::time::timeout(READ_TIME_MAX, read).await {
-        Ok(Ok(findings)) => return findings,
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => "the store has not answered in time".to_owned(),
-    };
-
-    let what = format!("The state of {subject} is unknown, because {cause}.");
-    vec![check.finding(Severity::Warning, what, "Check the store.")]
-}
-
 /// One warning for each webhook, journal or Redis stream that does not accept its events.
 pub async fn receiver_warnings(system: &System) -> Vec<Finding> {
     let fix = "Repair the receiver. A successful test on the page Webhooks sends the waiting events at once.";
@@ -301,7 +213,7 @@ pub(crate) fn of_node(
         certificate_warnings: certificates
             .problems()
             .into_iter()
-            .map(Finding::from)
+            .map(certificate_warning)
             .collect(),
         refusals: RefusalCause::recent().into_iter().map(refusal).collect(),
         warnings,

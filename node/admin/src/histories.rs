@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::member_events::Event;
 use super::traffic::TrafficCopy;
-use super::{AdminState, rpc};
+use crate::diagnosis_requests;
+use crate::diagnosis_state::Diagnosis;
 
 /// The pause while this node is not in the view, or gets no answer.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -24,7 +25,7 @@ pub struct Histories {
 }
 
 impl Histories {
-    pub(crate) fn of_node(state: &AdminState) -> Self {
+    pub(crate) fn of_node(state: &Diagnosis) -> Self {
         Self {
             traffic: state.traffic.copies_until(|_| u64::MAX),
             events: state.events.all(),
@@ -33,7 +34,7 @@ impl Histories {
 }
 
 /// Copies the histories of the other node that has run longest.
-pub fn copy(system: System, state: Arc<AdminState>) {
+pub fn copy(system: System, state: Arc<Diagnosis>) {
     let tasks = system.tasks().clone();
     tasks.every("histories", RETRY_INTERVAL, async move || {
         let members = system.members();
@@ -50,7 +51,11 @@ pub fn copy(system: System, state: Arc<AdminState>) {
             return Ok(Next::End);
         };
         // Health reports a node that does not answer.
-        let Ok(histories) = system.requests().ask(oldest, &rpc::ReadHistories).await else {
+        let Ok(histories) = system
+            .requests()
+            .ask(oldest, &diagnosis_requests::ReadHistories)
+            .await
+        else {
             return Ok(Next::Interval);
         };
 

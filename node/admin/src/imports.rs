@@ -6,7 +6,7 @@ use muster_proto::store::{CLUSTER, StoreError};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::health::{Check, Finding, Severity, stored_findings};
+use super::findings::{Check, Finding, Severity, stored_findings};
 use super::import_requests;
 
 /// The number of domains that get a warning of their own.

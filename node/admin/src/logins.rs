@@ -10,13 +10,15 @@ use jid::BareJid;
 use muster_actors::System;
 use muster_actors::diagnostics::{LoginCopy, LoginRecord};
 use muster_features::account::last_activity::LastLogout;
-use muster_proto::hooks::{FEATURES, State};
+use muster_proto::hooks::FEATURES;
 use muster_proto::store::Codec;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::rpc::{self, query_all};
+use super::rpc::query_all;
+use crate::account_requests;
 use muster_config::{Config, Kind};
+use muster_proto::hooks::State;
 
 /// The recent logins and failures of an account.
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -31,7 +33,7 @@ pub struct Logins {
 pub async fn of_account(system: &System, account: &BareJid) -> Logins {
     let mut logins = Vec::new();
     let mut missing = Vec::new();
-    for (node, answer) in query_all(system, &rpc::Logins(account.to_string())).await {
+    for (node, answer) in query_all(system, &account_requests::Logins(account.to_string())).await {
         match answer {
             Some(records) => records
                 .into_iter()
@@ -48,7 +50,7 @@ pub async fn of_account(system: &System, account: &BareJid) -> Logins {
 /// store knows only ended sessions.
 pub async fn last(system: &System, accounts: &[String]) -> Vec<Option<u64>> {
     let storage = &*system.storage();
-    let request = rpc::LastLogins(accounts.to_vec());
+    let request = account_requests::LastLogins(accounts.to_vec());
     let stored = accounts.iter().map(|account| async move {
         let logout = FEATURES
             .with(Codec::<LastLogout>::JSON)

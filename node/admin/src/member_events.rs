@@ -12,8 +12,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::AdminState;
-use super::rpc::{self, query_all};
+use super::rpc::query_all;
+use crate::diagnosis_requests;
+use crate::diagnosis_state::Diagnosis;
 
 /// The interval between two checks of the members.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -67,7 +68,7 @@ struct MemberWatcher {
 
 /// The events that the running nodes know, newest first.
 pub async fn of_cluster(system: &System) -> Vec<Event> {
-    let known = query_all(system, &rpc::Events).await;
+    let known = query_all(system, &diagnosis_requests::Events).await;
     merged(known.into_values().flatten().flatten())
 }
 
@@ -83,7 +84,7 @@ pub fn ended_nodes(events: Vec<Event>, period: Duration) -> BTreeSet<String> {
 }
 
 /// When a member has got its present state, in seconds since 1970, if this node knows that.
-pub fn state_since(state: &AdminState, member: &Member) -> Option<u64> {
+pub fn state_since(state: &Diagnosis, member: &Member) -> Option<u64> {
     let events = state.events.0.lock();
     let is_own = |event: &&Event| event.incarnation == member.incarnation.0;
     let last = events.iter().rfind(is_own);
@@ -100,7 +101,7 @@ pub fn state_since(state: &AdminState, member: &Member) -> Option<u64> {
 }
 
 /// Observes the members as long as the node runs.
-pub fn watch_members(system: System, state: Arc<AdminState>) {
+pub fn watch_members(system: System, state: Arc<Diagnosis>) {
     let mut watch = MemberWatcher::new(system.routing_table().view().clone());
     system
         .tasks()

@@ -14,7 +14,8 @@ use serde_json::Value;
 
 use crate::cluster_settings;
 use crate::domains::DomainAdmin;
-use crate::rpc::{self, query_all};
+use crate::rpc::query_all;
+use crate::tenant_requests;
 
 /// Serves the removals as long as the node runs. A removal that gets no confirmation is repeated.
 pub fn start(system: System, stored: Arc<StoredDomains>) {
@@ -38,7 +39,7 @@ async fn revoke(
     stored: &StoredDomains,
     name: &Name,
 ) -> Result<(), Box<dyn Error>> {
-    query_all(system, &rpc::ReadRules(ALL_DOMAINS.into())).await;
+    query_all(system, &tenant_requests::ReadRules(ALL_DOMAINS.into())).await;
 
     if matches!(name, Name::Group(_)) {
         return Ok(());

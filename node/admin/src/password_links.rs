@@ -19,13 +19,11 @@ use muster_proto::store::{Codec, Store, StoreError, Write};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::sessions::LINK_FIELD;
 use super::sessions::SessionToken;
 use super::site_calls::Call;
 use super::users::{UserError, Users};
 
-/// The field of a link that its issuer has got, and the prefix of the other links' fields. No
-/// session has such an id.
-pub(super) const FIELD: &str = "password-link";
 /// The lifetime of a link, in milliseconds.
 pub(super) const LIFETIME_MILLIS: u64 = 24 * 60 * 60 * 1_000;
 /// The user of the command line, who has access to the store.
@@ -208,12 +206,12 @@ pub async fn create_for(
     };
 
     let field = match recipient {
-        Recipient::Issuer => FIELD.to_owned(),
+        Recipient::Issuer => LINK_FIELD.to_owned(),
         Recipient::Webhook => own_field(&token),
     };
     let (mut earlier, mut expired) = (Vec::new(), Vec::new());
     for (id, json) in DASHBOARD_SESSIONS.all(address).read(host).await? {
-        if id.starts_with(FIELD) && id != field {
+        if id.starts_with(LINK_FIELD) && id != field {
             let is_open =
                 serde_json::from_slice(&json).is_ok_and(|it: Record| it.expires > host.now());
             if is_open { &mut earlier } else { &mut expired }.push(id);
@@ -259,7 +257,7 @@ pub async fn is_valid(
         .read(host)
         .await?
     {
-        None => records.get(&token.account, FIELD).read(host).await?,
+        None => records.get(&token.account, LINK_FIELD).read(host).await?,
         found => found,
     };
     let Some(record) = record else {
@@ -354,11 +352,11 @@ async fn fingerprint(
 
 /// The field of a link for the webhooks.
 fn own_field(token: &SessionToken) -> String {
-    format!("{FIELD}-{}", hash(token))
+    format!("{LINK_FIELD}-{}", hash(token))
 }
 
 fn hash(token: &SessionToken) -> String {
-    token.hash(FIELD.as_bytes())
+    token.hash(LINK_FIELD.as_bytes())
 }
 
 #[cfg(test)]
@@ -396,7 +394,7 @@ mod tests {
                 .unwrap()
         );
         let json = DASHBOARD_SESSIONS
-            .get(&token.account, FIELD)
+            .get(&token.account, LINK_FIELD)
             .read(host)
             .await
             .unwrap()

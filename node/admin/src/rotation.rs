@@ -15,17 +15,18 @@ use muster_sites::{HasSite, SiteTls};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::AdminState;
-use super::rpc;
-use super::site_calls::Call;
+use super::site_calls;
+use crate::fleet_requests;
+use crate::fleet_state::Fleet;
 use muster_config::{Config, ServerSecret};
 use muster_runtime::accounts::refresh_tokens;
+use muster_runtime::cluster_setup;
 use muster_runtime::credentials::{Authority, Rotation, Step, Subject};
 use muster_runtime::data_dir::random_secret;
 use muster_runtime::domains::StoredDomains;
 use muster_runtime::settings::Editor;
 use muster_runtime::sites::credentials::SiteCredentials;
-use muster_runtime::{acme, secrets, setup};
+use muster_runtime::{acme, secrets};
 
 /// The timeout for the fingerprint of the new key to reach the store.
 const STORE_TIME_MAX: Duration = Duration::from_secs(20);
@@ -59,6 +60,16 @@ pub enum SecretChange {
     RevokeTokens,
     /// Replaces nothing, and seals the stored records with the secret in use.
     Reseal,
+}
+
+/// A step of a rotation at another site. Only the primary site may send it.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RotationCall {
+    /// For the server secret.
+    Rotation(Rotation),
+    /// For the certificates of the sites. Gives a public key, or an empty text.
+    SiteRotation(super::sites::rotation::SiteRotation),
 }
 
 /// A completed rotation.
@@ -144,7 +155,7 @@ pub(super) fn stopped(error: String) -> String {
 /// This is not the primary site, the secret cannot be read, or a node or a site has failed a step.
 pub async fn rotate_secret(
     system: &System,
-    state: &AdminState,
+    state: &Fleet,
     domains: &StoredDomains,
     options: &RotationOptions,
 ) -> Result<RotationResult, String> {
@@ -177,9 +188,9 @@ pub async fn rotate_secret(
         };
         run_step(system, domains, &rotation, &skipped).await?;
         let table = system.options().sites.table();
-        let call = Call::Rotation(rotation);
+        let call = RotationCall::Rotation(rotation);
         for (id, site) in table.iter().flat_map(|table| table.peers()) {
-            call.send::<()>(&system.accounts(), id)
+            site_calls::send::<()>(&call, &system.accounts(), id)
                 .await
                 .map_err(|error| format!("{}: {error}", site.name))?;
         }
@@ -262,7 +273,8 @@ async fn reseal(system: &System, domains: &StoredDomains) -> Result<usize, Accou
         .reseal()
         .await?;
     outdated +=
-        muster_runtime::events::coverage::reseal(&*system.storage(), &system.options()).await?;
+        muster_runtime::settings::journal_coverage::reseal(&*system.storage(), &system.options())
+            .await?;
     outdated += acme::reseal(system).await?;
     outdated += super::totp::sealing_key(&system.options())
         .reseal_accounts(system, muster_proto::accounts::records::TOTP)
@@ -290,7 +302,7 @@ pub(super) async fn send(
     members: &[Member],
     rotation: &Rotation,
 ) -> Result<(), String> {
-    let request = &rpc::Rotate(rotation.clone());
+    let request = &fleet_requests::Rotate(rotation.clone());
     let requests = members.iter().map(|member| async move {
         let done = system.requests().ask(member.incarnation, request).await;
         done.map_err(|error| format!("{}: {error}", member.node))
@@ -320,7 +332,7 @@ async fn wait_for_store(system: &System, key: &str) -> Result<(), String> {
 /// Executes the step that a coordinator has sent.
 pub(super) fn execute(
     system: &System,
-    state: &AdminState,
+    state: &Fleet,
     config: &Config,
     rotation: Rotation,
 ) -> Result<(), String> {
@@ -349,7 +361,7 @@ pub(super) fn execute(
     let certificates = matches!(rotation.subject, Subject::ClusterKey(Some(_)));
     if certificates
         && let Some(links) =
-            setup::link_certificates(&credentials.config).map_err(|e| e.to_string())?
+            cluster_setup::link_certificates(&credentials.config).map_err(|e| e.to_string())?
     {
         system
             .reload_links(&links)

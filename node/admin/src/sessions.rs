@@ -22,8 +22,6 @@ use openssl::sha::sha256;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::password_links;
-
 /// The time until an administrator has to log in again, in seconds.
 pub const SESSION_SECONDS: u32 = 8 * 60 * 60;
 /// The number of sessions of one account. A further login ends the oldest session.
@@ -32,6 +30,9 @@ const SESSIONS_MAX: usize = 32;
 const CACHE_MILLIS: u64 = 5 * 60 * 1_000;
 /// The number of cached sessions. A further one replaces the least recently used.
 const CACHED_MAX: usize = 1_024;
+/// The field of a password link that its issuer has got, and the prefix of the other links' fields.
+/// No session has such an id.
+pub const LINK_FIELD: &str = "password-link";
 /// Distinguishes the id of an enrolment link from that of a session.
 const ENROLMENT_ID: &[u8] = b"enrolment id";
 
@@ -241,7 +242,7 @@ impl SessionStore {
             Err(StoreError::Unavailable(_)) => {}
             others => {
                 let mut others = others?;
-                others.retain(|(id, _)| !id.starts_with(password_links::FIELD));
+                others.retain(|(id, _)| !id.starts_with(LINK_FIELD));
                 others.sort_by_cached_key(|(id, json)| {
                     let other = sessions.decode_value(account.as_str(), id, json.clone());
                     Reverse(other.ok().flatten().map(|other| other.expires))

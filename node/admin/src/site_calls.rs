@@ -43,10 +43,6 @@ pub enum Call {
     CheckTokenOwner(BareJid),
     /// The called site copies the changes of the primary site, and its nodes apply them.
     CopyChanges,
-    /// A step of a rotation of the server secret. Only the primary site may send it.
-    Rotation(muster_runtime::credentials::Rotation),
-    /// The same for the certificates of the sites. Gives a public key, or an empty text.
-    SiteRotation(super::sites::rotation::SiteRotation),
 }
 
 /// The client of the calling site.
@@ -95,7 +91,7 @@ impl Call {
         match self {
             // The home cannot verify that the provider has identified the user.
             Self::SignOn(_, user, ..) if options.has_role(&user.account) => Senders::Primary,
-            Self::CopyChanges | Self::Rotation(_) | Self::SiteRotation(_) => Senders::Primary,
+            Self::CopyChanges => Senders::Primary,
             Self::Http(..) | Self::LogIn(..) | Self::CheckSession(_) | Self::EndSession(_) => {
                 Senders::Checked
             }
@@ -114,10 +110,22 @@ impl Call {
         host: &AccountService,
         site: SiteId,
     ) -> Result<T, String> {
-        let result = muster_sites::call_site(host, site, json!(self)).await?;
-        serde_json::from_value(result)
-            .map_err(|error| format!("The answer of the other site is invalid: {error}"))
+        send(self, host, site).await
     }
+}
+
+/// As [`Call::send`], for the calls that a subject declares itself.
+///
+/// # Errors
+/// As [`Call::send`].
+pub async fn send<T: DeserializeOwned>(
+    call: &impl Serialize,
+    host: &AccountService,
+    site: SiteId,
+) -> Result<T, String> {
+    let result = muster_sites::call_site(host, site, json!(call)).await?;
+    serde_json::from_value(result)
+        .map_err(|error| format!("The answer of the other site is invalid: {error}"))
 }
 
 /// The site that answers for an address. `None`: this one.

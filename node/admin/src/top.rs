@@ -16,8 +16,8 @@ use muster_runtime::domains::StoredDomains;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::AdminState;
 use super::usage::Tenant;
+use crate::diagnosis_state::Diagnosis;
 
 /// The length of a window.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -68,10 +68,10 @@ struct History {
 
 /// The windows of the last minutes.
 #[derive(Default)]
-pub(crate) struct TopHistory(Mutex<History>);
+pub struct TopHistory(Mutex<History>);
 
 /// Ends a window in each minute, as long as the node runs.
-pub fn start(system: System, state: Arc<AdminState>, domains: Arc<StoredDomains>) {
+pub fn start(system: System, state: Arc<Diagnosis>, domains: Arc<StoredDomains>) {
     system.tasks().clone().every("top", WINDOW, async move || {
         state.top.end_window(&system, &domains);
         Ok(Next::Interval)
@@ -81,7 +81,7 @@ pub fn start(system: System, state: Arc<AdminState>, domains: Arc<StoredDomains>
 impl TopHistory {
     /// Takes the counts of the actors, and assigns them to the present holders of their domains.
     /// The removal of a domain calls it on each node, because the holder is unknown afterwards.
-    pub(crate) fn collect(&self, system: &System, domains: &StoredDomains) {
+    pub fn collect(&self, system: &System, domains: &StoredDomains) {
         self.0.lock().present.collect(system, domains);
     }
 

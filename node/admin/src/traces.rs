@@ -7,7 +7,8 @@ use muster_actors::{System, now};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::rpc::{self, query_all};
+use super::rpc::query_all;
+use crate::diagnosis_requests;
 
 /// The number of buffers that a cursor can name. Each start of a node adds one.
 const BUFFERS_MAX: usize = 1_024;
@@ -55,7 +56,7 @@ fn cursor(positions: &HashMap<u32, u64>) -> String {
 pub async fn read(system: &System, trace: &Trace, after: &str) -> TraceEvents {
     let mut positions = positions(after);
     let running = trace.is_running(now());
-    let request = rpc::ReadTrace(trace.id.to_string(), positions.clone());
+    let request = diagnosis_requests::ReadTrace(trace.id.to_string(), positions.clone());
     let mut events = Vec::new();
     let mut missing = Vec::new();
     let mut lost = 0;

@@ -13,8 +13,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::AdminState;
-use super::rpc::{self, query_all};
+use super::rpc::query_all;
+use crate::diagnosis_requests;
+use crate::diagnosis_state::Diagnosis;
 use muster_runtime::metrics;
 
 /// The seconds between two samples.
@@ -207,7 +208,7 @@ impl NodeTraffic {
 }
 
 /// Takes samples as long as the node with this name runs.
-pub fn sample(system: System, state: Arc<AdminState>, node: String) {
+pub fn sample(system: System, state: Arc<Diagnosis>, node: String) {
     let step = Duration::from_secs(STEP);
     system
         .tasks()
@@ -222,7 +223,7 @@ pub fn sample(system: System, state: Arc<AdminState>, node: String) {
                     node: node.clone(),
                     traffic: state.traffic.last(SAMPLES_SENT),
                 };
-                query_all(&system, &rpc::CopyTraffic(copy)).await;
+                query_all(&system, &diagnosis_requests::CopyTraffic(copy)).await;
             }
 
             let passed = Duration::from_millis(muster_actors::now().0 % (STEP * 1_000));
@@ -244,7 +245,7 @@ pub fn complete_until(answers: &BTreeMap<String, Option<NodeTraffic>>) -> u64 {
 
 /// The samples that the answers lack: those of earlier processes, and of nodes without an answer.
 pub fn earlier(
-    state: &AdminState,
+    state: &Diagnosis,
     answers: &BTreeMap<String, Option<NodeTraffic>>,
 ) -> Vec<TrafficCopy> {
     state.traffic.copies_until(|node| {
@@ -375,7 +376,7 @@ mod tests {
     fn the_last_hour_of_earlier_processes_is_kept_with_its_gaps() {
         let now = seconds_now() / STEP * STEP;
         let process = |age: u64| sampled(now - age, &[(0, 0), (10, 50), (20, 60)]);
-        let state = AdminState::default();
+        let state = Diagnosis::default();
         for age in [4_000, 300, 200, 20] {
             state.traffic.add_copy(TrafficCopy {
                 node: "a".into(),

@@ -9,7 +9,8 @@ use serde_json::json;
 
 use super::remote::Remote;
 use super::{ConfigFile, Failure, output, to_failure};
-use muster_routes::api::certificates::{AcceptedRenewal, CertificateList, DomainCertificate};
+use muster_routes::api::certificates::{AcceptedRenewal, CertificateList};
+use muster_runtime::certificates::description::DomainCertificate;
 
 /// The time for which the command waits for the result of a renewal.
 const RENEWAL_TIME_MAX: Duration = Duration::from_secs(330);

@@ -19,7 +19,8 @@ use super::user::change_store;
 use super::{ConfigFile, Failure, to_failure};
 use muster_admin::rotation::{RotationOptions, RotationResult, SecretChange};
 use muster_config::Config;
-use muster_runtime::{data_dir, setup};
+use muster_runtime::cluster_setup;
+use muster_runtime::data_dir;
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -257,7 +258,7 @@ pub(super) fn prepare_recovery(
             config.storage.path.display()
         )));
     }
-    let mut cluster = setup::cluster(&config).map_err(to_failure)?;
+    let mut cluster = cluster_setup::cluster(&config).map_err(to_failure)?;
     cluster.lock = data_dir::inspect_lock(&config);
     Ok((config, cluster))
 }

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::remote::{Remote, Response};
 use super::{ConfigFile, Failure, output, to_failure};
 use muster_admin::doctor::{self, Report};
-use muster_admin::health::{Check, Finding, Severity};
+use muster_admin::findings::{Check, Finding, Severity};
 use muster_config::{Config, ConfigError};
 use muster_runtime::certificates::Certificates;
 use muster_runtime::error::StartError;
@@ -125,7 +125,12 @@ fn without_node(config: &Config, what: &str, fix: &str) -> Result<Report, Failur
     ));
     // A lookup of the system can outlast its probe.
     runtime.shutdown_background();
-    report.extend(certificates.problems().into_iter().map(Finding::from));
+    report.extend(
+        certificates
+            .problems()
+            .into_iter()
+            .map(muster_admin::health::certificate_warning),
+    );
     report.extend([Check::Cluster.finding(Severity::Error, what, fix)]);
     Ok(report)
 }

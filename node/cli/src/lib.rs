@@ -60,7 +60,7 @@ mod user;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgMatches, Args, Parser, Subcommand};
 
 use muster_config::Config;
 use muster_runtime::choices::ChoiceError;
@@ -68,6 +68,7 @@ use muster_runtime::error::StartError;
 use muster_runtime::escape;
 
 pub use self::arguments::arguments;
+use clap::{CommandFactory, FromArgMatches};
 
 /// The arguments are wrong. The parser exits with the same code.
 const EXIT_USAGE: u8 = 2;
@@ -274,7 +275,7 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
                     | StartError::NotDurable(_)
                     | StartError::HiddenData(_)
                     | StartError::Site(_)
-                    | StartError::Files(muster_runtime::file_store::FileStoreError::Bucket(_)),
+                    | StartError::Bucket(_),
                 ) => ExitCode::from(EXIT_CONFIG),
                 Failure::Start(StartError::Task(_)) => ExitCode::from(EXIT_BUG),
                 Failure::Start(StartError::Replaced(_)) => ExitCode::from(EXIT_REPLACED),

@@ -17,9 +17,9 @@ use super::remote::{JSON, Remote, Response};
 use super::serve::is_store_missing;
 use super::{Failure, to_failure};
 use muster_config::Config;
+use muster_runtime::cluster_setup;
 use muster_runtime::credentials::{Authority, PemPair};
 use muster_runtime::http_client::{HttpClient, Limits};
-use muster_runtime::setup;
 
 /// The timeout for opening the store. After it the nodes are started anyway.
 const STORE_TIME_MAX: Duration = Duration::from_secs(20);
@@ -95,7 +95,7 @@ impl Server for ThisProgram {
         if is_store_missing(&config) {
             return Ok(());
         }
-        let cluster = setup::cluster(&config).map_err(|error| anyhow!("{error}"))?;
+        let cluster = cluster_setup::cluster(&config).map_err(|error| anyhow!("{error}"))?;
         let opening = muster_actors::storage::open_when_reachable(&config.storage);
         // The nodes report a store that cannot be opened.
         let Ok(Ok(store)) = tokio::time::timeout(STORE_TIME_MAX, opening).await else {

@@ -18,6 +18,9 @@ const SESSION_CHECKS_MAX: usize = 128;
 /// The share of one domain in the logins. Its directory can be slow. All pages count as one domain.
 const LOGINS_PER_DOMAIN_MAX: usize = LOGINS_MAX / 2;
 
+/// The permits of an accepted and running call.
+type Permits = (Permit<String>, FairPermit);
+
 /// The limits of one node.
 pub(super) struct CallLimits {
     api: Limit,
@@ -38,6 +41,13 @@ impl Limit {
             running: FairSemaphore::new(running_max, per_domain_max),
         }
     }
+
+    async fn admit(&self, domain: &str) -> Option<Permits> {
+        Some((
+            self.accepted.try_acquire(domain.to_owned())?,
+            self.running.acquire(domain.into()).await,
+        ))
+    }
 }
 
 impl CallLimits {
@@ -50,7 +60,7 @@ impl CallLimits {
     }
 
     /// Waits until the call may run. `None`: too many calls of its class wait.
-    pub(super) async fn admit(&self, call: &Call) -> Option<(Permit<String>, FairPermit)> {
+    pub(super) async fn admit(&self, call: &Call) -> Option<Permits> {
         let limit = match call {
             Call::Http(
                 _,
@@ -64,7 +74,6 @@ impl CallLimits {
                 &self.logins
             }
             Call::Export(..) | Call::Logout(..) => &self.logins,
-            Call::Rotation(_) | Call::SiteRotation(_) => &self.api,
             Call::CheckSession(_) | Call::CheckTokenOwner(_) => &self.session_checks,
         };
         let domain = if let Call::LogIn(_, account, ..) = call {
@@ -72,10 +81,12 @@ impl CallLimits {
         } else {
             ""
         };
-        Some((
-            limit.accepted.try_acquire(domain.to_owned())?,
-            limit.running.acquire(domain.into()).await,
-        ))
+        limit.admit(domain).await
+    }
+
+    /// As [`Self::admit`], for a step of a rotation.
+    pub(super) async fn admit_rotation(&self) -> Option<Permits> {
+        self.api.admit("").await
     }
 }
 

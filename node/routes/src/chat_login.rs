@@ -16,7 +16,7 @@ use muster_proto::site::SiteId;
 use serde::{Deserialize, Serialize};
 
 use super::api::ApiError;
-use super::forwarding::HomePage;
+use super::home_page::HomePage;
 use super::language::Language;
 use super::logins;
 use super::page::{escaped, private, starting};

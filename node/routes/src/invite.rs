@@ -10,18 +10,16 @@ use jid::BareJid;
 use muster_actors::System;
 use muster_proto::invitations::{Invitation, Token};
 use muster_proto::stream::Registrant;
-use qrcodegen::{QrCode, QrCodeEcc};
 use serde::{Deserialize, Serialize};
 
 use super::language::Language;
 use super::page::{alert, bold, escaped, organisation, private, starting, translated};
 use super::password::{self, new_password_field};
 use super::submission::{self, Submission, Submitted};
+use crate::qr_code;
 use crate::state::Shared;
 use muster_http::HttpListener;
 
-/// The width of the white border of a QR code, in modules (ISO/IEC 18004).
-const QR_BORDER: i32 = 4;
 /// Links to apps that understand invitations.
 pub(super) const APPS: &str = "<div class=\"cards apps\">\n\
     <a href=\"https://conversations.im\"><b>Conversations</b>Android</a>\n\
@@ -128,7 +126,7 @@ fn show(
     let link = token
         .web_page(&system.options())
         .unwrap_or_else(|| invitation.uri(token));
-    if let Some(code) = qr_code(&link, &language.text("QR code of this invitation")) {
+    if let Some(code) = qr_code::svg(&link, &language.text("QR code of this invitation")) {
         let caption = language.text("Scan to continue on a phone");
         body += &format!("<figure>{code}<figcaption>{caption}</figcaption></figure>\n");
     }
@@ -189,21 +187,6 @@ fn registration_form(
         new_password_field(language, chars_min, false),
         language.text("Make the account"),
     )
-}
-
-/// A QR code as SVG, with a label in HTML for screen readers. `None`: the text is too long.
-pub(super) fn qr_code(text: &str, label: &str) -> Option<String> {
-    let code = QrCode::encode_text(text, QrCodeEcc::Medium).ok()?;
-    let modules = (0..code.size()).flat_map(|y| (0..code.size()).map(move |x| (x, y)));
-    let dark = modules.filter(|(x, y)| code.get_module(*x, *y));
-    let path: String = dark
-        .map(|(x, y)| format!("M{} {}h1v1h-1z", x + QR_BORDER, y + QR_BORDER))
-        .collect();
-    let size = code.size() + 2 * QR_BORDER;
-    Some(format!(
-        "<svg class=\"qr\" role=\"img\" aria-label=\"{label}\" viewBox=\"0 0 {size} {size}\" \
-         xmlns=\"http://www.w3.org/2000/svg\" shape-rendering=\"crispEdges\"><rect width=\"{size}\" height=\"{size}\" fill=\"#fff\"/><path d=\"{path}\"/></svg>"
-    ))
 }
 
 /// Creates the account of the invited user.

@@ -11,19 +11,40 @@ use actix_web::middleware::{Next, from_fn};
 use actix_web::web::Data;
 use actix_web::{Error, HttpRequest, HttpResponse, ResponseError, Route};
 
-use crate::api::{self, ApiError};
-use crate::forwarding::is_forwarded;
-use crate::page::unavailable;
+use crate::api::ApiError;
 use crate::state::Shared;
 
+/// When the node has lacked its lease, and why.
+#[derive(Clone, Copy)]
+pub(crate) enum LeaseError {
+    /// Nothing was changed.
+    Before(&'static str),
+    /// The change may be saved.
+    After(&'static str),
+}
+
+impl LeaseError {
+    /// The status of the response.
+    pub(crate) fn status(self) -> StatusCode {
+        match self {
+            Self::Before(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::After(_) => StatusCode::GATEWAY_TIMEOUT,
+        }
+    }
+}
+
+/// Gives the response to a request without a lease.
+type Refuse = fn(&HttpRequest, LeaseError) -> HttpResponse;
+
 /// Lets a route begin and confirm a change only while the node has a lease.
-pub(crate) fn with_lease(route: Route) -> Route {
-    route.wrap(from_fn(check))
+pub(crate) fn with_lease(route: Route, refuse: Refuse) -> Route {
+    route.wrap(from_fn(move |request, next| check(request, next, refuse)))
 }
 
 async fn check(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
+    refuse: Refuse,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     let system = request
         .app_data::<Data<Shared>>()
@@ -32,48 +53,27 @@ async fn check(
         return Ok(next.call(request).await?.map_into_boxed_body());
     };
     if let Err(why) = system.await_lease().await {
-        let for_api = format!("nothing was changed; use another node ({why})");
-        let for_page = "Nothing was changed. Please try again later.";
-        let refusal = refusal(
-            request.request(),
-            StatusCode::SERVICE_UNAVAILABLE,
-            for_api,
-            for_page,
-        );
+        let refusal = refuse(request.request(), LeaseError::Before(why));
         return Ok(request.into_response(refusal));
     }
+
     let response = next.call(request).await?.map_into_boxed_body();
     if response.status().as_u16() < 400
         && let Err(why) = system.await_lease().await
     {
-        let for_api = format!("the change is not confirmed; repeat it at another node ({why})");
-        let for_page = "This change may or may not be saved. Please try again later.";
-        let refusal = refusal(
-            response.request(),
-            StatusCode::GATEWAY_TIMEOUT,
-            for_api,
-            for_page,
-        );
+        let refusal = refuse(response.request(), LeaseError::After(why));
         return Ok(response.into_response(refusal));
     }
     Ok(response)
 }
 
-/// The error of the API, or a page for users, who cannot choose a node. Another site gets only the
-/// text of that page.
-fn refusal(
-    request: &HttpRequest,
-    status: StatusCode,
-    for_api: String,
-    for_page: &str,
-) -> HttpResponse {
-    if request.path().starts_with(api::PATH) {
-        return ApiError::new(status, for_api).error_response();
-    }
-    let error = ApiError::new(status, for_page);
-    if is_forwarded(request) {
-        error.error_response()
-    } else {
-        unavailable(request, &error)
-    }
+/// The refusal of the API.
+pub(crate) fn api_refusal(_: &HttpRequest, error: LeaseError) -> HttpResponse {
+    let text = match error {
+        LeaseError::Before(why) => format!("nothing was changed; use another node ({why})"),
+        LeaseError::After(why) => {
+            format!("the change is not confirmed; repeat it at another node ({why})")
+        }
+    };
+    ApiError::new(error.status(), text).error_response()
 }

@@ -17,17 +17,22 @@ mod chat_login;
 mod dashboard;
 mod demo;
 mod discovery;
-pub mod forwarding;
+mod forwarding;
 mod health;
+mod home_page;
 mod invite;
 mod language;
 mod lease;
 mod logins;
 mod manual;
+pub mod node_state;
 mod page;
+mod pages;
 mod password;
 pub mod probes;
+mod qr_code;
 mod reply;
+pub mod site_responder;
 mod sso;
 pub mod state;
 mod static_file;
@@ -52,11 +57,10 @@ use futures_util::future::LocalBoxFuture;
 use muster_actors::System;
 use muster_proto::options::Options;
 
-use forwarding::at_home;
 use muster_config::Service;
 use muster_http::{Backend, HttpListener, Routes, bosh, upload};
 use muster_runtime::acme::CHALLENGE_PATH;
-use state::Shared;
+use node_state::NodeState;
 
 /// The timeout for the head of a request on a Unix socket. It must outlast a stall of the thread.
 const UNIX_HEAD_TIME_MAX: Duration = Duration::from_secs(60);
@@ -68,22 +72,22 @@ const UNIX_HEAD_TIME_MAX: Duration = Duration::from_secs(60);
 pub fn serve(
     listeners: Vec<(Arc<HttpListener>, TcpListener)>,
     socket: Option<UnixListener>,
-    shared: &Arc<Shared>,
+    node: &Arc<NodeState>,
 ) -> io::Result<Vec<ServerHandle>> {
     let mut servers = Vec::new();
     for (listener, socket) in listeners {
-        servers.push(muster_http::serve(socket, listener, shared.clone())?);
+        servers.push(muster_http::serve(socket, listener, node.clone())?);
     }
     if let Some(socket) = socket {
         servers.push(serve_unix(
             socket,
             Arc::new(HttpListener::administration()),
-            shared.clone(),
+            node.clone(),
         )?);
     }
     let start = |server: Server| {
         let handle = server.handle();
-        shared.tasks.critical("http-listener", server);
+        node.shared.tasks.critical("http-listener", server);
         handle
     };
     Ok(servers.into_iter().map(start).collect())
@@ -93,10 +97,10 @@ pub fn serve(
 fn serve_unix(
     socket: UnixListener,
     listener: Arc<HttpListener>,
-    shared: Arc<Shared>,
+    node: Arc<NodeState>,
 ) -> io::Result<Server> {
     let connections_max = listener.settings.connection_limit();
-    let server = HttpServer::new(move || app(listener.clone(), shared.clone()));
+    let server = HttpServer::new(move || app(listener.clone(), node.clone()));
     let server = server
         .workers(1)
         .max_connections(connections_max)
@@ -105,13 +109,13 @@ fn serve_unix(
     Ok(server.listen_uds(socket)?.run())
 }
 
-impl Backend for Shared {
+impl Backend for NodeState {
     fn system(&self) -> Option<System> {
-        self.system()
+        self.shared.system()
     }
 
     fn options(&self) -> Arc<Options> {
-        self.options()
+        self.shared.options()
     }
 
     fn routes(
@@ -126,7 +130,7 @@ impl Backend for Shared {
 /// The routes and the middleware of a listener.
 fn app(
     listener: Arc<HttpListener>,
-    shared: Arc<Shared>,
+    node: Arc<NodeState>,
 ) -> App<
     impl ServiceFactory<
         ServiceRequest,
@@ -137,28 +141,17 @@ fn app(
     >,
 > {
     App::new()
-        .app_data(Data::from(shared.clone()))
         .app_data(Data::from(listener.clone()))
         .configure(|app| acme::routes(app, &listener))
         .configure(|app| upload::routes(app, &listener))
-        .configure(|app| routes(app, &listener, &shared))
+        .configure(|app| routes(app, &listener, &node))
         .wrap(from_fn(refuse_unknown_hosts))
 }
 
-fn routes(app: &mut ServiceConfig, listener: &HttpListener, shared: &Arc<Shared>) {
-    app.route("/", page::route().to(page::start))
-        .route("/theme.css", page::route().to(page::theme))
-        .route("/clicks.js", page::route().to(page::clicks))
-        .route("/logo.svg", page::route().to(page::logo));
-    for (service, path) in [
-        (Service::Chat, "/chat"),
-        (Service::Dashboard, "/admin"),
-        (Service::Manual, "/manual"),
-    ] {
-        if listener.serves(service) {
-            app.service(web::redirect(format!("{path}/"), path));
-        }
-    }
+/// The routes that also serve the requests of other sites.
+fn routes(app: &mut ServiceConfig, listener: &HttpListener, node: &Arc<NodeState>) {
+    node.provide(app);
+
     if listener.serves(Service::Health) {
         app.route("/live", web::get().to(health::live))
             .route("/ready", web::get().to(health::ready));
@@ -166,64 +159,13 @@ fn routes(app: &mut ServiceConfig, listener: &HttpListener, shared: &Arc<Shared>
     if listener.serves(Service::Metrics) {
         app.route("/metrics", web::get().to(health::metrics));
     }
-    // The pages of the dashboard link to the manual.
-    if listener.serves(Service::Manual) || listener.serves(Service::Dashboard) {
-        app.route("/manual", page::route().to(manual::contents))
-            .route("/manual/{page:.+}", page::route().to(manual::page));
-    }
-    if listener.serves(Service::Chat) {
-        app.app_data(Data::new(chat::Settings::new(
-            &shared.stored_domains.config,
-            &listener.settings,
-        )))
-        .route("/chat", page::route().to(chat::page))
-        .route("/chat/settings.json", page::route().to(chat::settings))
-        .route("/chat/saslprep", web::post().to(chat::prepared_password))
-        .route("/chat/demo/{name}", web::post().to(demo::credentials))
-        .route(
-            "/chat/logout",
-            at_home::<chat_login::LoggedOut>(web::post().to(chat_login::log_out)),
-        )
-        .route("/chat/{file:.*}", page::route().to(chat::file))
-        .route("/invite/{token}", page::route().to(invite::page))
-        .route(
-            "/invite/{token}",
-            lease::with_lease(web::post().to(invite::register)),
-        )
-        .route(
-            "/password/{token}",
-            at_home::<password::View>(page::route().to(password::page)),
-        )
-        .route(
-            "/password/{token}",
-            at_home::<password::View>(web::post().to(password::set)),
-        )
-        .configure(account::routes);
-    }
-    if listener.serves(Service::Chat) || listener.serves(Service::Dashboard) {
-        app.route("/sso/domains", web::get().to(sso::domains))
-            .route("/sso/login", web::get().to(sso::begin))
-            .route("/sso/logout/{domain}", web::post().to(sso::log_out))
-            .route(sso::CALLBACK_PATH, web::get().to(sso::callback));
-    }
-    // Before the files of the dashboard: some routes have the same prefix.
     if listener.serves(Service::Admin) || listener.serves(Service::Dashboard) {
-        api::routes(app);
-    }
-    if listener.serves(Service::Dashboard) {
-        app.route("/admin", page::route().to(dashboard::page))
-            .route("/admin/{file}", page::route().to(dashboard::file));
+        api::routes(app, api::all_operations::all());
     }
     if listener.serves(Service::Bosh) {
-        bosh::routes(app, shared.clone());
+        bosh::routes(app, node.clone());
     }
-    if listener.serves(Service::Websocket) || listener.serves(Service::Bosh) {
-        app.route("/.well-known/host-meta", page::route().to(discovery::xrd))
-            .route(
-                "/.well-known/host-meta.json",
-                page::route().to(discovery::jrd),
-            );
-    }
+    pages::routes(app, listener, &node.shared.stored_domains.config);
 }
 
 /// Answers only requests that name this server in their `Host` header. Probes and challenges may

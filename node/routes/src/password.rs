@@ -12,7 +12,8 @@ use muster_proto::site::SiteId;
 use muster_proto::{audit, sasl};
 use serde::{Deserialize, Serialize};
 
-use super::forwarding::{HomePage, calling_site};
+use super::forwarding::calling_site;
+use super::home_page::HomePage;
 use super::invite::APPS;
 use super::language::Language;
 use super::page::{alert, bold, escaped, private, starting};

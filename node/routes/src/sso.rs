@@ -5,11 +5,11 @@
 //! that cookie with the secret of the cluster. So any node can finish the login, and only in the
 //! browser that began it.
 
-use actix_web::cookie::{Cookie, SameSite, time};
+use actix_web::cookie::Cookie;
 use actix_web::http::StatusCode;
 use actix_web::http::header::LOCATION;
 use actix_web::web::{Data, Form, Path, Query};
-use actix_web::{HttpRequest, HttpResponse, ResponseError};
+use actix_web::{HttpRequest, HttpResponse};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use futures_util::future::join_all;
 use muster_actors::diagnostics::LoginAttempt;
@@ -27,6 +27,9 @@ use super::page::{alert, escaped, private, starting};
 use super::reply::session_of;
 use super::state::Shared;
 use super::{chat_login, forwarding, logins};
+use crate::api::cookies::{host_cookie, read_cookie};
+use crate::pages::Pages;
+use actix_web::ResponseError;
 use muster_admin::site_calls::{Call, Origin, other_home};
 use muster_config::Service;
 use muster_http::listener::{self, HttpListener};
@@ -119,39 +122,6 @@ fn cookie(listener: &HttpListener, state: &str, value: String, seconds: u32) -> 
         .take(COOKIE_ID_CHARS)
         .collect();
     host_cookie(listener, &format!("muster-sso-{id}"), value, seconds)
-}
-
-/// A cookie that the browser also sends when the provider redirects it. With TLS, no other host of
-/// the domain can set it.
-pub(super) fn host_cookie(
-    listener: &HttpListener,
-    name: &str,
-    value: String,
-    seconds: u32,
-) -> Cookie<'static> {
-    Cookie::build(
-        format!("{}{name}", if listener.is_secure { "__Host-" } else { "" }),
-        value,
-    )
-    .path("/")
-    .http_only(true)
-    .secure(listener.is_secure)
-    .same_site(SameSite::Lax)
-    .max_age(time::Duration::seconds(seconds.into()))
-    .finish()
-}
-
-/// The cookie with exactly this name. `HttpRequest::cookie` also accepts `%5F_Host-`, which
-/// another host can set.
-pub(super) fn read_cookie<'a>(request: &'a HttpRequest, name: &str) -> Option<Cookie<'a>> {
-    let headers = request
-        .headers()
-        .get_all("cookie")
-        .filter_map(|it| std::str::from_utf8(it.as_bytes()).ok());
-    let mut pairs = headers
-        .flat_map(|header| header.split(';'))
-        .map(str::trim_ascii);
-    Cookie::parse_encoded(pairs.find(|pair| pair.split('=').next() == Some(name))?).ok()
 }
 
 /// The query of a page that can name its domain.
@@ -478,6 +448,7 @@ pub(super) struct LogoutForm {
 pub(super) async fn log_out(
     request: HttpRequest,
     shared: Data<Shared>,
+    pages: Data<Pages>,
     domain: Path<String>,
     form: Form<LogoutForm>,
 ) -> HttpResponse {
@@ -488,7 +459,7 @@ pub(super) async fn log_out(
 
     // The logout has its own task, because the provider may not wait for the answer.
     let logout = actix_rt::spawn(async move {
-        let ended = match shared.logouts.run(&system, &domain, &token).await {
+        let ended = match pages.logouts.run(&system, &domain, &token).await {
             Ok(false) => log_out_elsewhere(&system, &Call::Logout(domain.clone(), token)).await,
             ended => ended.map(drop),
         };

@@ -5,16 +5,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use muster_actors::tasks::Tasks;
-use muster_actors::{FairSemaphore, NodeHasToken, System, TokenLookup};
+use muster_actors::{NodeHasToken, System, TokenLookup};
 use muster_proto::machine::millis;
 use muster_proto::options::Options;
 
 use super::api::Access;
 use super::token_owners::TokenOwners;
-use muster_admin::AdminState;
-use muster_admin::doctor::Doctor;
-use muster_config::{Config, Node};
-use muster_runtime::accounts::logout::Logouts;
+use muster_admin::sessions::SessionStore;
+use muster_config::Config;
 use muster_runtime::certificates::Certificates;
 use muster_runtime::domains::StoredDomains;
 use muster_runtime::settings::StoredSettings;
@@ -35,32 +33,22 @@ pub struct Shared {
     pub(crate) token_file: std::path::PathBuf,
     /// Authorisation of API requests.
     pub(crate) access: Access,
-    /// The permits for downloads of users' own data.
-    pub(crate) downloads: FairSemaphore,
-    /// The logouts that OpenID providers report.
-    pub(crate) logouts: Logouts,
-    /// The state that this node keeps for administrators.
-    pub admin: Arc<AdminState>,
+    /// The sessions of the dashboard and of the account page.
+    pub sessions: Arc<SessionStore>,
     /// The certificates of the domains.
     pub certificates: Arc<Certificates>,
     /// The domains that were added at run time.
     pub stored_domains: Arc<StoredDomains>,
     /// The settings of the cluster.
     pub settings: Arc<StoredSettings>,
-    /// The checks of the health page.
-    pub(crate) doctor: Doctor,
-    /// The `[node]` settings, for the timeouts of a drain.
-    pub(crate) node: Node,
-    /// The `[sites]` settings.
-    pub(crate) sites: muster_config::Sites,
 }
 
 impl Shared {
     /// The state of a node whose actors have not started.
     pub fn new(config: &Config, certificates: Arc<Certificates>) -> Self {
         let stored_domains = Arc::new(StoredDomains::new(config, certificates.clone()));
-        let mut admin = AdminState::default();
-        admin.sessions.settings = Some(stored_domains.settings.clone());
+        let mut sessions = SessionStore::default();
+        sessions.settings = Some(stored_domains.settings.clone());
         Self {
             token_lookup: OnceLock::new(),
             token_owners: Arc::default(),
@@ -70,15 +58,10 @@ impl Shared {
             tasks: Tasks::default(),
             token_file: config.admin_token_file(),
             access: Access::new(config),
-            downloads: super::account::export::permits(),
-            logouts: Logouts::default(),
-            admin: Arc::new(admin),
+            sessions: Arc::new(sessions),
             settings: stored_domains.settings.clone(),
-            doctor: Doctor::new(certificates.clone(), stored_domains.clone()),
             stored_domains,
             certificates,
-            node: config.node.clone(),
-            sites: config.sites.clone(),
         }
     }
 

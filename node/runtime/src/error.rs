@@ -1,9 +1,9 @@
 //! The errors that prevent the start of a node. Each message names what to change.
 
+use std::error::Error;
 use std::net::SocketAddr;
 
 use crate::setup::SetupError;
-use crate::tls::TlsError;
 use muster_config::Kind;
 
 /// Why a node does not start, or has ended with an error.
@@ -27,9 +27,9 @@ pub enum StartError {
         /// The error of the operating system.
         error: std::io::Error,
     },
-    /// The certificate for clients cannot be used.
+    /// A certificate, or the store of uploaded files, cannot be used now.
     #[error(transparent)]
-    Tls(#[from] TlsError),
+    Resource(Box<dyn Error + Send + Sync>),
     /// A file that the configuration names cannot be used.
     #[error(transparent)]
     Setup(#[from] SetupError),
@@ -46,7 +46,7 @@ pub enum StartError {
     },
     /// The bucket does not have the uploaded files.
     #[error(transparent)]
-    Files(#[from] crate::file_store::FileStoreError),
+    Bucket(Box<dyn Error + Send + Sync>),
     /// The store, the cluster or a thread of the actors has failed to start.
     #[error(transparent)]
     Actors(muster_actors::StartError),

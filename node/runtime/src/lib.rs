@@ -11,11 +11,13 @@
 
 pub mod accounts;
 pub mod acme;
+pub mod actor_setup;
 pub mod audit_log;
 pub mod auth_password;
 pub mod author;
 pub mod certificates;
 pub mod choices;
+pub mod cluster_setup;
 pub mod credentials;
 pub mod data_dir;
 pub mod directories;

@@ -6,9 +6,8 @@ use muster_proto::options::Options;
 use muster_proto::secret::derive;
 use muster_proto::upload::{AccessKey, Bucket};
 
-use super::credentials::{CredentialError, files};
 use super::setup::{SetupError, auth_secret};
-use muster_config::{Config, KeyFile, SecretSource, ServerSecret, trimmed};
+use muster_config::{Config, SecretSource, ServerSecret, trimmed};
 
 /// Reads the secrets that belong to the node, at its start.
 pub(crate) fn load(config: &Config) -> Result<(), SetupError> {
@@ -51,7 +50,8 @@ pub(super) fn load_access_key(config: &Config, bucket: &Bucket) -> Result<(), Se
     Ok(())
 }
 
-fn invalid(config: &Config, problem: &str) -> SetupError {
+/// The error for a problem of the file with the server secret.
+pub(crate) fn invalid(config: &Config, problem: &str) -> SetupError {
     SetupError::KeyFile(format!("{} {problem}", config.secret_file().display()))
 }
 
@@ -114,32 +114,4 @@ fn apply(options: &Options, secret: &ServerSecret) {
                 .collect(),
         );
     }
-}
-
-/// The content that the file of the server secret needs for this result of [`auth_secret`]. Cluster
-/// keys in that file stay.
-///
-/// # Errors
-/// The secret is invalid, or the key file that holds it cannot be read.
-pub fn file_content(config: &Config, secret: &[u8]) -> Result<Vec<u8>, CredentialError> {
-    let path = config.secret_file();
-    ServerSecret::parse(secret).map_err(|problem| invalid(config, &problem))?;
-    if config.cluster.key_file.as_ref() != Some(&path) {
-        return Ok(secret.to_vec());
-    }
-    let keys = KeyFile::read(&path).map_err(CredentialError::KeyFile)?;
-    Ok(KeyFile {
-        auth: Some(Secret(secret.to_vec())),
-        ..keys
-    }
-    .text()
-    .into())
-}
-
-/// Writes the server secret to its file.
-///
-/// # Errors
-/// [`file_content`] fails, or the file cannot be written.
-pub fn write_server_secret(config: &Config, secret: &[u8]) -> Result<(), CredentialError> {
-    files::overwrite(&config.secret_file(), file_content(config, secret)?)
 }

@@ -16,6 +16,8 @@ use openssl::x509::store::X509StoreBuilder;
 use openssl::x509::{X509, X509PurposeId};
 
 use super::certificates::Certificates;
+use crate::error::StartError;
+use crate::http_client::reason_of;
 use muster_config::{Config, SecretError, Tls, TlsVersion};
 
 /// The ALPN protocol of XMPP clients (XEP-0368 §4), preceded by its length.
@@ -48,6 +50,12 @@ pub enum TlsError {
         /// OpenSSL's message.
         error: ErrorStack,
     },
+}
+
+impl From<TlsError> for StartError {
+    fn from(error: TlsError) -> Self {
+        Self::Resource(error.into())
+    }
 }
 
 /// The TLS context for XMPP clients.
@@ -182,11 +190,6 @@ fn trust_servers(builder: &mut SslAcceptorBuilder, ca: Option<&Path>) -> Result<
 /// A certificate in the file is malformed. A file that cannot be read counts as empty.
 pub fn chain_of(path: &Path) -> Result<Vec<X509>, ErrorStack> {
     X509::stack_from_pem(&muster_text::read_bytes(path).unwrap_or_default())
-}
-
-/// The reason of an error of OpenSSL. Its own text adds codes, and the lines of its source files.
-pub(crate) fn reason_of(stack: &ErrorStack) -> Option<&'static str> {
-    stack.errors().last()?.reason()
 }
 
 /// The error of a failed handshake, with a text for people.

@@ -50,7 +50,8 @@ impl Replacement {
         let path = config.secret_file();
         let current = current(config)?;
         // The keys of gossip stay, so the old cluster and the new one remain apart.
-        let content = secrets::file_content(config, &secret.0).map_err(refused)?;
+        let content = muster_runtime::credentials::server_secret::file_content(config, &secret.0)
+            .map_err(refused)?;
         let file = current.map(|_| OpenOptions::new().write(true).open(&path)).transpose().map_err(|error| {
             refused(format!(
                 "{} must get the secret of the backup, and cannot be written: {error}. Make it writable, or install \

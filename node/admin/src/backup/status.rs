@@ -15,7 +15,7 @@ use muster_proto::machine::Timestamp;
 use muster_proto::store::{CLUSTER, StoreError};
 
 use super::history::{BACKUP_RUNS, BackupRun, History};
-use crate::health::{Check, Finding, Severity, stored_findings};
+use crate::findings::{Check, Finding, Severity, stored_findings};
 use muster_runtime::settings::StoredSettings;
 
 /// The interval at which a node updates its metrics.

@@ -12,15 +12,15 @@ use muster_proto::rules::block_lists::{BLOCK_LIST, BLOCK_LIST_REVISIONS};
 use muster_proto::store::{Key, catalogue};
 
 use super::{BackupError, is_of_processes, refused};
-use crate::password_links;
 use crate::usage::{USAGE_MONTHS, USAGE_SUMMARY, USAGE_TENANTS};
 use muster_config::Config;
 use muster_runtime::acme::CERTIFICATES;
 use muster_runtime::audit_log::AUDIT_LOG;
+use muster_runtime::cluster_setup;
+use muster_runtime::data_dir;
 use muster_runtime::events::SENT_EVENTS;
-use muster_runtime::events::coverage::JOURNAL_FACTS;
 use muster_runtime::settings::CLUSTER_SETTINGS;
-use muster_runtime::{data_dir, setup};
+use muster_runtime::settings::journal_coverage::JOURNAL_FACTS;
 
 /// The keys that a restore removes from a store that is otherwise empty.
 ///
@@ -58,7 +58,10 @@ pub(super) async fn replaceable_keys(config: &Config) -> Result<HashSet<Key>, Ba
             return ControlFlow::Continue(());
         }
         let is_link = is(DASHBOARD_SESSIONS.name)
-            && matches!(record.position, Position::Field(password_links::FIELD));
+            && matches!(
+                record.position,
+                Position::Field(crate::sessions::LINK_FIELD)
+            );
         let is_replaceable = of_any_start.contains(&record.collection)
             || is(ACCOUNTS.name)
                 && matches!(record.position, Position::Field(account) if account == admin)
@@ -97,7 +100,7 @@ pub(super) async fn remove_members(
     if register.load().await.map_err(refused)?.is_none() {
         return Ok(());
     }
-    let mut cluster = setup::cluster(config).map_err(refused)?;
+    let mut cluster = cluster_setup::cluster(config).map_err(refused)?;
     cluster.lock = data_dir::inspect_lock(config);
     match admission::recover(&cluster, &*register, false).await {
         Ok(_) => Ok(()),

@@ -20,6 +20,7 @@ use muster_proto::upload::FileLocation;
 use super::format::Writer;
 use super::*;
 use muster_config::{Config, KeyFile};
+use muster_runtime::cluster_setup;
 use muster_runtime::data_dir::write_private;
 use muster_runtime::domains::DomainRecord;
 use muster_runtime::setup;
@@ -511,7 +512,7 @@ async fn a_restored_site_starts_only_with_a_new_generation() {
         Err(StartError::UnrecoveredSite)
     ));
     assert_eq!(generation(&new).await, 0);
-    let cluster = setup::cluster(&new.config).unwrap();
+    let cluster = cluster_setup::cluster(&new.config).unwrap();
     crate::sites::recover(&cluster, &*new.storage, &[], false)
         .await
         .unwrap();

@@ -8,7 +8,6 @@ use muster_actors::requests::RequestError;
 use muster_actors::storage::Storage;
 use muster_cluster::Slot;
 use muster_proto::archive::{ARCHIVE, HISTORY, Preference, conversation};
-use muster_proto::machine::Machine;
 use muster_proto::pubsub::{PUBSUB, content_field};
 use muster_proto::session::offline::OFFLINE;
 use muster_proto::site::entry::{Content, Header};
@@ -24,7 +23,9 @@ use serde_json::Value;
 
 use super::WaitingQueue;
 use super::observation::{Conversation, Fact, Observation};
-use crate::rpc::{self, query_all};
+use crate::message_requests;
+use crate::rpc::query_all;
+use muster_proto::machine::Machine;
 
 /// The number of entries in one read from the store.
 const CHUNK: usize = 100;
@@ -146,8 +147,10 @@ impl Side {
     /// Adds what all nodes have in memory. Returns the id up to which a client has
     /// the offline messages.
     async fn add_memory(&mut self, system: &System, conversation: Conversation<'_>) -> u64 {
-        let request =
-            rpc::ConversationInMemory(conversation.owner.clone(), conversation.contact.clone());
+        let request = message_requests::ConversationInMemory(
+            conversation.owner.clone(),
+            conversation.contact.clone(),
+        );
         let mut offline_confirmed = 0;
         for (node, answer) in query_all(system, &request).await {
             let Some(found) = answer else {

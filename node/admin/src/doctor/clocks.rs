@@ -11,7 +11,7 @@ use muster_cluster::State;
 
 use super::network::in_time;
 use super::{Check, Run, Severity};
-use crate::rpc;
+use crate::diagnosis_requests;
 
 /// The difference that causes a warning, in seconds. Messages can then appear in the wrong order.
 const WARNING_SECONDS: f64 = 1.0;
@@ -46,7 +46,7 @@ async fn check_nodes(run: &Run<'_>) {
         let reading = async {
             system
                 .requests()
-                .ask(member.incarnation, &rpc::Clock)
+                .ask(member.incarnation, &diagnosis_requests::Clock)
                 .await
                 .map_err(io::Error::other)
         };

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use utoipa::ToSchema;
 
-use super::health::{Check, Finding, Severity};
+use super::findings::{Check, Finding, Severity};
 pub(super) use clocks::reading;
 use muster_config::{AccountSources, Config, is_public_name};
 use muster_runtime::certificates::{Certificates, now};

@@ -12,7 +12,7 @@ use url::Url;
 
 use super::network::{ALPN_HTTP, HttpResponse, Network, connect_locally, http, in_time};
 use super::{Check, Run, Severity};
-use crate::rpc;
+use crate::diagnosis_requests;
 use muster_config::{Config, Kind, Listener, ListenerTls, Service};
 use muster_runtime::file_store;
 
@@ -148,7 +148,7 @@ async fn check_public_url(run: &Run<'_>, upload: &Upload, file: &TestFile) {
 }
 
 async fn check_nodes(run: &Run<'_>, system: &System, upload: &Upload, file: &TestFile) {
-    let request = &rpc::Download(file.clone());
+    let request = &diagnosis_requests::Download(file.clone());
     let fix = match upload.bucket {
         Some(_) => "Give all nodes the same bucket and a key that can read it.",
         None => {

@@ -15,7 +15,8 @@ use muster_proto::revisions::Revision;
 use muster_proto::store::{Store, StoreError};
 use serde_json::{Map, Value};
 
-use super::rpc::{self, query_all};
+use super::rpc::query_all;
+use crate::tenant_requests;
 use muster_runtime::domains::{CERTIFICATE, DomainRecord, StoredDomains, WITH_SECRETS};
 
 /// The number of domains of a cluster.
@@ -126,7 +127,7 @@ impl DomainAdmin<'_> {
         mut draft: Revision,
     ) -> Result<(), DomainError> {
         // A node may not have read the removal of an earlier domain with this name yet.
-        query_all(&self.system, &rpc::ReadDomains).await;
+        query_all(&self.system, &tenant_requests::ReadDomains).await;
         let options = &*self.system.options();
         let inherited = self.inherited_receiver(name).await?;
         self.change(name, Some(&mut draft), |old| match old {
@@ -335,7 +336,7 @@ impl DomainAdmin<'_> {
     /// Makes all nodes read the changes. Returns whether all have confirmed. The others read the
     /// changes by themselves.
     async fn notify(&self) -> bool {
-        query_all(&self.system, &rpc::ReadDomains)
+        query_all(&self.system, &tenant_requests::ReadDomains)
             .await
             .values()
             .all(|answer| *answer == Some(true))

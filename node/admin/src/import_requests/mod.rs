@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 pub use self::runner::{RUN_VARIABLE, start};
-use super::health::{Check, Finding, Severity};
+use super::findings::{Check, Finding, Severity};
 
 table! {
     /// The latest request.

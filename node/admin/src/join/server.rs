@@ -27,7 +27,7 @@ use tokio_openssl::SslStream;
 use super::ledger::TokenRecord;
 use super::token::{JoinToken, Purpose};
 use super::{Claim, Grant, Offer, Proof, RATE_LIMITED, READY, UNAVAILABLE, receive, send};
-use crate::AdminState;
+use crate::fleet_state::Fleet;
 use muster_config::{Config, Store};
 use muster_runtime::credentials::{Credentials, authority, files};
 use muster_runtime::settings::{Edit, Editor};
@@ -114,11 +114,7 @@ pub async fn create_token(
 
 /// Gives the administrators' state the credentials of the node, and returns the
 /// connections for [`serve`].
-pub fn attach(
-    config: &Config,
-    cluster: &mut muster_cluster::Config,
-    state: &AdminState,
-) -> Requests {
+pub fn attach(config: &Config, cluster: &mut muster_cluster::Config, state: &Fleet) -> Requests {
     let (sender, requests) = mpsc::channel(CONCURRENT_MAX);
     if let Some(network) = &mut cluster.network {
         network.join_requests = Some(sender);
@@ -130,7 +126,7 @@ pub fn attach(
 }
 
 /// Serves connections until the cluster stops.
-pub fn serve(system: System, state: Arc<AdminState>, mut requests: Requests) {
+pub fn serve(system: System, state: Arc<Fleet>, mut requests: Requests) {
     let Some(credentials) = state.credentials.get().cloned() else {
         return;
     };

@@ -19,7 +19,7 @@ use super::{
     EXAMPLES_MAX, check_new_site, check_nodes, describe, local_names, next_serial, of_primary,
     stored_table, token_record,
 };
-use crate::AdminState;
+use crate::fleet_state::Fleet;
 use crate::join::Proof;
 use crate::join::token::{JoinToken, Purpose};
 use crate::users::Users;
@@ -53,7 +53,7 @@ struct Grant {
 }
 
 /// Answers the requests of joining clusters, one at a time.
-pub(super) fn serve(system: System, state: Arc<AdminState>) {
+pub(super) fn serve(system: System, state: Arc<Fleet>) {
     let mut requests = system.site().links.site_join_requests();
     system.tasks().clone().serve("site-joins", async move || {
         while let Some(SiteJoinRequest { body, reply }) = requests.recv().await {
@@ -62,7 +62,7 @@ pub(super) fn serve(system: System, state: Arc<AdminState>) {
     });
 }
 
-async fn answer(system: &System, state: &AdminState, body: Value) -> Result<Value, String> {
+async fn answer(system: &System, state: &Fleet, body: Value) -> Result<Value, String> {
     let application: Application = serde_json::from_value(body).map_err(
         |_| "the primary site cannot read the request. Run the same version at both sites",
     )?;

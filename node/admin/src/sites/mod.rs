@@ -27,7 +27,7 @@ use openssl::x509::X509;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::AdminState;
+use crate::fleet_state::Fleet;
 use crate::join::Proof;
 use crate::join::ledger::{self, TokenRecord};
 use crate::join::token::{JoinToken, Purpose};
@@ -98,7 +98,7 @@ fn describe(error: impl Display) -> String {
 }
 
 /// Starts the tasks of a site. Ends the node, and returns the reason, when the site must stop.
-pub async fn run(system: &System, config: &Config, state: &Arc<AdminState>) -> String {
+pub async fn run(system: &System, config: &Config, state: &Arc<Fleet>) -> String {
     state.site.start(system, config);
     if system.options().sites.is_primary() {
         join::serve(system.clone(), state.clone());
@@ -207,7 +207,7 @@ pub async fn init(system: &System, description: &SiteDescription) -> Result<(), 
 /// cannot be added, or the store has failed.
 pub async fn add(
     system: &System,
-    state: &AdminState,
+    state: &Fleet,
     description: &SiteDescription,
     api_token: Option<IssuingToken>,
 ) -> Result<(String, u64), String> {
@@ -257,7 +257,7 @@ pub async fn add(
     Ok((token.to_string(), proof.expires))
 }
 
-fn token_record(system: &System, state: &AdminState, proof: &Proof, site: &str) -> TokenRecord {
+fn token_record(system: &System, state: &Fleet, proof: &Proof, site: &str) -> TokenRecord {
     TokenRecord::of(
         system,
         state.credentials.get().map(Arc::as_ref),

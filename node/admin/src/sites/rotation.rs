@@ -13,8 +13,9 @@ use openssl::pkey::PKey;
 use serde::{Deserialize, Serialize};
 
 use super::{describe, next_serial, of_primary, stored_table};
+use crate::rotation::RotationCall;
 use crate::rotation::{members, send, stopped};
-use crate::site_calls::Call;
+use crate::site_calls;
 use muster_runtime::credentials::authority::{new_key, text};
 use muster_runtime::credentials::{Authority, CredentialError, PemPair, Rotation, Step, Subject};
 use muster_runtime::sites::credentials::SiteCredentials;
@@ -56,9 +57,8 @@ pub async fn rotate(system: &System) -> Result<(), String> {
         let answer = match site {
             SiteId::PRIMARY => execute(system, request, Some(pair.key.clone())).await,
             _ => {
-                Call::SiteRotation(request)
-                    .send(&system.accounts(), site)
-                    .await
+                let call = RotationCall::SiteRotation(request);
+                site_calls::send(&call, &system.accounts(), site).await
             }
         };
         answer.map_err(|error| stopped(format!("{}: {error}", table.name(site))))

@@ -21,8 +21,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use utoipa::ToSchema;
 
-use super::health::{self, Finding};
-use super::rpc;
+use super::findings::Finding;
+use super::health::{self};
+use crate::diagnosis_requests;
 use muster_config::Config;
 use muster_runtime::settings::SettingsDocument;
 pub use part::{NodePart, NodeSources};
@@ -100,7 +101,7 @@ pub enum BundleError {
 /// store is no error.
 pub async fn collect(sources: &NodeSources<'_>) -> Result<SupportBundle, BundleError> {
     let guard = sources
-        .admin
+        .diagnosis
         .bundle_lock
         .clone()
         .try_lock_owned()
@@ -255,7 +256,7 @@ async fn ask(system: &System, member: Member) -> Result<NodePart, MissingPart> {
 
     let answer = system
         .requests()
-        .ask(member.incarnation, &rpc::SupportBundlePart)
+        .ask(member.incarnation, &diagnosis_requests::SupportBundlePart)
         .await;
     answer.map_err(|error| missing(&format!("The node has not answered ({error})")))
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{MissingPart, settings};
-use crate::AdminState;
+use crate::diagnosis_state::Diagnosis;
 use crate::health::{self, NodeHealth};
 use muster_config::Config;
 use muster_runtime::certificates::Certificates;
@@ -31,7 +31,7 @@ pub struct NodeSources<'a> {
     /// The background tasks.
     pub tasks: &'a Tasks,
     /// The state that the node keeps for administrators.
-    pub admin: &'a AdminState,
+    pub diagnosis: &'a Diagnosis,
     /// The certificates of the domains.
     pub certificates: &'a Certificates,
     /// The added domains and the settings.
@@ -67,8 +67,8 @@ impl NodePart {
         part.add_json("tasks.json", &tasks);
         part.add("warnings.jsonl", warnings.collect());
         part.add("metrics.txt", metrics::render());
-        part.add_json("traffic.json", &sources.admin.traffic.last_hour());
-        part.add_json("events.json", &sources.admin.events.all());
+        part.add_json("traffic.json", &sources.diagnosis.traffic.last_hour());
+        part.add_json("events.json", &sources.diagnosis.events.all());
 
         if let Some(system) = sources.system {
             let health = health::of_node(system, &config, sources.certificates, sources.domains);

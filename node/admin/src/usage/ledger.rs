@@ -33,7 +33,7 @@ const HASH_BYTES: usize = 16;
 
 /// The counts of this node on their way to the store.
 #[derive(Default)]
-pub(crate) struct Ledger {
+pub struct Ledger {
     /// Counts that have their tenant, and wait for the next write.
     collected: Mutex<Vec<(Record, CountedUsage)>>,
     /// The lock keeps the writes of the task and of a stop in order.
@@ -111,7 +111,7 @@ impl UsageRecorder {
     }
 
     async fn store_counts(&self) -> Result<(), StoreError> {
-        let ledger = &self.admin.usage;
+        let ledger = &self.ledger;
         let mut tallies = ledger.tallies.lock().await;
         // While the store fails, new counts stay with the actors, where they have a limit.
         self.store_tallies(&mut tallies).await?;

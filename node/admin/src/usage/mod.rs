@@ -20,8 +20,7 @@ use muster_proto::store::{CLUSTER, Store, StoreError, table};
 use muster_runtime::domains::StoredDomains;
 use serde::{Deserialize, Serialize};
 
-use super::AdminState;
-pub(crate) use ledger::Ledger;
+pub use ledger::Ledger;
 pub use month::{InvalidMonth, Month};
 pub use report::{Selection, UsageRow, UsageRows, csv, months, read};
 pub(crate) use sampling::measure;
@@ -147,8 +146,8 @@ pub(crate) struct Summary {
 pub struct UsageRecorder {
     /// The actors.
     pub system: System,
-    /// The state that has the counts of this node.
-    pub admin: Arc<AdminState>,
+    /// The usage on its way to the store.
+    pub ledger: Arc<Ledger>,
     /// The domains that were added at run time.
     pub domains: Arc<StoredDomains>,
     /// The id of this node.

@@ -11,7 +11,6 @@ use muster_actors::tasks::{Next, Outcome, Singleton};
 use muster_actors::{AccountService, System, now};
 use muster_cluster::State;
 use muster_features::server::upload::domain_quota;
-use muster_proto::accounts::AccountEnvironment;
 use muster_proto::archive::{ARCHIVE, ARCHIVE_SIZE, HISTORY, sweep};
 use muster_proto::domains::DomainState;
 use muster_proto::machine::{Read, Timestamp};
@@ -22,7 +21,8 @@ use muster_runtime::domains::StoredDomains;
 use serde::{Deserialize, Serialize};
 
 use super::{Month, Record, StoredBytes, Summary, Tenant, USAGE_SUMMARY};
-use crate::rpc;
+use crate::tenant_requests;
+use muster_proto::accounts::AccountEnvironment;
 
 table! {
     /// The last pass over a domain.
@@ -142,7 +142,7 @@ async fn step(system: &System, tenant: Tenant) -> Outcome {
         .filter(|member| member.state == State::Up)
         .min_by_key(|_| rand::random::<u64>());
     let node = chosen.ok_or("no node is up")?.incarnation;
-    let request = rpc::MeasureStorage(StoragePage {
+    let request = tenant_requests::MeasureStorage(StoragePage {
         domain: domain.clone(),
         start,
     });

@@ -306,8 +306,11 @@ fn rejoin(token: &JoinToken, config: &Config) -> Result<(), Failure> {
     }
     let (grant, new) = claim(&mut connection, &config.node.id, None)?;
     if setup::auth_secret(config).map_err(to_failure)? != grant.server_secret {
-        muster_runtime::secrets::write_server_secret(config, &grant.server_secret)
-            .map_err(to_failure)?;
+        muster_runtime::credentials::server_secret::write_server_secret(
+            config,
+            &grant.server_secret,
+        )
+        .map_err(to_failure)?;
     }
     let auth = (config.secret_file() == *key_file).then_some(grant.server_secret);
     let keys = KeyFile {

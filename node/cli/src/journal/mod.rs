@@ -17,7 +17,7 @@ use muster_proto::events::journal::{Head, JOURNAL_HEADS};
 use muster_proto::events::verify::{Report, Verifier};
 use muster_proto::machine::Timestamp;
 use muster_runtime::events::DeliveryStatus;
-use muster_runtime::events::coverage::{self, Coverage, Pause};
+use muster_runtime::settings::journal_coverage::{self, Coverage, Pause};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -136,7 +136,7 @@ impl Journal {
                     .await?;
             }
             Ok((
-                coverage::read(&*store, &config.options, name).await?,
+                journal_coverage::read(&*store, &config.options, name).await?,
                 DeliveryStatus::read(&*store, name).await?,
             ))
         };

@@ -14,19 +14,21 @@ use muster_sites::HasSite;
 use openssl::ssl::SslContext;
 use tokio::sync::{mpsc, oneshot};
 
-use super::Command;
+use super::node::Command;
 use muster_admin::usage::UsageRecorder;
-use muster_admin::{join, logins, rpc, users};
+use muster_admin::{join, logins, users};
 use muster_config::{Config, Kind, Listener, ListenerTls};
 use muster_http::{HttpListener, upload};
+use muster_routes::node_state::NodeState;
 use muster_routes::state::Shared;
 use muster_runtime::certificates::Certificates;
+use muster_runtime::cluster_setup;
 use muster_runtime::data_dir::DataDir;
 use muster_runtime::error::StartError;
 use muster_runtime::tls::TlsError;
 use muster_runtime::{
     acme, credentials, directories, drain, duplicate_id, events, file_store, listen, log,
-    members_file, metrics, secrets, setup, tls,
+    members_file, metrics, secrets, tls,
 };
 
 type CommandReceiver = mpsc::UnboundedReceiver<Command>;
@@ -37,15 +39,16 @@ pub(crate) async fn run(
     config: Config,
     extend: Box<dyn FnOnce(&mut muster_actors::Setup) + Send>,
     data_dir: &DataDir,
-    shared: Arc<Shared>,
+    node: Arc<NodeState>,
     mut command_receiver: CommandReceiver,
     bound: AddressSender,
 ) -> Result<(), StartError> {
+    let shared = &node.shared;
     listen::raise_descriptor_limit();
-    start_monitoring(&shared);
+    start_monitoring(shared);
     let certificates = &shared.certificates;
     let clients = ClientListeners::bind(&config, certificates)?;
-    let pages = bind_http(&config, &shared)?;
+    let pages = bind_http(&config, &node)?;
     let mut addresses = clients.addresses();
     addresses.extend(
         pages
@@ -62,26 +65,26 @@ pub(crate) async fn run(
         .as_deref()
         .map(listen::bind_unix)
         .transpose()?;
-    let http_servers = muster_routes::serve(pages, socket, &shared).map_err(StartError::Thread)?;
+    let http_servers = muster_routes::serve(pages, socket, &node).map_err(StartError::Thread)?;
     let probes = bind_all(&config, Kind::Health)?;
     addresses.extend(
         probes
             .iter()
             .filter_map(|socket| Some((Kind::Health, socket.local_addr().ok()?))),
     );
-    let _probes = muster_routes::probes::serve(probes, &shared).map_err(StartError::Thread)?;
+    let _probes = muster_routes::probes::serve(probes, shared).map_err(StartError::Thread)?;
     let uploads = upload::bind(&config)?;
     addresses.extend(uploads.addresses());
     // The task `credentials` repeats this, and reports a failure.
     let _ = credentials::renew(&config);
     let mut setup = muster_actors::Setup {
         tasks: shared.tasks.clone(),
-        ..setup::setup(&config)?
+        ..muster_runtime::actor_setup::setup(&config)?
     };
     extend(&mut setup);
     setup.cluster.lock = data_dir.lock.clone();
-    let join_requests = join::server::attach(&config, &mut setup.cluster, &shared.admin);
-    let uploads = uploads.serve(&config, certificates, &shared.tasks, shared.clone())?;
+    let join_requests = join::server::attach(&config, &mut setup.cluster, &node.fleet);
+    let uploads = uploads.serve(&config, certificates, &shared.tasks, node.clone())?;
     setup.federation = Some(shared.settings.federation(&config)?);
     listeners.extend(
         setup
@@ -93,20 +96,20 @@ pub(crate) async fn run(
     let _ = bound.send(addresses);
 
     let system = tokio::select! {
-        system = start_system(setup, &config, &shared) => system?,
+        system = start_system(setup, &config, shared) => system?,
         () = until_stop(&mut command_receiver) => return Err(StartError::Stopped),
     };
     let serve = async {
         wait_for_homes(&system, &mut command_receiver).await?;
-        let _answering = answer_requests(&system, &config, &shared);
+        let _answering = node.answer_requests(&system, &config);
         for (_, _, listener) in clients.0.iter() {
             system.add_listener(listener.clone());
         }
-        let _directories = start_tasks(&system, &config, &shared).await?;
-        join::server::serve(system.clone(), shared.admin.clone(), join_requests);
+        let _directories = start_tasks(&system, &config, &node).await?;
+        join::server::serve(system.clone(), node.fleet.clone(), join_requests);
         listeners.extend(clients.accept(&system));
-        let reloads = follow_credentials(config.clone(), listeners, system.clone(), shared.clone());
-        handle_commands(&config, &reloads, &system, &shared, &mut command_receiver).await
+        let reloads = follow_credentials(config.clone(), listeners, system.clone(), node.clone());
+        handle_commands(&config, &reloads, &system, &node, &mut command_receiver).await
     };
     let end = tokio::select! {
         end = serve => end,
@@ -115,7 +118,7 @@ pub(crate) async fn run(
             system.kill();
             Err(started.map_or_else(StartError::Conflict, |started| duplicate_id::record(&config, started)))
         }
-        reason = run_site(&system, &config, &shared) => Err(StartError::Site(reason)),
+        reason = run_site(&system, &config, &node) => Err(StartError::Site(reason)),
         task = shared.tasks.failure() => {
             system.kill();
             Err(StartError::Task(task))
@@ -182,7 +185,7 @@ async fn wait_for_homes(
 
 /// Waits until the cluster is a site, and runs the tasks of a site. Returns the reason when
 /// the site must stop.
-async fn run_site(system: &System, config: &Config, shared: &Arc<Shared>) -> String {
+async fn run_site(system: &System, config: &Config, node: &Arc<NodeState>) -> String {
     drop(
         system
             .site()
@@ -191,26 +194,15 @@ async fn run_site(system: &System, config: &Config, shared: &Arc<Shared>) -> Str
             .wait_for(Option::is_some)
             .await,
     );
-    muster_routes::forwarding::serve(system.site().site_calls(), system.clone(), shared.clone());
-    muster_admin::sites::run(system, config, &shared.admin).await
+    muster_routes::site_responder::serve(system.site().site_calls(), system.clone(), node.clone());
+    muster_admin::sites::run(system, config, &node.fleet).await
 }
 
-/// Answers the requests of the administration, until the result is dropped.
-fn answer_requests(system: &System, config: &Config, shared: &Shared) -> Arc<rpc::AnsweringNode> {
-    rpc::register(rpc::AnsweringNode {
-        system: system.clone(),
-        admin: shared.admin.clone(),
-        config: config.clone(),
-        certificates: shared.certificates.clone(),
-        domains: shared.stored_domains.clone(),
-    })
-}
-
-fn usage_recorder(system: &System, config: &Config, shared: &Shared) -> UsageRecorder {
+fn usage_recorder(system: &System, config: &Config, node: &NodeState) -> UsageRecorder {
     UsageRecorder {
         system: system.clone(),
-        admin: shared.admin.clone(),
-        domains: shared.stored_domains.clone(),
+        ledger: node.usage.clone(),
+        domains: node.shared.stored_domains.clone(),
         node: config.node.id.clone(),
     }
 }
@@ -219,8 +211,9 @@ fn usage_recorder(system: &System, config: &Config, shared: &Shared) -> UsageRec
 async fn start_tasks(
     system: &System,
     config: &Config,
-    shared: &Shared,
+    node: &NodeState,
 ) -> Result<directories::Thread, StartError> {
+    let shared = &node.shared;
     muster_admin::names::start(system.clone(), shared.stored_domains.clone());
     shared.certificates.tickets.clone().share(system);
     muster_runtime::filters::start(system, shared.settings.clone());
@@ -255,22 +248,24 @@ async fn start_tasks(
         shared.certificates.clone(),
         shared.stored_domains.clone(),
     );
-    muster_admin::traffic::sample(system.clone(), shared.admin.clone(), config.node.id.clone());
-    muster_admin::histories::copy(system.clone(), shared.admin.clone());
+    muster_admin::traffic::sample(
+        system.clone(),
+        node.diagnosis.clone(),
+        config.node.id.clone(),
+    );
+    muster_admin::histories::copy(system.clone(), node.diagnosis.clone());
     muster_admin::top::start(
         system.clone(),
-        shared.admin.clone(),
+        node.diagnosis.clone(),
         shared.stored_domains.clone(),
     );
-    usage_recorder(system, config, shared).start();
-    muster_admin::member_events::watch_members(system.clone(), shared.admin.clone());
+    usage_recorder(system, config, node).start();
+    muster_admin::member_events::watch_members(system.clone(), node.diagnosis.clone());
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");
     // This thread accepts bursts of connections, so it gets a lower priority than the others.
     // Threads that it has already started keep their priority.
     priority::lower_priority();
-    shared
-        .admin
-        .directories
+    node.directories
         .clone()
         .start(system.clone(), shared.stored_domains.clone())
         .map_err(StartError::Thread)
@@ -284,21 +279,21 @@ fn follow_credentials(
     config: Config,
     listeners: Vec<Arc<ClientListener>>,
     system: System,
-    shared: Arc<Shared>,
+    node: Arc<NodeState>,
 ) -> Refresher<()> {
     let interval = Duration::from_secs(config.tls.reload_seconds);
     let reloads = Refresher::<()>::default();
     let mut loaded_files = tls::file_states(&config);
     let mut certificate_failures = Vec::new();
 
-    shared.tasks.clone().follow(
+    node.shared.tasks.clone().follow(
         "credentials",
         interval,
         &reloads,
         async move |Changes { keys, .. }| {
-            shared.settings.refresher.request(None);
-            let mut failures = shared
-                .admin
+            node.shared.settings.refresher.request(None);
+            let mut failures = node
+                .fleet
                 .credentials
                 .get()
                 .map(|it| it.maintain())
@@ -314,7 +309,7 @@ fn follow_credentials(
             if files != loaded_files || !keys.is_empty() {
                 loaded_files = files;
                 certificate_failures =
-                    reload_certificates(&config, &listeners, &shared.certificates, &system);
+                    reload_certificates(&config, &listeners, &node.shared.certificates, &system);
             }
             failures.extend_from_slice(&certificate_failures);
 
@@ -333,18 +328,18 @@ async fn handle_commands(
     config: &Config,
     reloads: &Refresher<()>,
     system: &System,
-    shared: &Shared,
+    node: &NodeState,
     command_receiver: &mut CommandReceiver,
 ) -> Result<(), StartError> {
     loop {
         match command_receiver.recv().await {
             Some(Command::Reload) => {
                 reloads.request(Some(()));
-                reload_file(config, shared);
+                reload_file(config, &node.shared);
             }
             Some(Command::Stop) => {
                 muster_runtime::audit_log::flush(system).await;
-                let usage = usage_recorder(system, config, shared);
+                let usage = usage_recorder(system, config, node);
                 let abort = until_stop(command_receiver);
                 return Ok(drain::leave(system, &config.node, usage.finish(), abort).await?);
             }
@@ -401,7 +396,7 @@ fn reload_certificates(
             }
         }
     }
-    let links = setup::link_certificates(config).map_err(StartError::from);
+    let links = cluster_setup::link_certificates(config).map_err(StartError::from);
     match links.and_then(|links| Ok(links.map(|links| system.reload_links(&links)).transpose()?)) {
         Ok(None) => {}
         Ok(Some(())) => tracing::info!("link certificates were reloaded; new links use them"),
@@ -456,15 +451,15 @@ fn bind<T>(
 
 fn bind_http(
     config: &Config,
-    shared: &Arc<Shared>,
+    node: &Arc<NodeState>,
 ) -> Result<Vec<(Arc<HttpListener>, StdListener)>, StartError> {
     for warning in config.origin_warnings() {
         tracing::warn!("{warning}");
     }
     let context = context(config, &[Kind::Http], || {
-        tls::http_context(&config.tls, &shared.certificates)
+        tls::http_context(&config.tls, &node.shared.certificates)
     })?;
-    let files = upload::Files::open(config, Arc::<Shared>::downgrade(shared))?;
+    let files = upload::Files::open(config, Arc::<NodeState>::downgrade(node))?;
     let listeners = config.listeners(Kind::Http).map(|listener| {
         let tls = muster_actors::ListenerTls::WebSocket;
         let sockets = Arc::new(ClientListener::new(

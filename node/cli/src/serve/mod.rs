@@ -15,8 +15,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::user::with_store;
 use super::{ConfigFile, Failure, to_failure};
 use muster_config::{Config, Kind, Store};
+use muster_runtime::cluster_setup;
 use muster_runtime::error::StartError;
-use muster_runtime::{accounts, certificates, choices, data_dir, log, setup};
+use muster_runtime::{accounts, certificates, choices, data_dir, log};
 pub use node::{Command, Node, Running};
 
 /// systemd creates these directories at the start of the service.
@@ -110,7 +111,7 @@ fn check_store(config: &Config) -> Result<Vec<String>, Failure> {
         choices::check_empty_store(config)?;
         return Ok(vec![]);
     }
-    let mut cluster = setup::cluster(config).map_err(StartError::from)?;
+    let mut cluster = cluster_setup::cluster(config).map_err(StartError::from)?;
     cluster.lock = data_dir::inspect_lock(config);
     // In a container, a sandboxed service sees another boot id than this command, so the ids of
     // their locks differ.

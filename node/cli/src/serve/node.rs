@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::lifecycle;
 use muster_config::{Config, Kind};
-use muster_routes::state::Shared;
+use muster_routes::node_state::NodeState;
 use muster_runtime::certificates::Certificates;
 use muster_runtime::data_dir::DataDir;
 use muster_runtime::error::StartError;
@@ -50,9 +50,9 @@ impl Node {
         let (commands, command_receiver) = mpsc::unbounded_channel();
         let (bound, is_bound) = oneshot::channel();
         let data_dir = DataDir::open(&config)?;
-        let shared = Arc::new(Shared::new(&config, Certificates::load(&config)?));
+        let state = Arc::new(NodeState::new(&config, Certificates::load(&config)?));
         let thread = std::thread::Builder::new().name(format!("node {}", config.node.id));
-        let inside = shared.clone();
+        let inside = state.clone();
         let thread = thread
             .spawn(move || {
                 actix_rt::System::new().block_on(lifecycle::run(
@@ -69,7 +69,7 @@ impl Node {
             Ok(addresses) => Ok(Running {
                 addresses,
                 commands,
-                shared,
+                state,
                 thread: Some(thread),
             }),
             // The node ended before its ports were bound, and its thread returns the reason.
@@ -82,7 +82,7 @@ impl Node {
 pub struct Running {
     addresses: Vec<(Kind, SocketAddr)>,
     commands: mpsc::UnboundedSender<Command>,
-    shared: Arc<Shared>,
+    state: Arc<NodeState>,
     thread: Option<JoinHandle<Result<(), StartError>>>,
 }
 
@@ -98,17 +98,17 @@ impl Running {
 
     /// The bound address of the listener for sites, while the cluster is a site.
     pub fn site_address(&self) -> Option<SocketAddr> {
-        self.shared.admin.site.address.get().copied()
+        self.state.fleet.site.address.get().copied()
     }
 
     /// The actors, after they have started.
     pub fn system(&self) -> Option<System> {
-        self.shared.system()
+        self.state.shared.system()
     }
 
     /// Whether the node accepts clients.
     pub fn is_ready(&self) -> bool {
-        self.shared.is_ready().is_ok()
+        self.state.shared.is_ready().is_ok()
     }
 
     /// Waits until the node is ready. Returns `false` if it ends or the timeout passes first.

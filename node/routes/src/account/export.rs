@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 use super::{credentials_of_session, session_ended};
 use crate::api::{self, ApiError};
 use crate::forwarding;
+use crate::pages::Pages;
 use crate::reply::HttpReply;
 use crate::state::Shared;
 use muster_admin::sessions::SessionToken;
@@ -54,16 +55,14 @@ pub(crate) fn permits() -> FairSemaphore {
 /// a failed download.
 pub(super) fn download(
     shared: Data<Shared>,
+    pages: &Pages,
     system: System,
     token: SessionToken,
 ) -> Result<HttpResponse, ApiError> {
     let share = Share::of(token.account.as_str(), &system.options());
     let busy =
         || ApiError::unavailable("Too many downloads are in progress. Please try again later.");
-    let permit = shared
-        .downloads
-        .try_acquire(share.into())
-        .ok_or_else(busy)?;
+    let permit = pages.downloads.try_acquire(share.into()).ok_or_else(busy)?;
 
     // The connection polls the body only while the browser reads. So a task must notice a stall,
     // and release the permit.

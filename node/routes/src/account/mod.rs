@@ -17,7 +17,7 @@ use actix_web::http::header::USER_AGENT;
 use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::{Next, from_fn};
 use actix_web::web::{self, Data, Form, Query, ServiceConfig};
-use actix_web::{Error, HttpMessage, HttpRequest, HttpResponse, ResponseError};
+use actix_web::{Error, HttpMessage, HttpRequest, HttpResponse};
 use jid::BareJid;
 use muster_actors::diagnostics::LoginAttempt;
 use muster_actors::{System, now};
@@ -31,15 +31,19 @@ use serde::{Deserialize, Serialize};
 
 use self::view::{Device, Notice, Overview, Typed};
 use super::api::{self, ApiError};
-use super::forwarding::{HomePage, at_home, calling_site, read_body};
+use super::forwarding::{calling_site, read_body};
+use super::home_page::{HomePage, at_home};
 use super::language::Language;
 use super::logins;
 use super::page::{starting, unavailable};
 use super::password;
 use super::reply::session_of;
-use super::sso::{self, DomainQuery, host_cookie, is_same_secret, redirect};
+use super::sso::{self, DomainQuery, is_same_secret, redirect};
 use super::state::Shared;
 use super::submission::{Submission, Submitted};
+use crate::api::cookies::host_cookie;
+use crate::pages::Pages;
+use actix_web::ResponseError;
 use muster_admin::sessions::{SESSION_SECONDS, SessionToken, Validity};
 use muster_admin::users::Users;
 use muster_admin::{account_rates, own_account};
@@ -145,10 +149,11 @@ impl HomePage for View {
                 &typed,
             ),
             (Self::Export, Some(token)) => {
-                let Some(shared) = request.app_data::<Data<Shared>>() else {
+                let shared = request.app_data::<Data<Shared>>();
+                let Some((shared, pages)) = shared.zip(request.app_data::<Data<Pages>>()) else {
                     return starting(request);
                 };
-                let download = export::download(shared.clone(), system.clone(), token);
+                let download = export::download(shared.clone(), pages, system.clone(), token);
                 download.unwrap_or_else(|error| unavailable(request, &error))
             }
             (Self::LoggedOut, Some(token)) => {
@@ -178,7 +183,7 @@ fn named_account(
 
 /// The token in the cookie of a request.
 fn token(request: &HttpRequest, listener: &HttpListener) -> Option<SessionToken> {
-    let cookie = sso::read_cookie(
+    let cookie = crate::api::cookies::read_cookie(
         request,
         host_cookie(listener, COOKIE, String::new(), 0).name(),
     )?;
@@ -262,7 +267,6 @@ async fn credentials_of_session(
         .await
         .map_err(store_failed)?;
     let validity = shared
-        .admin
         .sessions
         .check(system.providers(), token, now())
         .await
@@ -284,7 +288,6 @@ pub(super) async fn begin_session(
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let token = SessionToken::new(attempt.account.clone()).for_account_page();
     shared
-        .admin
         .sessions
         .begin(&*system.storage(), &token, found, now())
         .await
@@ -417,7 +420,7 @@ impl Visit {
             return Err(foreign_request());
         }
         let host = self.system.accounts();
-        let sessions = &self.shared.admin.sessions;
+        let sessions = &self.shared.sessions;
         match action {
             Action::Login { jid, password } => self.log_in(jid.trim(), &password).await,
             Action::Create { csrf, name } => {

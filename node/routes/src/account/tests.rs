@@ -1,10 +1,10 @@
 //! The account page with a hostile home.
 
-use actix_web::body::MessageBody;
 use actix_web::test::TestRequest;
 
 use super::*;
-use crate::forwarding::page_call;
+use crate::home_page::page_call;
+use actix_web::body::MessageBody;
 
 fn sessions() -> [SessionToken; 2] {
     ["romeo@montague.lit", "prince@montague.lit"]

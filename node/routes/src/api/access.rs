@@ -22,11 +22,13 @@ use serde::Deserialize;
 use super::caller::{Caller, Credential};
 use super::error::ApiError;
 use super::input::Reader;
-use super::{Operation, Permission, Scope, ScopeLevel, placement, sessions};
+use super::permission::{Permission, ScopeLevel};
+use super::{Operation, cookies, placement};
 use crate::forwarding::{Forwarded, calling_site};
 use crate::state::Shared;
 use muster_config::{Config, Service, tokens};
 use muster_http::HttpListener;
+use muster_proto::authorization::Scope;
 use muster_runtime::author::{self, NODE_TOKEN, USER_HEADER};
 
 /// The rate limit of each caller or tenant: 200 requests per second, with a burst of the same size.
@@ -38,10 +40,6 @@ const RATE: Rate = Rate {
 const CALLERS_MAX: usize = 10_000;
 /// The number of requests that the administrators and tokens of one domain can have in progress.
 const TENANT_REQUESTS_MAX: usize = 16;
-/// The number of password links that a node posts to webhooks at once, and the share of one domain.
-/// Each needs a thread.
-const LINK_REQUESTS_MAX: usize = 32;
-const DOMAIN_LINK_REQUESTS_MAX: usize = 8;
 
 /// The configuration of access.
 pub(crate) struct Access {
@@ -51,8 +49,6 @@ pub(crate) struct Access {
     pub(crate) cluster_directory: Option<PathBuf>,
     buckets: Mutex<HashMap<String, TokenBucket>>,
     tenant_requests: KeyedSemaphore<String>,
-    /// The password links that wait for a webhook, by domain.
-    pub(super) link_requests: KeyedSemaphore<String>,
     since: Instant,
 }
 
@@ -63,7 +59,6 @@ impl Access {
             cluster_directory: config.admin.cluster_directory.clone(),
             buckets: Mutex::default(),
             tenant_requests: KeyedSemaphore::new(usize::MAX, TENANT_REQUESTS_MAX),
-            link_requests: KeyedSemaphore::new(LINK_REQUESTS_MAX, DOMAIN_LINK_REQUESTS_MAX),
             since: Instant::now(),
         }
     }
@@ -276,7 +271,7 @@ async fn identify(
         )
         .await;
     }
-    let session = sessions::current(shared, permission, request).await?;
+    let session = cookies::current(shared, permission, request).await?;
     if *request.method() == Method::GET {
         return Ok(Credential::Session(session));
     }

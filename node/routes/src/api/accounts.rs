@@ -8,28 +8,27 @@ use actix_web::web::{Data, Json, Path, Payload, Query, ReqData};
 use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;
 use jid::BareJid;
-use muster_actors::{PageRange, System, run_blocking};
+use muster_actors::{System, run_blocking};
 use muster_cluster::Incarnation;
 use muster_proto::accounts::AccountQuery::List;
-use muster_proto::accounts::{Loss, Selection, SuspensionReason};
+use muster_proto::accounts::{Loss, Selection};
 use muster_proto::archive::ARCHIVE;
 use muster_proto::authorization::{Scope, Target};
 use muster_proto::machine::{Order, Read};
-use muster_proto::ns;
 use muster_proto::sasl::tokens::{ClientTokens, TOKENS};
 use muster_proto::sasl::{Credentials, ExternalState, Source};
 use muster_proto::session::offline::{OFFLINE, WAITING};
-use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::store::FieldRange;
-use muster_proto::xml::el;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::{IntoParams, ToSchema};
 
+use super::asking::{Address, inspect};
 use super::caller::Caller;
-use super::connections::{Cursor, DomainFilter};
-use super::error::{ApiError, check_stanza, malformed};
+use super::error::{ApiError, malformed};
+use super::guards::parse_reason;
+use super::paging::read_page;
+use super::paging::{Cursor, DomainFilter};
 use super::placement::{find_site, named_site};
 use super::{ApiResult, Created, Done, IMPORT_BYTES_MAX, WithStatus};
 use crate::forwarding::{self, is_forwarded};
@@ -40,9 +39,6 @@ use muster_admin::password_links::{self, PasswordLink};
 use muster_admin::site_calls::{Call, own_name};
 use muster_admin::users::{self, ImportList, UserError, Users};
 
-/// The default and the maximum number of entries on one page.
-pub(super) const PAGE: usize = 50;
-pub(super) const PAGE_MAX: usize = 1_000;
 /// The number of lines of an import that one call passes to another site.
 const LINES_PER_CALL: usize = 500;
 /// The number of accounts whose rights an import checks before other requests get their turn.
@@ -160,12 +156,6 @@ impl AccountState {
     }
 }
 
-/// The address of a new account or room.
-#[derive(Serialize, ToSchema)]
-pub(super) struct Address {
-    pub(super) jid: String,
-}
-
 #[derive(Serialize, ToSchema)]
 pub(super) struct ImportResult {
     /// The number of accounts in the text.
@@ -224,48 +214,34 @@ struct Device {
     since: u64,
 }
 
-/// The number of domains whose lists are read at once.
-pub(super) const DOMAINS_AT_ONCE: usize = 64;
-
-/// A page of addresses from the sorted lists of these domains, and the value of `after`
-/// for the next page.
-pub(super) async fn read_page(
-    system: &System,
-    query: fn(String, FieldRange) -> Read,
-    cursor: &Cursor,
-    domains: Vec<String>,
-) -> Result<(Vec<String>, Option<String>), ApiError> {
-    let PageRange {
-        prefix,
-        after,
-        limit,
-        domains,
-    } = cursor.range(domains);
-    let mut found = BTreeMap::new();
-    let names = FieldRange {
-        prefix,
-        after,
-        limit,
-    };
-    for some in domains.chunks(DOMAINS_AT_ONCE) {
-        let reads = some.iter().map(|domain| {
-            system
-                .providers()
-                .read(query(domain.clone(), names.clone()))
-        });
-        for reply in try_join_all(reads).await? {
-            found.extend(
-                reply
-                    .into_map()?
-                    .into_iter()
-                    .map(|(jid, _)| (jid.clone(), jid)),
-            );
-        }
-        while found.len() > limit {
-            found.pop_last();
-        }
+impl From<UserError> for ApiError {
+    fn from(error: UserError) -> Self {
+        let status = match &error {
+            UserError::Jid(..)
+            | UserError::Domain(_)
+            | UserError::Line(_)
+            | UserError::InvitationDays(_)
+            | UserError::Password(..) => StatusCode::BAD_REQUEST,
+            UserError::Keys(_) | UserError::AmbiguousDomain | UserError::TooManyInvitations(..) => {
+                StatusCode::BAD_REQUEST
+            }
+            UserError::Exists(_) | UserError::ReadOnly(_) | UserError::Disabled(_) => {
+                StatusCode::CONFLICT
+            }
+            UserError::Source(..)
+            | UserError::NotInSource(_)
+            | UserError::Elsewhere(..)
+            | UserError::OtherPasswords(..)
+            | UserError::Held(_)
+            | UserError::Quota(..)
+            | UserError::ClosedGroup(_) => StatusCode::CONFLICT,
+            UserError::Unknown(_) | UserError::UnknownGroup(_) => StatusCode::NOT_FOUND,
+            UserError::Store(_) | UserError::SourceUnavailable(_) | UserError::Unavailable(..) => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
+        };
+        Self::new(status, error.to_string())
     }
-    Ok(cursor.page(found))
 }
 
 pub(super) fn users(shared: &Shared) -> Result<(System, Users), ApiError> {
@@ -544,21 +520,6 @@ pub(super) async fn show(
     })?))
 }
 
-/// Asks an account or a room for its details.
-pub(super) async fn inspect<T: DeserializeOwned>(
-    system: &System,
-    jid: &BareJid,
-    name: &'static str,
-) -> Result<T, ApiError> {
-    let request = Stanza::iq(IqType::Get, "", Some(&el(name, ns::INSPECTION))).with_to(jid.clone());
-    let answer = check_stanza(system.request(request).await?)?;
-    let text = answer
-        .child(name, ns::INSPECTION)
-        .map(|payload| payload.text())
-        .unwrap_or_default();
-    serde_json::from_str(&text).map_err(|error| ApiError::bad_request(error.to_string()))
-}
-
 /// Replaces the incarnations of nodes by their names.
 fn name_nodes(system: &System, clients: &mut Value) {
     let members = system.members();
@@ -614,22 +575,6 @@ async fn check_loss(caller: &Caller, shared: &Shared, jid: &str) -> Result<(), A
         }
         None => Ok(()),
     }
-}
-
-/// Checks the reason of a request. Only a request that disables an account or suspends a
-/// domain can have one.
-pub(super) fn parse_reason(
-    text: Option<String>,
-    is_suspension: bool,
-) -> Result<Option<SuspensionReason>, ApiError> {
-    if text.is_some() && !is_suspension {
-        return Err(ApiError::bad_request(
-            "a reason can only be given to disable an account or to suspend a domain",
-        ));
-    }
-    text.map(SuspensionReason::try_from)
-        .transpose()
-        .map_err(|error| ApiError::bad_request(error.to_string()))
 }
 
 pub(super) async fn revoke_access(

@@ -1,6 +1,5 @@
 //! The message archives of accounts and rooms.
 
-use actix_web::ResponseError;
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path, Query, ReqData};
 use jid::BareJid;
@@ -10,20 +9,23 @@ use muster_proto::archive::{SENDER_ID, is_message_id, message_id};
 use muster_proto::authorization::Target;
 use muster_proto::form::{Field, Form, FormKind};
 use muster_proto::stanza::IqType;
-use muster_proto::xml::{Build, el};
+use muster_proto::xml::el;
 use muster_proto::{codecs, ns};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
 use super::accounts::users;
+use super::asking::request;
 use super::caller::Caller;
 use super::error::{ApiError, malformed};
-use super::messages::is_account;
-use super::rooms::{request, room};
+use super::placement::is_account;
+use super::rooms::room;
 use super::{ApiResult, Done};
 use crate::state::Shared;
+use actix_web::ResponseError;
 use muster_admin::archives::{ArchiveError, Archives};
+use muster_proto::xml::Build;
 
 /// An id with so many entries is ambiguous, even if they are equal.
 const SAME_ID_MAX: usize = 20;

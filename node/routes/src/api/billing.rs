@@ -9,12 +9,12 @@ use jid::BareJid;
 use muster_actors::PageRange;
 use serde_json::{Map, Value};
 
+use super::asking::ask_nodes;
 use super::caller::Caller;
-use super::connections::ask_nodes;
-use super::domains::require_all_scopes;
 use super::error::ApiError;
+use super::guards::require_all_scopes;
 use crate::state::Shared;
-use muster_admin::rpc;
+use muster_admin::api_requests;
 
 /// The keys of `quota` that a plan sells. The other keys protect the memory of the nodes.
 const QUOTA_KEYS: [&str; 3] = ["accounts_max", "rooms_max", "upload_bytes_max"];
@@ -145,7 +145,7 @@ async fn is_other_server(shared: &Shared, name: &str) -> Result<bool, ApiError> 
         limit: 1,
         domains: vec![],
     };
-    let (answers, unanswered) = ask_nodes(shared, &rpc::Servers(range)).await?;
+    let (answers, unanswered) = ask_nodes(shared, &api_requests::Servers(range)).await?;
     if let Some(node) = unanswered.first() {
         return Err(ApiError::unavailable(format!(
             "the node {node} has not answered; please repeat the request"

@@ -4,15 +4,16 @@
 use actix_web::web::{Data, Json, Path};
 use muster_proto::ns;
 use muster_proto::stanza::IqType;
-use muster_proto::xml::{Build, el};
+use muster_proto::xml::el;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::accounts::users;
+use super::asking::request;
 use super::error::malformed;
-use super::rooms::request;
 use super::{ApiResult, Done};
 use crate::state::Shared;
+use muster_proto::xml::Build;
 
 #[derive(Serialize, ToSchema)]
 pub(super) struct BlockList {

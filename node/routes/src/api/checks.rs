@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use super::error::ApiError;
 use super::{ApiResult, system};
 use crate::state::Shared;
-use muster_admin::doctor::{self, Report};
+use muster_admin::doctor::{self, Doctor, Report};
 
 #[derive(Default, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -19,18 +19,22 @@ pub(super) struct CheckOptions {
     remote: Option<String>,
 }
 
-pub(super) async fn show(shared: Data<Shared>) -> ApiResult<Report> {
+pub(super) async fn show(shared: Data<Shared>, doctor: Data<Doctor>) -> ApiResult<Report> {
     let system = system(&shared)?;
     // A caller that disconnects must not end the run, or each of its requests would
     // start the probes again.
-    let report = actix_rt::spawn(async move { shared.doctor.report(&system, false).await });
+    let report = actix_rt::spawn(async move { doctor.report(&system, false).await });
     report
         .await
         .map(Json)
         .map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
 }
 
-pub(super) async fn run(shared: Data<Shared>, options: Json<CheckOptions>) -> ApiResult<Report> {
+pub(super) async fn run(
+    shared: Data<Shared>,
+    doctor: Data<Doctor>,
+    options: Json<CheckOptions>,
+) -> ApiResult<Report> {
     let system = system(&shared)?;
     let remote = options.remote.as_deref().map(|name| {
         let domain = BareJid::new(name)
@@ -43,7 +47,7 @@ pub(super) async fn run(shared: Data<Shared>, options: Json<CheckOptions>) -> Ap
             .transpose()?
             .map(|domain| doctor::ping(&system, domain)),
     );
-    let (mut report, ping) = join(shared.doctor.report(&system, true), ping).await;
+    let (mut report, ping) = join(doctor.report(&system, true), ping).await;
     report.extend(ping);
     Ok(Json(report))
 }

@@ -1,28 +1,29 @@
-//! The cluster: nodes, ring, events, traffic and health; draining, returning and removing nodes.
+//! The cluster: nodes, ring, events, traffic and health.
 
 use std::collections::BTreeMap;
 
-use actix_web::http::StatusCode;
-use actix_web::web::{Data, Json, Path, Query, ReqData};
+use actix_web::web::{Data, Json, Query, ReqData};
 use futures_util::future::join3;
 use jid::Jid;
 use muster_actors::{NodeStatus, RingSample, RingStatus, Status, keep_longest};
-use muster_cluster::{LinkStatus, Load, NodeId, State, TransitionError};
+use muster_cluster::{LinkStatus, Load, State};
 use muster_proto::session;
 use serde::{Deserialize, Serialize};
 use utoipa::openapi::{Object, ObjectBuilder, OneOfBuilder, RefOr, Schema, Type};
 use utoipa::{IntoParams, ToSchema};
 
+use super::asking::ask_nodes;
 use super::caller::Caller;
-use super::connections::ask_nodes;
 use super::error::ApiError;
-use super::{ApiResult, Done, WithStatus, processes, system};
+use super::{ApiResult, system};
 use crate::state::Shared;
-use muster_admin::AdminState;
-use muster_admin::health::{self, Finding, NodeHealth};
+use muster_admin::diagnosis_requests;
+use muster_admin::diagnosis_state::Diagnosis;
+use muster_admin::findings::Finding;
+use muster_admin::health::{self, NodeHealth};
 use muster_admin::member_events::{self, Event};
 use muster_admin::queued_messages;
-use muster_admin::rpc::{self, query_all};
+use muster_admin::rpc::query_all;
 use muster_admin::settings::{self, ClusterSettings};
 use muster_admin::traffic::{self, NodeTraffic, TrafficCopy};
 
@@ -41,11 +42,6 @@ pub(super) struct Ring {
     owner: Option<String>,
     /// All candidates in their order. The first that is up owns the slot.
     preference: Vec<String>,
-}
-
-#[derive(Serialize, ToSchema)]
-pub(super) struct DrainResult {
-    drained: bool,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -192,22 +188,7 @@ pub(super) async fn ring(shared: Data<Shared>, query: Query<RingQuery>) -> ApiRe
     }))
 }
 
-pub(super) async fn drain(shared: Data<Shared>) -> ApiResult<DrainResult> {
-    let system = system(&shared)?;
-    // The drain continues if its caller leaves. Otherwise the node would keep a part of its slots.
-    let drain =
-        actix_web::rt::spawn(
-            async move { muster_runtime::drain::drain(&system, &shared.node).await },
-        );
-    if drain.await.unwrap_or_default() {
-        Ok(Json(DrainResult { drained: true }))
-    } else {
-        let why = "the drain was cancelled, or stalled for node.drain_seconds_max";
-        Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, why))
-    }
-}
-
-fn node(node: &NodeStatus, status: &Status, admin: &AdminState) -> Node {
+fn node(node: &NodeStatus, status: &Status, diagnosis: &Diagnosis) -> Node {
     let member = &node.seen.member;
     let gossip = node.seen.gossip.as_ref();
     let is_own = member.node.as_str() == status.me;
@@ -233,7 +214,7 @@ fn node(node: &NodeStatus, status: &Status, admin: &AdminState) -> Node {
         version: version.map(str::to_owned),
         zone: member.zone.clone(),
         since: member.started.unwrap_or(member.incarnation).0 / 1_000_000,
-        state_since: member_events::state_since(admin, member),
+        state_since: member_events::state_since(diagnosis, member),
         link: node.seen.link,
         rtt_ms: node
             .seen
@@ -248,7 +229,7 @@ fn node(node: &NodeStatus, status: &Status, admin: &AdminState) -> Node {
     }
 }
 
-pub(super) async fn show(shared: Data<Shared>) -> ApiResult<Cluster> {
+pub(super) async fn show(shared: Data<Shared>, diagnosis: Data<Diagnosis>) -> ApiResult<Cluster> {
     let system = system(&shared)?;
     let status = system.status();
     let RingSample {
@@ -265,7 +246,7 @@ pub(super) async fn show(shared: Data<Shared>) -> ApiResult<Cluster> {
         nodes: status
             .nodes
             .iter()
-            .map(|seen| node(seen, &status, &shared.admin))
+            .map(|seen| node(seen, &status, &diagnosis))
             .collect(),
         ring: SlotSample {
             epoch: epoch.0,
@@ -282,10 +263,13 @@ pub(super) async fn events(shared: Data<Shared>) -> ApiResult<EventList> {
     }))
 }
 
-pub(super) async fn traffic(shared: Data<Shared>) -> ApiResult<ClusterTraffic> {
-    let nodes = query_all(&system(&shared)?, &rpc::Traffic).await;
+pub(super) async fn traffic(
+    shared: Data<Shared>,
+    diagnosis: Data<Diagnosis>,
+) -> ApiResult<ClusterTraffic> {
+    let nodes = query_all(&system(&shared)?, &diagnosis_requests::Traffic).await;
     Ok(Json(ClusterTraffic {
-        earlier: traffic::earlier(&shared.admin, &nodes),
+        earlier: traffic::earlier(&diagnosis, &nodes),
         until: traffic::complete_until(&nodes),
         nodes,
     }))
@@ -293,7 +277,7 @@ pub(super) async fn traffic(shared: Data<Shared>) -> ApiResult<ClusterTraffic> {
 
 pub(super) async fn health(shared: Data<Shared>) -> ApiResult<ClusterHealth> {
     let system = system(&shared)?;
-    let nodes = query_all(&system, &rpc::Health).await;
+    let nodes = query_all(&system, &diagnosis_requests::Health).await;
     let mut warnings = health::warnings(&system.status(), &nodes);
     let imports = muster_admin::imports::warnings(&system);
     let backups = muster_admin::backup::status::warnings(&system, &shared.settings);
@@ -309,7 +293,7 @@ pub(super) async fn health(shared: Data<Shared>) -> ApiResult<ClusterHealth> {
 
 pub(super) async fn settings(shared: Data<Shared>) -> ApiResult<ClusterSettings> {
     Ok(Json(settings::of_cluster(
-        query_all(&system(&shared)?, &rpc::Settings).await,
+        query_all(&system(&shared)?, &diagnosis_requests::Settings).await,
     )))
 }
 
@@ -317,7 +301,7 @@ pub(super) async fn waiting(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
 ) -> ApiResult<WaitingSessions> {
-    let (answers, unanswered) = ask_nodes(&shared, &rpc::LongestQueues).await?;
+    let (answers, unanswered) = ask_nodes(&shared, &diagnosis_requests::LongestQueues).await?;
     let mut sessions: Vec<_> = answers.into_iter().flat_map(|(_, it)| it).collect();
     sessions.retain(|session| caller.may_list(&session.jid));
     keep_longest(&mut sessions, queued_messages::SESSIONS_MAX);
@@ -336,67 +320,4 @@ pub(super) async fn waiting(
         sessions: sessions.into_iter().map(described).collect(),
         unanswered,
     }))
-}
-
-#[derive(Serialize, ToSchema)]
-pub(super) struct RemovedNode {
-    /// The secrets that the node still knows, each with the way to replace it.
-    rotate: Vec<String>,
-}
-
-pub(super) async fn remove(shared: Data<Shared>, node: Path<String>) -> ApiResult<RemovedNode> {
-    let node = NodeId::new(&node).map_err(|error| ApiError::bad_request(error.to_string()))?;
-    match system(&shared)?.remove_node(&node).await {
-        Ok(()) => Ok(Json(RemovedNode {
-            rotate: muster_admin::exposure::of_node(&shared.stored_domains),
-        })),
-        Err(error @ TransitionError::NoMember(_)) => Err(ApiError::not_found(error.to_string())),
-        Err(error @ TransitionError::NotDown(_)) => {
-            Err(ApiError::new(StatusCode::CONFLICT, error.to_string()))
-        }
-        Err(error) => {
-            let why =
-                format!("the removal is not confirmed ({error}); check the store, and try again");
-            Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why))
-        }
-    }
-}
-
-pub(super) async fn act(
-    shared: Data<Shared>,
-    path: Path<(String, String)>,
-) -> Result<WithStatus<Done, 202>, ApiError> {
-    let system = system(&shared)?;
-    let (node, action) = path.into_inner();
-    let is_draining = match action.as_str() {
-        "drain" => true,
-        "return" => false,
-        "kill" | "start" => {
-            let directory = shared.access.cluster_directory.as_deref().ok_or_else(|| {
-                let why = "only a cluster of `muster up` kills and starts its nodes";
-                ApiError::new(StatusCode::FORBIDDEN, why)
-            })?;
-            match action.as_str() {
-                "kill" => processes::kill(directory, &node)?,
-                _ => processes::start(directory, &node)?,
-            }
-            return Ok(WithStatus(Done {}));
-        }
-        _ => {
-            return Err(ApiError::not_found(format!(
-                "a node cannot {action:?}: drain, return, kill or start"
-            )));
-        }
-    };
-    let members = system.members();
-    let member = members
-        .iter()
-        .find(|seen| seen.member.node.as_str() == node);
-    let member =
-        member.ok_or_else(|| ApiError::not_found(format!("there is no {node} in this cluster")))?;
-    system
-        .requests()
-        .ask(member.member.incarnation, &rpc::SetDraining(is_draining))
-        .await?;
-    Ok(WithStatus(Done {}))
 }

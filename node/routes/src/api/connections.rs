@@ -5,46 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use actix_web::web::{Data, Json, Query, ReqData};
 use muster_actors::requests::Request;
-use muster_actors::{OnlineAccount, PageRange, PeerStatus};
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use muster_actors::{OnlineAccount, PeerStatus};
+use serde::Serialize;
+use utoipa::ToSchema;
 
-use super::accounts::{PAGE, PAGE_MAX};
+use super::asking::ask_nodes;
 use super::caller::Caller;
-use super::error::ApiError;
+use super::paging::{Cursor, DomainFilter};
 use super::{ApiResult, system};
 use crate::state::Shared;
-use muster_admin::rpc::{self, query_all};
+use muster_admin::api_requests;
+use muster_admin::diagnosis_requests;
 use muster_admin::site_calls::own_name;
-
-/// The parameters of a page in a list that is sorted by address.
-#[derive(Deserialize, IntoParams)]
-pub(super) struct Cursor {
-    /// Only addresses with this prefix.
-    #[serde(default)]
-    prefix: String,
-    /// Only addresses after this one: `next` of the previous page.
-    #[serde(default)]
-    pub(super) after: String,
-    /// The maximum number of entries: 50 by default, at most 1000.
-    limit: Option<usize>,
-}
-
-/// The filter of a list of addresses.
-#[derive(Deserialize, IntoParams)]
-pub(super) struct DomainFilter {
-    /// Only addresses of this domain.
-    domain: Option<String>,
-}
-
-/// The search in a list whose entries have an address and a name.
-#[derive(Deserialize, IntoParams)]
-pub(super) struct TextFilter {
-    /// Only entries that have each of these words in their name or address. A page can be short or
-    /// empty although it has a `next`.
-    #[serde(default)]
-    search: String,
-}
 
 /// A page of the accounts that have a session.
 #[derive(Serialize, ToSchema)]
@@ -123,82 +95,6 @@ struct LastError {
     text: String,
 }
 
-impl Cursor {
-    /// The range with one extra entry, which reveals a further page.
-    pub(super) fn range(&self, domains: Vec<String>) -> PageRange {
-        let prefix = self.prefix.to_lowercase();
-        let after = self.after.clone();
-        PageRange {
-            prefix,
-            after,
-            limit: self.limit() + 1,
-            domains,
-        }
-    }
-
-    /// The first entries, and the value of `after` for the next page.
-    pub(super) fn page<T>(&self, entries: BTreeMap<String, T>) -> (Vec<T>, Option<String>) {
-        let next = entries
-            .keys()
-            .nth(self.limit() - 1)
-            .filter(|_| entries.len() > self.limit())
-            .cloned();
-        (entries.into_values().take(self.limit()).collect(), next)
-    }
-
-    /// The longest page after another address.
-    pub(super) fn longest_after(&self, after: String) -> Self {
-        Self {
-            prefix: self.prefix.clone(),
-            after,
-            limit: Some(PAGE_MAX),
-        }
-    }
-
-    pub(super) fn limit(&self) -> usize {
-        self.limit.unwrap_or(PAGE).clamp(1, PAGE_MAX)
-    }
-}
-
-impl TextFilter {
-    pub(super) fn is_empty(&self) -> bool {
-        self.search.trim().is_empty()
-    }
-
-    /// Whether an entry matches. Many addresses share the part after the `@`, so only a word with
-    /// an `@` is searched there.
-    pub(super) fn matches(&self, address: &str, name: &str) -> bool {
-        let local = address.split('@').next().unwrap_or_default();
-        let text = format!("{local} {name}").to_lowercase();
-        let has = |word: &str| text.contains(word) || word.contains('@') && address.contains(word);
-        self.search.to_lowercase().split_whitespace().all(has)
-    }
-}
-
-impl DomainFilter {
-    /// The selected domains among these.
-    pub(super) fn select(&self, mut domains: Vec<String>) -> Vec<String> {
-        domains.retain(|name| self.domain.as_ref().is_none_or(|domain| domain == name));
-        domains
-    }
-}
-
-/// The answers by node, and the nodes without an answer.
-pub(super) async fn ask_nodes<R: Request>(
-    shared: &Shared,
-    request: &R,
-) -> Result<(Vec<(String, R::Response)>, Vec<String>), ApiError> {
-    let mut answers = Vec::new();
-    let mut unanswered = Vec::new();
-    for (node, answer) in query_all(&system(shared)?, request).await {
-        match answer {
-            Some(answer) => answers.push((node, answer)),
-            None => unanswered.push(node),
-        }
-    }
-    Ok((answers, unanswered))
-}
-
 pub(super) async fn online(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
@@ -206,7 +102,7 @@ pub(super) async fn online(
     filter: Query<DomainFilter>,
 ) -> ApiResult<OnlinePage> {
     let range = cursor.range(filter.select(caller.domains()));
-    let (answers, unanswered) = ask_nodes(&shared, &rpc::Online(range)).await?;
+    let (answers, unanswered) = ask_nodes(&shared, &diagnosis_requests::Online(range)).await?;
     let members = system(&shared)?.members();
     let user = |(jid, account): (String, OnlineAccount)| {
         let OnlineAccount {
@@ -253,11 +149,21 @@ pub(super) async fn online(
 }
 
 pub(super) async fn servers(shared: Data<Shared>, cursor: Query<Cursor>) -> ApiResult<PeerPage> {
-    peers(&shared, &rpc::Servers(cursor.range(vec![])), &cursor).await
+    peers(
+        &shared,
+        &api_requests::Servers(cursor.range(vec![])),
+        &cursor,
+    )
+    .await
 }
 
 pub(super) async fn components(shared: Data<Shared>, cursor: Query<Cursor>) -> ApiResult<PeerPage> {
-    peers(&shared, &rpc::Components(cursor.range(vec![])), &cursor).await
+    peers(
+        &shared,
+        &diagnosis_requests::Components(cursor.range(vec![])),
+        &cursor,
+    )
+    .await
 }
 
 /// The owner of a domain knows its connections and its queue. Each node knows the errors

@@ -5,7 +5,7 @@ use actix_web::web::{Data, Json, Path, Query};
 use minidom::Element;
 use muster_proto::ns;
 use muster_proto::stanza::IqType;
-use muster_proto::xml::{Build, el};
+use muster_proto::xml::el;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -14,6 +14,7 @@ use super::archives::{ArchivedMessage, archive_id};
 use super::error::{ApiError, malformed};
 use super::{ApiResult, Done, rooms};
 use crate::state::Shared;
+use muster_proto::xml::Build;
 
 #[derive(Deserialize, IntoParams)]
 pub(super) struct ConversationFilter {
@@ -92,7 +93,8 @@ pub(super) async fn list(
     let request = el("inbox", ns::INBOX)
         .with_some("unread-only", filter.unread_only.map(|it| it.to_string()));
     let account = users(&shared)?.1.existing(&jid).await?;
-    let answer = rooms::request(&shared, IqType::Get, &account, &request.child(set)).await?;
+    let answer =
+        super::asking::request(&shared, IqType::Get, &account, &request.child(set)).await?;
     let fin = answer
         .child("fin", ns::INBOX)
         .ok_or_else(|| ApiError::unavailable("the answer has no list"))?;
@@ -151,6 +153,6 @@ pub(super) async fn mark_read(
     let request = el("read", ns::CONVERSATIONS)
         .with("jid", contact.as_str())
         .with_some("id", id);
-    rooms::request(&shared, IqType::Set, &account, &request).await?;
+    super::asking::request(&shared, IqType::Set, &account, &request).await?;
     Ok(Json(Done {}))
 }

@@ -11,6 +11,7 @@ use super::caller::Caller;
 use super::error::ApiError;
 use super::{ApiResult, Created, Done, WithStatus, system};
 use crate::state::Shared;
+use muster_admin::fleet_state::Fleet;
 use muster_admin::rotation::{self, RotationOptions, RotationResult};
 use muster_admin::{join, sites};
 use muster_runtime::credentials::Credentials;
@@ -34,15 +35,16 @@ fn conflict(why: impl Into<String>) -> ApiError {
     ApiError::new(StatusCode::CONFLICT, why)
 }
 
-fn credentials(shared: &Shared) -> Result<&Arc<Credentials>, ApiError> {
+fn credentials(fleet: &Fleet) -> Result<&Arc<Credentials>, ApiError> {
     let why =
         "this is a stand-alone node. `muster cluster create` makes it the first node of a cluster";
-    shared.admin.credentials.get().ok_or_else(|| conflict(why))
+    fleet.credentials.get().ok_or_else(|| conflict(why))
 }
 
 pub(super) async fn invite(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
+    fleet: Data<Fleet>,
     request: Json<NewJoinToken>,
 ) -> Created<IssuedJoinToken> {
     if caller.session().is_some() {
@@ -54,7 +56,7 @@ pub(super) async fn invite(
     let minutes = request.minutes.unwrap_or(join::MINUTES_DEFAULT);
     let token = join::create_token(
         &system,
-        credentials(&shared)?,
+        credentials(&fleet)?,
         minutes,
         caller.issuing_token(),
     )
@@ -68,15 +70,16 @@ pub(super) async fn invite(
 
 pub(super) async fn rotate(
     shared: Data<Shared>,
+    fleet: Data<Fleet>,
     options: Json<RotationOptions>,
 ) -> ApiResult<RotationResult> {
     let system = system(&shared)?;
     if options.secret.is_some() {
         let rotated =
-            rotation::rotate_secret(&system, &shared.admin, &shared.stored_domains, &options).await;
+            rotation::rotate_secret(&system, &fleet, &shared.stored_domains, &options).await;
         return rotated.map(Json).map_err(conflict);
     }
-    credentials(&shared)?;
+    credentials(&fleet)?;
     rotation::rotate(&system, &options)
         .await
         .map(Json)

@@ -85,7 +85,7 @@ pub(super) async fn start(
             "a trace can run for 1 to {SECONDS_MAX} seconds"
         )));
     }
-    super::domains::require_active(
+    super::guards::require_active(
         &shared.options(),
         jid.domain().as_str(),
         StatusCode::CONFLICT,

@@ -9,22 +9,23 @@ use muster_proto::accounts::{AccountQuery, Selection};
 use muster_proto::authorization::{Scope, Target};
 use muster_proto::domains::DomainState;
 use muster_proto::lists::ListQuery;
-use muster_proto::options::{Domain, Options};
+use muster_proto::options::Domain;
 use muster_proto::room::ROOMS;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
 
-use super::accounts::parse_reason;
 use super::caller::Caller;
-use super::certificates::DomainCertificate;
-use super::connections::{Cursor, TextFilter};
 use super::error::ApiError;
+use super::guards::parse_reason;
+use super::guards::require_all_scopes;
+use super::paging::{Cursor, TextFilter};
 use super::{ApiResult, Created, Done, WithStatus, billing, system};
 use crate::state::Shared;
 use muster_admin::domains::{DomainAdmin, DomainError, normal_name};
 use muster_config::addresses::Entries;
 use muster_config::{DomainSettings, without_secrets};
+use muster_runtime::certificates::description::DomainCertificate;
 use muster_runtime::settings::{Edit, SettingsPatch};
 
 /// The settings that the administrators of a domain may change. The others can use resources of the
@@ -150,33 +151,6 @@ pub(super) fn admin(shared: &Shared) -> Result<DomainAdmin<'_>, ApiError> {
         system: system(shared)?,
         stored: &shared.stored_domains,
     })
-}
-
-/// Refuses a caller without all rights. A domain's provider and administrators decide who can log
-/// in, so one scope is too little.
-pub(super) fn require_all_scopes(caller: &Caller, shared: &Shared) -> Result<(), ApiError> {
-    let has = |scope: &Scope| {
-        shared
-            .options()
-            .allows(caller.principal(), *scope, Target::Cluster)
-    };
-    let why = "it is for administrators of the cluster, and for tokens with the scope \"all\"";
-    Scope::ALL
-        .iter()
-        .all(has)
-        .then_some(())
-        .ok_or_else(|| caller.forbidden(why))
-}
-
-/// Refuses a request with `status` if the domain is suspended.
-pub(super) fn require_active(
-    options: &Options,
-    domain: &str,
-    status: StatusCode,
-) -> Result<(), ApiError> {
-    options
-        .unavailability(domain)
-        .map_or(Ok(()), |why| Err(ApiError::new(status, why)))
 }
 
 fn listed(domain: &Domain) -> ListedDomain {

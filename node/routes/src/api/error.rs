@@ -9,8 +9,7 @@ use muster_proto::store::StoreError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::totp::TotpChallenge;
-use muster_admin::users::UserError;
+use muster_runtime::settings::SettingsError;
 
 /// The statuses that any operation can have, each with its code and its meaning.
 pub(super) const ERRORS: [(u16, &str, &str); 8] = [
@@ -61,6 +60,15 @@ pub struct Refusal {
     /// Only for a login that needs a one-time code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub totp: Option<TotpChallenge>,
+}
+
+/// The client must repeat the login with `code`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct TotpChallenge {
+    /// For an enrolment: the new secret, in Base32.
+    pub secret: Option<String>,
+    /// For an enrolment: the QR code for an authenticator app, as an SVG image.
+    pub qr: Option<String>,
 }
 
 /// A refused request.
@@ -149,31 +157,13 @@ impl ResponseError for ApiError {
     }
 }
 
-impl From<UserError> for ApiError {
-    fn from(error: UserError) -> Self {
-        let status = match &error {
-            UserError::Jid(..)
-            | UserError::Domain(_)
-            | UserError::Line(_)
-            | UserError::InvitationDays(_)
-            | UserError::Password(..) => StatusCode::BAD_REQUEST,
-            UserError::Keys(_) | UserError::AmbiguousDomain | UserError::TooManyInvitations(..) => {
-                StatusCode::BAD_REQUEST
-            }
-            UserError::Exists(_) | UserError::ReadOnly(_) | UserError::Disabled(_) => {
-                StatusCode::CONFLICT
-            }
-            UserError::Source(..)
-            | UserError::NotInSource(_)
-            | UserError::Elsewhere(..)
-            | UserError::OtherPasswords(..)
-            | UserError::Held(_)
-            | UserError::Quota(..)
-            | UserError::ClosedGroup(_) => StatusCode::CONFLICT,
-            UserError::Unknown(_) | UserError::UnknownGroup(_) => StatusCode::NOT_FOUND,
-            UserError::Store(_) | UserError::SourceUnavailable(_) | UserError::Unavailable(..) => {
-                StatusCode::SERVICE_UNAVAILABLE
-            }
+impl From<SettingsError> for ApiError {
+    fn from(error: SettingsError) -> Self {
+        let status = match error {
+            SettingsError::Invalid(_) => StatusCode::BAD_REQUEST,
+            SettingsError::Conflict(_) => StatusCode::CONFLICT,
+            SettingsError::Unknown(_) => StatusCode::NOT_FOUND,
+            SettingsError::Store(_) => StatusCode::SERVICE_UNAVAILABLE,
         };
         Self::new(status, error.to_string())
     }

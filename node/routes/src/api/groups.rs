@@ -15,9 +15,11 @@ use muster_proto::store::FieldRange;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::accounts::{PAGE, PAGE_MAX, users};
+use super::accounts::users;
 use super::caller::Caller;
 use super::error::ApiError;
+use super::guards::{hosted, parse};
+use super::paging::{PAGE, PAGE_MAX};
 use super::{ApiResult, Created, Done, WithStatus, lockout, system};
 use crate::state::Shared;
 use muster_admin::domains::is_hosted_room;
@@ -209,21 +211,6 @@ fn details(system: &System, (id, group, members): (String, Group, usize)) -> Gro
     }
 }
 
-fn parse(address: &str) -> Result<BareJid, ApiError> {
-    BareJid::strict(address)
-        .map_err(|error| ApiError::bad_request(format!("{address:?} is not an address: {error}")))
-}
-
-/// The name of a hosted domain in which the caller may perform the requested operation.
-pub(super) fn hosted(caller: &Caller, system: &System, name: &str) -> Result<String, ApiError> {
-    caller.authorize(name)?;
-    let domain = system
-        .options()
-        .domain(parse(name)?.as_str())
-        .map(|domain| domain.name.clone());
-    domain.ok_or_else(|| ApiError::not_found(format!("{name} is not a domain of this server")))
-}
-
 async fn find(
     caller: &Caller,
     system: &System,
@@ -335,7 +322,7 @@ pub(super) async fn list(
 ) -> ApiResult<GroupPage> {
     let system = system(&shared)?;
     let domain = hosted(&caller, &system, &domain)?;
-    super::domains::require_active(&shared.options(), &domain, StatusCode::CONFLICT)?;
+    super::guards::require_active(&shared.options(), &domain, StatusCode::CONFLICT)?;
     let mut found =
         system
             .options()

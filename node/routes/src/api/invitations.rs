@@ -10,11 +10,11 @@ use muster_proto::invitations::{Invitation, Token};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::accounts::{PAGE, PAGE_MAX};
 use super::caller::Caller;
-use super::connections::DomainFilter;
 use super::error::ApiError;
 use super::groups::require_grants;
+use super::paging::DomainFilter;
+use super::paging::{PAGE, PAGE_MAX};
 use super::{ApiResult, Created, Done, WithStatus};
 use crate::state::Shared;
 use muster_admin::invitations::{self, Links, NewInvitation};
@@ -137,7 +137,7 @@ pub(super) async fn list(
         caller.authorize(owner.as_str())?;
         Ok::<_, ApiError>(invitations::list(&*storage, &owner, after, limit + 1).await?)
     };
-    for some in owners.chunks(super::accounts::DOMAINS_AT_ONCE) {
+    for some in owners.chunks(super::paging::DOMAINS_AT_ONCE) {
         found.extend(
             futures_util::future::try_join_all(some.iter().map(list))
                 .await?

@@ -9,11 +9,11 @@ use muster_actors::{AddressLimit, LimitedAddress};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::connections::ask_nodes;
+use super::asking::ask_nodes;
 use super::error::ApiError;
 use super::{ApiResult, Done};
 use crate::state::Shared;
-use muster_admin::rpc;
+use muster_admin::diagnosis_requests;
 
 /// The limits that have delayed or refused an IP address in the last minute.
 #[derive(Serialize, ToSchema)]
@@ -39,7 +39,7 @@ struct LimitedAddressEntry {
 }
 
 pub(super) async fn list(shared: Data<Shared>) -> ApiResult<LimitedAddressList> {
-    let (answers, unanswered) = ask_nodes(&shared, &rpc::LimitedAddresses).await?;
+    let (answers, unanswered) = ask_nodes(&shared, &diagnosis_requests::LimitedAddresses).await?;
 
     let mut merged: BTreeMap<LimitedAddress, Vec<String>> = BTreeMap::new();
     for (node, addresses) in answers {
@@ -70,7 +70,7 @@ pub(super) async fn release(shared: Data<Shared>, address: Path<String>) -> ApiR
         return Err(ApiError::bad_request(why));
     };
 
-    let (_, unanswered) = ask_nodes(&shared, &rpc::ReleaseAddress(address)).await?;
+    let (_, unanswered) = ask_nodes(&shared, &diagnosis_requests::ReleaseAddress(address)).await?;
     if !unanswered.is_empty() {
         let nodes = unanswered.join(", ");
         let why =

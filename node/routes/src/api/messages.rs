@@ -10,8 +10,8 @@ use muster_proto::options::Options;
 use muster_proto::session::{indirect_receivers, submission};
 use muster_proto::site::Location;
 use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
+use muster_proto::xml::el;
 use muster_proto::xml::reader::{Event, Reader};
-use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use utoipa::ToSchema;
@@ -20,9 +20,11 @@ use super::accounts::users;
 use super::caller::Caller;
 use super::error::{ApiError, check_stanza};
 use super::idempotency::{IdempotencyKey, KeyUse, Outcome};
+use super::placement::is_account;
 use super::{ApiResult, Done, rooms, system};
 use crate::state::Shared;
 use muster_admin::users::{UserError, Users};
+use muster_proto::xml::Build;
 
 /// Clients trust these children if the sender is a bare address, as it is here
 /// (XEP-0280 §11, XEP-0313 §8.2).
@@ -119,16 +121,6 @@ pub(super) struct SendResult {
     queued: bool,
 }
 
-/// Whether the home of this receiver cannot be reached or is changing. The site that is asked then
-/// handles the message.
-pub(super) fn must_wait(options: &Options, to: &Jid) -> bool {
-    match options.location(to) {
-        Location::Here => false,
-        Location::At(site) => options.sites.is_down(site),
-        Location::Moving => true,
-    }
-}
-
 /// Refuses a message that cannot wait here for the home of its receiver.
 fn check_queueing(options: &Options, to: &BareJid, has_key: bool) -> Result<(), ApiError> {
     let problem = if options.domain(to.domain().as_str()).is_some()
@@ -147,12 +139,6 @@ fn check_queueing(options: &Options, to: &BareJid, has_key: bool) -> Result<(), 
         _ => format!("{to} is moving to another site"),
     };
     Err(ApiError::unavailable(format!("{cause}, and {problem}")))
-}
-
-/// Whether `from` has the form of an account of this server. Another text is a name in a room.
-pub(super) fn is_account(options: &Options, from: &str) -> bool {
-    Jid::new(from)
-        .is_ok_and(|it| it.node().is_some() && options.domain(it.domain().as_str()).is_some())
 }
 
 /// The account in whose name the caller sends.

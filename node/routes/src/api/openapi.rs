@@ -1,10 +1,9 @@
-//! The OpenAPI 3.1 document. It is generated from `OPERATIONS` and from the
+//! The OpenAPI 3.1 document. It is generated from the list of operations and from the
 //! signature of each handler.
 
 use actix_web::web::{Data, Json, Path, Payload, Query, ReqData};
 use actix_web::{CustomizeResponder, Either, Handler, HttpRequest};
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use utoipa::openapi::path::{self, Parameter, ParameterBuilder, ParameterIn};
 use utoipa::openapi::request_body::RequestBodyBuilder;
 use utoipa::openapi::schema::{KnownFormat, ObjectBuilder, SchemaFormat, Type};
@@ -15,7 +14,7 @@ use utoipa::openapi::{
 use utoipa::{IntoParams, OpenApi, PartialSchema, ToSchema};
 
 use super::error::{ApiError, ERRORS, Refusal};
-use super::{ApiResult, OPERATIONS, Operation, WithStatus, input, sessions};
+use super::{Operation, WithStatus, cookies, input};
 
 const JSON: &str = "application/json";
 
@@ -248,8 +247,8 @@ fn describe(operation: &Operation, components: &mut Components) -> path::Operati
     description.operation
 }
 
-/// The OpenAPI document.
-pub fn document() -> utoipa::openapi::OpenApi {
+/// The OpenAPI document of these operations.
+pub fn document(operations: impl Iterator<Item = &'static Operation>) -> utoipa::openapi::OpenApi {
     let mut document = Header::openapi();
     let mut components = Components::new();
     let token = HttpBuilder::new().scheme(HttpAuthScheme::Bearer);
@@ -257,7 +256,7 @@ pub fn document() -> utoipa::openapi::OpenApi {
     components.add_security_scheme("token", SecurityScheme::Http(token));
     let cookie =
         "Set by POST /session; without TLS it lacks __Host-. Changes need the header x-csrf-token";
-    let name = format!("__Host-{}", sessions::COOKIE);
+    let name = format!("__Host-{}", cookies::COOKIE);
     let cookie = ApiKey::Cookie(ApiKeyValue::with_description(name.as_str(), cookie));
     components.add_security_scheme("cookie", SecurityScheme::ApiKey(cookie));
     for (_, code, meaning) in ERRORS {
@@ -269,7 +268,7 @@ pub fn document() -> utoipa::openapi::OpenApi {
             .responses
             .insert(code.to_owned(), response.into());
     }
-    for operation in OPERATIONS {
+    for operation in operations {
         let described = describe(operation, &mut components);
         let method = serde_json::from_value(operation.method.into()).expect("an HTTP method");
         document
@@ -278,8 +277,4 @@ pub fn document() -> utoipa::openapi::OpenApi {
     }
     document.components = Some(components);
     document
-}
-
-pub(super) async fn show() -> ApiResult<Value> {
-    Ok(Json(serde_json::json!(document())))
 }

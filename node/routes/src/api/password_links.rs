@@ -20,24 +20,32 @@ use super::accounts::users;
 use super::caller::Caller;
 use super::error::ApiError;
 use crate::state::Shared;
+use muster_actors::KeyedSemaphore;
 use muster_admin::account_rates;
 use muster_admin::password_links::{self, LinkAccount, Recipient};
+
+/// The number of password links that a node posts to webhooks at once, and the share of one domain.
+/// Each needs a thread.
+const LINK_REQUESTS_MAX: usize = 32;
+const DOMAIN_LINK_REQUESTS_MAX: usize = 8;
+
+/// The password links that wait for a webhook, by domain.
+pub struct LinkRequests(KeyedSemaphore<String>);
+
+impl Default for LinkRequests {
+    fn default() -> Self {
+        Self(KeyedSemaphore::new(
+            LINK_REQUESTS_MAX,
+            DOMAIN_LINK_REQUESTS_MAX,
+        ))
+    }
+}
 
 /// A link that the webhooks have accepted.
 #[derive(Serialize, ToSchema)]
 pub(super) struct SentPasswordLink {
     /// The expiry time of the link.
     expires: String,
-}
-
-/// Whether the links of some account can be sent. The webhooks of other sites are unknown here.
-pub(super) fn can_send(shared: &Shared) -> bool {
-    let options = shared.options();
-    options.sites.is_enabled()
-        || options
-            .receivers
-            .iter()
-            .any(|it| it.kinds.contains(&EventKind::PasswordLink))
 }
 
 /// The webhooks that get the password links of this account.
@@ -59,6 +67,7 @@ fn webhooks_for(shared: &Shared, account: &BareJid) -> Vec<Webhook> {
 pub(super) async fn send(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
+    requests: Data<LinkRequests>,
     jid: Path<String>,
 ) -> ApiResult<SentPasswordLink> {
     let (_, users) = users(&shared)?;
@@ -73,10 +82,7 @@ pub(super) async fn send(
         return Err(ApiError::new(StatusCode::CONFLICT, why));
     }
 
-    let permit = shared
-        .access
-        .link_requests
-        .try_acquire(account.domain().as_str().to_owned());
+    let permit = requests.0.try_acquire(account.domain().as_str().to_owned());
     let busy = "too many password links wait for a webhook; please try again later";
     let _permit = permit.ok_or_else(|| ApiError::new(StatusCode::TOO_MANY_REQUESTS, busy))?;
 

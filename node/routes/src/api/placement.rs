@@ -21,14 +21,15 @@ use muster_sites::LIST_TIME_MAX;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use super::Operation;
 use super::caller::Caller;
-use super::connections::Cursor;
 use super::error::{ApiError, malformed};
-use super::{Operation, messages};
+use super::paging::Cursor;
 use crate::forwarding::{self, is_forwarded};
 use crate::reply::{HttpReply, invalid_answer};
 use crate::state::Shared;
 use muster_admin::site_calls::{Call, other_home};
+use muster_proto::site::Location;
 
 /// The time for which a change at the primary site waits until the other sites have it.
 const COPY_TIME_MAX: Duration = Duration::from_secs(5);
@@ -153,13 +154,11 @@ fn choose(
         Placement::Chosen => member("site")
             .map(|name| find_site(options, &name))
             .transpose()?,
-        Placement::Message
-            if member("from").is_some_and(|from| messages::is_account(options, &from)) =>
-        {
+        Placement::Message if member("from").is_some_and(|from| is_account(options, &from)) => {
             return choose(Placement::Home("from"), options, request, body);
         }
         Placement::Message => match member("to").and_then(|to| Jid::new(&to).ok()) {
-            Some(to) if !is_forwarded(request) && messages::must_wait(options, &to) => {
+            Some(to) if !is_forwarded(request) && must_wait(options, &to) => {
                 Some(options.sites.me())
             }
             _ => return choose(Placement::Home("to"), options, request, body),
@@ -477,6 +476,22 @@ fn merge(
         all["unanswered_sites"] = unanswered.into();
     }
     all
+}
+
+/// Whether the home of this receiver cannot be reached or is changing. The site that is asked then
+/// handles the message.
+pub(super) fn must_wait(options: &Options, to: &Jid) -> bool {
+    match options.location(to) {
+        Location::Here => false,
+        Location::At(site) => options.sites.is_down(site),
+        Location::Moving => true,
+    }
+}
+
+/// Whether `from` has the form of an account of this server. Another text is a name in a room.
+pub(super) fn is_account(options: &Options, from: &str) -> bool {
+    Jid::new(from)
+        .is_ok_and(|it| it.node().is_some() && options.domain(it.domain().as_str()).is_some())
 }
 
 #[cfg(test)]

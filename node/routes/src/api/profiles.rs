@@ -11,7 +11,8 @@ use muster_proto::xml::el;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::accounts::{inspect, users};
+use super::accounts::users;
+use super::asking::inspect;
 use super::error::{ApiError, check_stanza};
 use super::{ApiResult, Done};
 use crate::state::Shared;

@@ -37,7 +37,7 @@ impl HistoryOwner {
     async fn read(&self, caller: &Caller, shared: &Shared) -> Result<History, ApiError> {
         let system = system(shared)?;
         let domain = match &self.domain {
-            Some(name) => Some(super::groups::hosted(caller, &system, name)?),
+            Some(name) => Some(super::guards::hosted(caller, &system, name)?),
             None => caller.require(Target::Cluster).map(|()| None)?,
         };
         Ok(History::read(
@@ -121,7 +121,7 @@ pub(super) async fn undo(
             caller.authorize(&name)?;
             earlier.retain(|key, _| key == "admins");
             domains::authorize_change(&caller, &shared, &name, &earlier)?;
-            domains::require_active(
+            super::guards::require_active(
                 &shared.options(),
                 &name,
                 actix_web::http::StatusCode::CONFLICT,

@@ -11,17 +11,19 @@ use minidom::Element;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::ns;
 use muster_proto::stanza::IqType;
-use muster_proto::xml::{Build, el};
+use muster_proto::xml::el;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::accounts::inspect;
+use super::asking::inspect;
+use super::asking::request;
 use super::caller::Caller;
-use super::connections::Cursor;
 use super::error::ApiError;
-use super::rooms::{Room, request, room};
+use super::paging::Cursor;
+use super::rooms::{Room, room};
 use super::{ApiResult, Done, system};
 use crate::state::Shared;
+use muster_proto::xml::Build;
 
 /// The field that makes a room persistent.
 const PERSISTENT: &str = "muc#roomconfig_persistentroom";

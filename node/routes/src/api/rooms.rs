@@ -8,19 +8,22 @@ use jid::BareJid;
 use muster_actors::System;
 use muster_proto::ns;
 use muster_proto::room::{Listing, ROOMS};
-use muster_proto::stanza::{IqType, Stanza};
-use muster_proto::xml::{Build, el};
+use muster_proto::stanza::IqType;
+use muster_proto::xml::el;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::accounts::{Address, inspect, read_page};
+use super::asking::request;
+use super::asking::{Address, inspect};
 use super::caller::Caller;
-use super::connections::{Cursor, DomainFilter, TextFilter};
-use super::error::{ApiError, check_stanza};
+use super::error::ApiError;
+use super::paging::read_page;
+use super::paging::{Cursor, DomainFilter, TextFilter};
 use super::placement::find_site;
 use super::{ApiResult, Created, Done, WithStatus, system};
 use crate::state::Shared;
 use muster_admin::site_calls::own_name;
+use muster_proto::xml::Build;
 
 /// The number of the longest pages that one request searches.
 const SEARCHED_PAGES_MAX: usize = 10;
@@ -299,15 +302,4 @@ pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> ApiResult
     )
     .await?;
     Ok(Json(Done {}))
-}
-
-/// Sends a request to a room or an account in the name of the server, and returns the result.
-pub(super) async fn request(
-    shared: &Shared,
-    kind: IqType,
-    to: &BareJid,
-    payload: &minidom::Element,
-) -> Result<Stanza, ApiError> {
-    let request = Stanza::iq(kind, "", Some(payload)).with_to(to.clone());
-    check_stanza(system(shared)?.request(request).await?)
 }

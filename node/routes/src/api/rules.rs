@@ -12,7 +12,7 @@ use muster_proto::rules::{self, ALL_DOMAINS, Match, RULES, RuleList, Traffic};
 use muster_proto::session::roster::ROSTER;
 use muster_proto::stanza::{MessageType, Stanza};
 use muster_proto::store::{CLUSTER, StoreError};
-use muster_proto::xml::{Build, el};
+use muster_proto::xml::el;
 use muster_proto::{groups, ns};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,9 @@ use super::caller::Caller;
 use super::error::{ApiError, malformed};
 use super::{ApiResult, system};
 use crate::state::Shared;
-use muster_admin::rpc::{self, query_all};
+use muster_admin::rpc::query_all;
+use muster_admin::tenant_requests;
+use muster_proto::xml::Build;
 use muster_runtime::settings::SettingsError;
 
 /// The choice of a list.
@@ -170,7 +172,7 @@ impl ListOwner {
     /// The owner of the list, if the caller may perform the requested operation there.
     fn authorized(&self, caller: &Caller, system: &System) -> Result<String, ApiError> {
         match &self.domain {
-            Some(name) => super::groups::hosted(caller, system, name),
+            Some(name) => super::guards::hosted(caller, system, name),
             None => caller
                 .require(Target::Cluster)
                 .map(|()| ALL_DOMAINS.to_owned()),
@@ -259,7 +261,7 @@ async fn store(
         .map_err(ApiError::bad_request)?;
     // Counters and refusals would reveal the text of other users.
     if given.iter().any(|rule| !rule.text.is_empty())
-        && super::domains::require_all_scopes(caller, shared).is_err()
+        && super::guards::require_all_scopes(caller, shared).is_err()
     {
         return Err(ApiError::bad_request(
             "only administrators of the cluster can set a list with `text`",
@@ -297,7 +299,7 @@ pub(super) async fn counters(
 
 /// Lets all nodes read the rules, and adds their counters.
 async fn count(system: &System, owner: String) -> RuleCounters {
-    let nodes = query_all(system, &rpc::ReadRules(owner.clone())).await;
+    let nodes = query_all(system, &tenant_requests::ReadRules(owner.clone())).await;
     let counter = |(name, _): (String, u64)| RuleCounter {
         matches: nodes
             .values()

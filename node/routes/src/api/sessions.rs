@@ -1,6 +1,6 @@
 //! Login to the dashboard with an administrator's account, and logout.
 
-use actix_web::cookie::{Cookie, SameSite};
+use actix_web::cookie::Cookie;
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, ReqData};
 use actix_web::{CustomizeResponder, HttpRequest, Responder};
@@ -14,84 +14,24 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::caller::{Caller, Credential};
-use super::domains::require_active;
+use super::cookies::{cookie, require_dashboard};
 use super::error::ApiError;
-use super::{ApiResult, DASHBOARD, Done, Permission, Scope};
-use crate::sso::{host_cookie, read_cookie};
+use super::guards::require_active;
+use super::permission::DASHBOARD;
+use super::{ApiResult, Done};
 use crate::state::Shared;
 use crate::{forwarding, logins, reply};
-use muster_admin::rpc::{self, query_all};
-use muster_admin::sessions::{SESSION_SECONDS, SessionToken, Validity};
+use muster_admin::api_requests;
+use muster_admin::rpc::query_all;
+use muster_admin::sessions::{SESSION_SECONDS, SessionToken};
 use muster_admin::site_calls::{Call, Origin, other_home};
 use muster_config::Service;
-use muster_http::{HttpListener, listener};
-
-pub(super) const COOKIE: &str = "muster-admin";
+use muster_http::HttpListener;
+use muster_proto::authorization::Scope;
+use muster_proto::events::EventKind;
 
 /// The result of a handler that sets the cookie.
 type WithCookie<T> = Result<CustomizeResponder<Json<T>>, ApiError>;
-
-/// Refuses requests that do not come from the dashboard. Browsers send the cookie to all ports of a
-/// host, and for all its pages.
-fn require_dashboard(request: &HttpRequest) -> Result<(), ApiError> {
-    if !request
-        .app_data::<Data<HttpListener>>()
-        .is_some_and(|listener| listener.serves(Service::Dashboard))
-    {
-        return Err(ApiError::new(
-            StatusCode::UNAUTHORIZED,
-            "this listener needs an API token",
-        ));
-    }
-    if listener::is_cross_origin(request.head()) {
-        return Err(ApiError::new(
-            StatusCode::FORBIDDEN,
-            "pages of other origins cannot use the dashboard",
-        ));
-    }
-    Ok(())
-}
-
-/// The session of this browser, for an operation with this permission.
-pub(super) async fn current(
-    shared: &Shared,
-    permission: Permission,
-    request: &HttpRequest,
-) -> Result<SessionToken, ApiError> {
-    require_dashboard(request)?;
-    let unauthorized = || ApiError::new(StatusCode::UNAUTHORIZED, "please log in");
-    let token = request
-        .app_data::<Data<HttpListener>>()
-        .and_then(|listener| read_cookie(request, cookie(listener, String::new(), 0).name()))
-        .and_then(|cookie| SessionToken::parse(cookie.value()))
-        .ok_or_else(unauthorized)?;
-    let system = shared.system().ok_or_else(ApiError::starting)?;
-    let validity =
-        match other_home(&system.options(), &token.account).map_err(ApiError::unavailable)? {
-            None => {
-                shared
-                    .admin
-                    .sessions
-                    .check(system.providers(), &token, now())
-                    .await?
-            }
-            Some(_) if !system.options().has_role(&token.account) => Validity::Ended,
-            Some(home) => {
-                let checked = Call::CheckSession(token.to_string())
-                    .send(&system.accounts(), home)
-                    .await;
-                checked.map_err(ApiError::unavailable)?
-            }
-        };
-    match validity {
-        Validity::Ended => Err(unauthorized()),
-        Validity::Cached if !permission.admits(Scope::Read) => {
-            let why = "the dashboard cannot make changes while the store is unavailable";
-            Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why))
-        }
-        Validity::Confirmed | Validity::Cached => Ok(token),
-    }
-}
 
 #[derive(Deserialize, ToSchema)]
 pub(super) struct LoginRequest {
@@ -235,7 +175,6 @@ pub(crate) async fn begin_session(
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     }
     shared
-        .admin
         .sessions
         .begin(&*system.storage(), &token, credentials, now())
         .await?;
@@ -251,12 +190,8 @@ pub(crate) fn session_cookie(token: &SessionToken, listener: &HttpListener) -> C
 /// Ends the session of an account whose home is this site.
 pub(crate) async fn end_session(shared: &Shared, session: &SessionToken) -> Result<(), ApiError> {
     let system = super::system(shared)?;
-    shared
-        .admin
-        .sessions
-        .end(&*system.storage(), session)
-        .await?;
-    query_all(&system, &rpc::Logout).await;
+    shared.sessions.end(&*system.storage(), session).await?;
+    query_all(&system, &api_requests::Logout).await;
     Ok(())
 }
 
@@ -342,12 +277,6 @@ fn wrong_credentials() -> ApiError {
     )
 }
 
-fn cookie(listener: &HttpListener, value: String, seconds: u32) -> Cookie<'static> {
-    let mut cookie = host_cookie(listener, COOKIE, value, seconds);
-    cookie.set_same_site(SameSite::Strict);
-    cookie
-}
-
 fn describe_session(caller: &Caller, shared: &Shared, listener: &HttpListener) -> Session {
     let scopes = Scope::ALL
         .into_iter()
@@ -361,7 +290,7 @@ fn describe_session(caller: &Caller, shared: &Shared, listener: &HttpListener) -
         rooms: caller.conferences(),
         others: listener.peer_origins.clone(),
         development: shared.access.cluster_directory.is_some(),
-        sends_password_links: super::password_links::can_send(shared),
+        sends_password_links: can_send_links(shared),
         site: shared
             .options()
             .sites
@@ -405,4 +334,14 @@ pub(super) async fn log_out(
     Ok(Json(Done {})
         .customize()
         .add_cookie(&cookie(&listener, String::new(), 0)))
+}
+
+/// Whether the password links of some account can be sent. The webhooks of other sites are unknown here.
+fn can_send_links(shared: &Shared) -> bool {
+    let options = shared.options();
+    options.sites.is_enabled()
+        || options
+            .receivers
+            .iter()
+            .any(|it| it.kinds.contains(&EventKind::PasswordLink))
 }

@@ -1,25 +1,20 @@
-//! The settings of the cluster, and the API tokens and webhooks among them.
+//! The settings of the cluster, and the API tokens among them.
 
-use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path, ReqData};
-use data_encoding::BASE64;
 use muster_proto::authorization::Scope;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use utoipa::ToSchema;
 
 use super::caller::Caller;
-use super::domains::require_all_scopes;
 use super::error::ApiError;
-pub(super) use super::revisions::{revisions, undo};
+use super::guards::require_all_scopes;
 use super::{ApiResult, Created, WithStatus, system};
 use crate::state::Shared;
 use muster_admin::cluster_settings::{self, SettingList};
 use muster_config::tokens::{self, StoredToken};
-use muster_config::without_secrets;
 use muster_runtime::data_dir::random_secret;
-use muster_runtime::events::DeliveryStatus;
-use muster_runtime::settings::{Edit, SettingsError, SettingsOutcome, SettingsPatch, TOKEN};
+use muster_runtime::settings::{Edit, SettingsOutcome, SettingsPatch, TOKEN};
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -69,74 +64,6 @@ struct ListedToken {
     suspension: Option<String>,
 }
 
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct NewWebhook {
-    /// Letters, digits, - and _.
-    name: String,
-    /// The HTTPS URL to which events are posted. A journal can name `files:`, or `s3:` and
-    /// the URL of a bucket.
-    url: String,
-    /// The kinds of events, such as `message` and `room_message`. /manual/events lists all. A
-    /// journal names none.
-    #[serde(default)]
-    events: Vec<String>,
-    /// The number of events in one request, up to 100. Above 1, the body is an array. Default: 1.
-    batch_max: Option<u64>,
-    /// Whether it is a journal, which gets every message and loses none.
-    #[serde(default)]
-    journal: bool,
-    /// The accounts, rooms and domains whose events are sent; `*` means all.
-    addresses: Vec<String>,
-    /// The signing secret: at least 24 bytes in base64. Default: a random one.
-    secret: Option<String>,
-}
-
-#[derive(Serialize, ToSchema)]
-pub(super) struct AddedWebhook {
-    /// The name of the webhook.
-    name: String,
-    /// The signing secret. Only this answer shows it.
-    secret: String,
-    /// The running nodes that have not confirmed the change.
-    failed: Vec<String>,
-}
-
-#[derive(Serialize, ToSchema)]
-pub(super) struct WebhookList {
-    /// The webhooks that this node can use.
-    webhooks: Vec<ListedWebhook>,
-}
-
-#[derive(Serialize, ToSchema)]
-struct ListedWebhook {
-    /// The name of the webhook.
-    name: String,
-    /// Its URL without the path, which can be a secret.
-    url: String,
-    /// Whether it is a journal.
-    journal: bool,
-    /// The kinds of its events.
-    #[schema(value_type = Vec<String>)]
-    events: Vec<muster_proto::events::EventKind>,
-    /// The accounts, rooms and domains whose events it gets.
-    addresses: Vec<String>,
-    #[serde(flatten)]
-    status: DeliveryStatus,
-}
-
-impl From<SettingsError> for ApiError {
-    fn from(error: SettingsError) -> Self {
-        let status = match error {
-            SettingsError::Invalid(_) => StatusCode::BAD_REQUEST,
-            SettingsError::Conflict(_) => StatusCode::CONFLICT,
-            SettingsError::Unknown(_) => StatusCode::NOT_FOUND,
-            SettingsError::Store(_) => StatusCode::SERVICE_UNAVAILABLE,
-        };
-        Self::new(status, error.to_string())
-    }
-}
-
 /// Makes a change for a caller with all rights, and names its keys in the audit log.
 pub(super) async fn edit(
     caller: &Caller,
@@ -165,7 +92,7 @@ pub(super) async fn edit(
 }
 
 /// The key of a token or a webhook.
-fn key(prefix: &str, name: &str) -> Result<String, ApiError> {
+pub(super) fn key(prefix: &str, name: &str) -> Result<String, ApiError> {
     let is_plain = name
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
@@ -304,79 +231,4 @@ pub(super) async fn revoke_tokens_of(
         cluster_settings::change(&system, &shared.settings.config(), caller.name(), &edit).await?;
     }
     Ok(())
-}
-
-pub(super) async fn webhooks(shared: Data<Shared>) -> ApiResult<WebhookList> {
-    let store = system(&shared)?.storage();
-    let mut webhooks = vec![];
-    for it in shared.settings.config().webhooks.clone() {
-        webhooks.push(ListedWebhook {
-            status: DeliveryStatus::read(&*store, &it.name).await?,
-            name: it.name,
-            url: without_secrets(&it.url.into(), true)
-                .as_str()
-                .unwrap_or_default()
-                .to_owned(),
-            journal: it.journal,
-            events: it.events,
-            addresses: it.addresses,
-        });
-    }
-    Ok(Json(WebhookList { webhooks }))
-}
-
-pub(super) async fn add_webhook(
-    caller: ReqData<Caller>,
-    shared: Data<Shared>,
-    new: Json<NewWebhook>,
-) -> Created<AddedWebhook> {
-    let NewWebhook {
-        name,
-        url,
-        events,
-        batch_max,
-        journal,
-        addresses,
-        secret,
-    } = new.into_inner();
-    let secret =
-        secret.unwrap_or_else(|| format!("whsec_{}", BASE64.encode(&rand::random::<[u8; 32]>())));
-    let mut keys =
-        json!({ "url": url, "events": events, "addresses": addresses, "secret": secret });
-    if let Some(batch_max) = batch_max {
-        keys["batch_max"] = batch_max.into();
-    }
-    if journal {
-        keys["journal"] = true.into();
-    }
-    let failed = edit(
-        &caller,
-        &shared,
-        Edit::Create(key("webhook.", &name)?, keys),
-    )
-    .await?
-    .0
-    .failed;
-    Ok(WithStatus(AddedWebhook {
-        name,
-        secret,
-        failed,
-    }))
-}
-
-pub(super) async fn remove_webhook(
-    caller: ReqData<Caller>,
-    shared: Data<Shared>,
-    name: Path<String>,
-) -> ApiResult<SettingsOutcome> {
-    let key = key("webhook.", &name)?;
-    let waiting = DeliveryStatus::read(&*system(&shared)?.storage(), &name)
-        .await?
-        .waiting;
-    let mut outcome = edit(&caller, &shared, Edit::Delete(key)).await?;
-    let warning = format!(
-        "{waiting} events or records were not delivered. They wait for a new webhook named {name}"
-    );
-    outcome.warnings.extend((waiting > 0).then_some(warning));
-    Ok(outcome)
 }

@@ -10,6 +10,7 @@ use super::caller::Caller;
 use super::error::ApiError;
 use super::{ApiResult, Created, Done, WithStatus, system};
 use crate::state::Shared;
+use muster_admin::fleet_state::Fleet;
 use muster_admin::sites::status::{self, SitesStatus};
 use muster_admin::sites::{self, RemovedSite, SiteDescription};
 
@@ -55,10 +56,8 @@ fn authorised(caller: &Caller, shared: &Shared) -> Result<System, ApiError> {
     system(shared)
 }
 
-pub(super) async fn show(shared: Data<Shared>) -> ApiResult<SitesStatus> {
-    Ok(Json(
-        status::status(&system(&shared)?, &shared.admin.site).await,
-    ))
+pub(super) async fn show(shared: Data<Shared>, fleet: Data<Fleet>) -> ApiResult<SitesStatus> {
+    Ok(Json(status::status(&system(&shared)?, &fleet.site).await))
 }
 
 pub(super) async fn init(
@@ -75,11 +74,12 @@ pub(super) async fn init(
 pub(super) async fn add(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
+    fleet: Data<Fleet>,
     site: Json<SiteDescription>,
 ) -> Created<IssuedSiteToken> {
     let (token, expires) = sites::add(
         &authorised(&caller, &shared)?,
-        &shared.admin,
+        &fleet,
         &site,
         caller.issuing_token(),
     )
@@ -95,10 +95,9 @@ pub(super) async fn join(
 ) -> ApiResult<JoinedSite> {
     let system = authorised(&caller, &shared)?;
     // A caller that disconnects must not interrupt the join.
-    let joined =
-        actix_rt::spawn(
-            async move { sites::join::join(&system, &shared.sites, &request.token).await },
-        );
+    let joined = actix_rt::spawn(async move {
+        sites::join::join(&system, &shared.stored_domains.config.sites, &request.token).await
+    });
     let removed_accounts = joined
         .await
         .unwrap_or_else(|error| Err(error.to_string()))

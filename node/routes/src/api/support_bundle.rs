@@ -8,12 +8,14 @@ use super::ApiResult;
 use super::caller::Caller;
 use super::error::ApiError;
 use crate::state::Shared;
+use muster_admin::diagnosis_state::Diagnosis;
 use muster_admin::support_bundle::{self, BundleError, NodeSources, SupportBundle};
 
 /// A starting node answers too, because its warnings say why it waits.
 pub(super) async fn collect(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
+    diagnosis: Data<Diagnosis>,
 ) -> ApiResult<SupportBundle> {
     caller.record_change("download of a support bundle".into());
 
@@ -21,7 +23,7 @@ pub(super) async fn collect(
     let sources = NodeSources {
         system: system.as_ref(),
         tasks: &shared.tasks,
-        admin: &shared.admin,
+        diagnosis: &diagnosis,
         certificates: &shared.certificates,
         domains: &shared.stored_domains,
     };

@@ -12,14 +12,15 @@ use muster_proto::authorization::Target;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use super::asking::ask_nodes;
 use super::caller::Caller;
-use super::connections::ask_nodes;
 use super::error::ApiError;
 use super::{ApiResult, system};
 use crate::state::Shared;
+use muster_admin::diagnosis_requests;
+use muster_admin::member_events;
 use muster_admin::top::{MINUTES_MAX, NodeTop};
 use muster_admin::usage::Tenant;
-use muster_admin::{member_events, rpc};
 
 /// The default period.
 const MINUTES: usize = 5;
@@ -157,7 +158,7 @@ pub(super) async fn show(
     let sees_all = caller.may(Target::Cluster);
     let tenants = (!sees_all).then(|| tenants_of(&caller, &shared));
     let system = system(&shared)?;
-    let request = rpc::Top(minutes, tenants);
+    let request = diagnosis_requests::Top(minutes, tenants);
     let (counts, events) = join(
         ask_nodes(&shared, &request),
         member_events::of_cluster(&system),

@@ -7,25 +7,16 @@ use muster_actors::diagnostics::LoginAttempt;
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::site::SiteId;
 use muster_proto::{audit, uri};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::error::ApiError;
+use super::error::TotpChallenge;
 use super::{ApiResult, accounts};
-use crate::invite::qr_code;
 use crate::logins;
+use crate::qr_code;
 use crate::state::Shared;
-use muster_admin::rpc::{self, query_all};
+use muster_admin::api_requests;
+use muster_admin::rpc::query_all;
 use muster_admin::totp::{self, EnrolmentLink, Outcome};
-
-/// The client must repeat the login with `code`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-pub struct TotpChallenge {
-    /// For an enrolment: the new secret, in Base32.
-    secret: Option<String>,
-    /// For an enrolment: the QR code for an authenticator app, as an SVG image.
-    qr: Option<String>,
-}
 
 /// Checks the code of an administrator who has given the right password.
 pub(super) async fn require(
@@ -75,7 +66,7 @@ pub(super) async fn require(
             );
             let challenge = TotpChallenge {
                 secret: Some(secret),
-                qr: qr_code(&link, "QR code of this secret"),
+                qr: qr_code::svg(&link, "QR code of this secret"),
             };
             return ask(
                 "add this secret to an authenticator app, and enter its code",
@@ -106,6 +97,6 @@ pub(super) async fn require(
 pub(super) async fn reset(shared: Data<Shared>, jid: Path<String>) -> ApiResult<EnrolmentLink> {
     let (system, users) = accounts::users(&shared)?;
     let link = totp::reset(&users, &jid).await?;
-    query_all(&system, &rpc::Logout).await;
+    query_all(&system, &api_requests::Logout).await;
     Ok(Json(link))
 }

@@ -1,4 +1,4 @@
-//! The test of a webhook, and the replay of its events.
+//! Webhooks: their settings, their test, and the replay of their events.
 
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path, ReqData};
@@ -9,8 +9,15 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::caller::Caller;
+use super::settings::{edit, key};
 use super::{ApiError, ApiResult, Done, system};
+use super::{Created, WithStatus};
 use crate::state::Shared;
+use data_encoding::BASE64;
+use muster_config::without_secrets;
+use muster_runtime::events::DeliveryStatus;
+use muster_runtime::settings::{Edit, SettingsOutcome};
+use serde_json::json;
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -25,6 +32,137 @@ pub(super) struct ReplayPeriod {
 pub(super) struct ReplayOutcome {
     /// The number of events that are sent again.
     events: usize,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewWebhook {
+    /// Letters, digits, - and _.
+    name: String,
+    /// The HTTPS URL to which events are posted. A journal can name `files:`, or `s3:` and
+    /// the URL of a bucket.
+    url: String,
+    /// The kinds of events, such as `message` and `room_message`. /manual/events lists all. A
+    /// journal names none.
+    #[serde(default)]
+    events: Vec<String>,
+    /// The number of events in one request, up to 100. Above 1, the body is an array. Default: 1.
+    batch_max: Option<u64>,
+    /// Whether it is a journal, which gets every message and loses none.
+    #[serde(default)]
+    journal: bool,
+    /// The accounts, rooms and domains whose events are sent; `*` means all.
+    addresses: Vec<String>,
+    /// The signing secret: at least 24 bytes in base64. Default: a random one.
+    secret: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct AddedWebhook {
+    /// The name of the webhook.
+    name: String,
+    /// The signing secret. Only this answer shows it.
+    secret: String,
+    /// The running nodes that have not confirmed the change.
+    failed: Vec<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct WebhookList {
+    /// The webhooks that this node can use.
+    webhooks: Vec<ListedWebhook>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct ListedWebhook {
+    /// The name of the webhook.
+    name: String,
+    /// Its URL without the path, which can be a secret.
+    url: String,
+    /// Whether it is a journal.
+    journal: bool,
+    /// The kinds of its events.
+    #[schema(value_type = Vec<String>)]
+    events: Vec<muster_proto::events::EventKind>,
+    /// The accounts, rooms and domains whose events it gets.
+    addresses: Vec<String>,
+    #[serde(flatten)]
+    status: DeliveryStatus,
+}
+
+pub(super) async fn list(shared: Data<Shared>) -> ApiResult<WebhookList> {
+    let store = system(&shared)?.storage();
+    let mut webhooks = vec![];
+    for it in shared.settings.config().webhooks.clone() {
+        webhooks.push(ListedWebhook {
+            status: DeliveryStatus::read(&*store, &it.name).await?,
+            name: it.name,
+            url: without_secrets(&it.url.into(), true)
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
+            journal: it.journal,
+            events: it.events,
+            addresses: it.addresses,
+        });
+    }
+    Ok(Json(WebhookList { webhooks }))
+}
+
+pub(super) async fn add(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    new: Json<NewWebhook>,
+) -> Created<AddedWebhook> {
+    let NewWebhook {
+        name,
+        url,
+        events,
+        batch_max,
+        journal,
+        addresses,
+        secret,
+    } = new.into_inner();
+    let secret =
+        secret.unwrap_or_else(|| format!("whsec_{}", BASE64.encode(&rand::random::<[u8; 32]>())));
+    let mut keys =
+        json!({ "url": url, "events": events, "addresses": addresses, "secret": secret });
+    if let Some(batch_max) = batch_max {
+        keys["batch_max"] = batch_max.into();
+    }
+    if journal {
+        keys["journal"] = true.into();
+    }
+    let failed = edit(
+        &caller,
+        &shared,
+        Edit::Create(key("webhook.", &name)?, keys),
+    )
+    .await?
+    .0
+    .failed;
+    Ok(WithStatus(AddedWebhook {
+        name,
+        secret,
+        failed,
+    }))
+}
+
+pub(super) async fn remove(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    name: Path<String>,
+) -> ApiResult<SettingsOutcome> {
+    let key = key("webhook.", &name)?;
+    let waiting = DeliveryStatus::read(&*system(&shared)?.storage(), &name)
+        .await?
+        .waiting;
+    let mut outcome = edit(&caller, &shared, Edit::Delete(key)).await?;
+    let warning = format!(
+        "{waiting} events or records were not delivered. They wait for a new webhook named {name}"
+    );
+    outcome.warnings.extend((waiting > 0).then_some(warning));
+    Ok(outcome)
 }
 
 fn find(shared: &Shared, name: &str) -> Result<Webhook, ApiError> {

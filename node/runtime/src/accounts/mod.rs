@@ -14,6 +14,7 @@ use muster_actors::storage::Storage;
 use muster_actors::{AccountSource, Accounts, StoredAccounts};
 use muster_proto::federation::Federation;
 
+use crate::setup::SetupError;
 use muster_config::{AccountSources, Config};
 
 /// The id of all users of a source that has no ids. An empty id would let any source
@@ -29,6 +30,12 @@ pub struct SourceError {
     domain: String,
     table: &'static str,
     problem: String,
+}
+
+impl From<SourceError> for SetupError {
+    fn from(error: SourceError) -> Self {
+        Self::Source(error.into())
+    }
 }
 
 /// Checks that the sources of all domains in a configuration can be prepared. It

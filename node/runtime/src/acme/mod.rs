@@ -24,7 +24,7 @@ use super::domains::StoredDomains;
 use muster_config::{Acme, Config, is_public_name};
 pub use store::CERTIFICATES;
 use store::{CERTIFICATE, NODE, NodeNames, Store, to_json};
-pub use store::{RenewalRequest, is_of_processes, key_authorization, request_renewal, reseal};
+pub use store::{is_of_processes, key_authorization, request_renewal, reseal};
 
 /// The path below which an authority requests the answers to its challenges.
 pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";

@@ -12,8 +12,9 @@ use muster_proto::store::StoreError;
 
 use super::advice::identifier;
 use super::order::{Attempt, reason};
-use super::store::{RenewalRequest, STATUS, to_json};
+use super::store::{STATUS, to_json};
 use super::{DomainState, Renewer, other};
+use crate::certificates::RenewalRequest;
 use crate::certificates::{Certificate, DomainCertificate, Names, RenewalStatus, Source, now};
 
 /// The timeout of an attempt.

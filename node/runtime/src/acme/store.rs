@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
+use crate::certificates::RenewalRequest;
 use crate::certificates::{Names, RenewalStatus};
 use crate::sealing::SealingKey;
 
@@ -34,15 +35,6 @@ pub(super) const STATUS: &str = "status";
 const REQUEST: &str = "request";
 /// The prefix of the fields of a domain with a [`NodeNames`].
 pub(super) const NODE: &str = "node/";
-
-/// A request of an administrator to try now.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RenewalRequest {
-    /// A random number other than 0.
-    pub id: u64,
-    /// Whether a certificate that is complete and not due is replaced, too.
-    pub force: bool,
-}
 
 /// The names that one node needs. Nodes can have different host names.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]

@@ -5,6 +5,7 @@
 //! the file of `[tls]`. A replaced certificate applies to the next connection of every listener.
 
 mod certificate;
+pub mod description;
 mod names;
 mod problems;
 mod status;
@@ -27,6 +28,7 @@ pub use certificate::{Certificate, Source};
 use muster_config::{CertificateFiles, Config};
 pub(crate) use names::Names;
 pub use problems::Problem;
+pub use status::RenewalRequest;
 pub(crate) use status::RenewalStatus;
 pub use tickets::TicketKeys;
 

@@ -129,6 +129,15 @@ impl RenewalStatus {
     }
 }
 
+/// A request of an administrator to try now.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RenewalRequest {
+    /// A random number other than 0.
+    pub id: u64,
+    /// Whether a certificate that is complete and not due is replaced, too.
+    pub force: bool,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

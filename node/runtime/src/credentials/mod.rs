@@ -7,6 +7,7 @@
 pub mod authority;
 pub mod files;
 mod rotation;
+pub mod server_secret;
 #[cfg(test)]
 mod tests;
 

@@ -105,7 +105,7 @@ impl Rotation {
             Step::Retire => secret.login_key = login_key,
         }
         secret.keys = self.advance(secret.keys, latest)?;
-        secrets::write_server_secret(config, secret.text().as_bytes())?;
+        super::server_secret::write_server_secret(config, secret.text().as_bytes())?;
         Ok(secrets::reload_server_secret(config).map(drop)?)
     }
 }

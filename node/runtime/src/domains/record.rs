@@ -12,7 +12,7 @@ use muster_proto::store::{CLUSTER, Codec, Page, StoreError, Write};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::acme::RenewalRequest;
+use crate::certificates::RenewalRequest;
 use crate::certificates::RenewalStatus;
 
 /// The number of changes that the log keeps. A node that has missed more reads all records.

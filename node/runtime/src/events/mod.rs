@@ -5,7 +5,6 @@
 //! can be sent twice, with the same id.
 
 mod backlog;
-pub mod coverage;
 mod pause;
 mod redis_stream;
 mod replay;

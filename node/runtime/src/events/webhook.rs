@@ -254,6 +254,13 @@ fn refusal(response: &Response<()>) -> SendError {
     }
 }
 
+#[async_trait]
+impl WebhookClient for JournalFiles {
+    async fn post(&self, _: Builder, body: Vec<u8>) -> io::Result<Response<()>> {
+        self.keep(body).await.map(Response::new)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::{BufRead, BufReader, Write};

@@ -5,9 +5,6 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use http1::Response;
-use http1::request::Builder;
 use muster_actors::now;
 use muster_config::{Config, Store};
 use muster_proto::upload::{Bucket, FileLocation, day};
@@ -15,7 +12,6 @@ use muster_proto::uri::encode;
 
 use super::listing::OBJECTS;
 use super::{BucketClient, FileDirectory};
-use crate::events::WebhookClient;
 
 /// The directory of all journals, below that of uploads.
 pub(super) const DIRECTORY: &str = "journal";
@@ -59,6 +55,16 @@ impl JournalFiles {
             uploads: (config.upload.store == Store::Directory)
                 .then(|| FileDirectory::at(&config.upload.directory)),
         })
+    }
+
+    /// Keeps a batch of records.
+    ///
+    /// # Errors
+    /// The batch is no JSON, or the directory or the bucket has failed.
+    pub async fn keep(&self, batch: Vec<u8>) -> io::Result<()> {
+        let files = self.clone();
+        let write = move || files.write(&batch);
+        self.client.http.spawn_blocking(write).await
     }
 
     /// The content gives the name of a file, so no write replaces other records.
@@ -105,17 +111,5 @@ impl JournalFiles {
             let content = self.client.read(&path, &[], ANSWER_BYTES_MAX)?;
             visit(&key, content.as_bytes())
         })
-    }
-}
-
-#[async_trait]
-impl WebhookClient for JournalFiles {
-    async fn post(&self, _: Builder, body: Vec<u8>) -> io::Result<Response<()>> {
-        let files = self.clone();
-        self.client
-            .http
-            .spawn_blocking(move || files.write(&body))
-            .await
-            .map(Response::new)
     }
 }

@@ -16,6 +16,7 @@ use muster_proto::upload::{Bucket, FileLocation, Upload};
 use serde::{Deserialize, Serialize};
 
 use super::{BucketClient, FileDirectory, REQUEST_TIME_MAX, blocking};
+use crate::error::StartError;
 use crate::setup::{self, SetupError};
 
 table! {
@@ -71,6 +72,15 @@ pub enum FileStoreError {
     /// The store has failed.
     #[error(transparent)]
     Store(#[from] StoreError),
+}
+
+impl From<FileStoreError> for StartError {
+    fn from(error: FileStoreError) -> Self {
+        match error {
+            FileStoreError::Bucket(_) => Self::Bucket(error.into()),
+            _ => Self::Resource(error.into()),
+        }
+    }
 }
 
 impl FileStoreError {

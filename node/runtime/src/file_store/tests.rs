@@ -1,7 +1,7 @@
 //! The mark, the expiry, and the requests to a bucket.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::sync::mpsc;
 
@@ -14,7 +14,6 @@ use muster_proto::upload::{AccessKey, Bucket, day};
 
 use super::mark::MARK;
 use super::*;
-use crate::events::WebhookClient;
 
 const JULIET: &str = "juliet@capulet.lit";
 const OK: &str = "200 -\r\ncontent-length: 4\r\n\r\nrose";
@@ -327,7 +326,7 @@ fn names(journal: &JournalFiles) -> io::Result<Vec<String>> {
 #[tokio::test]
 async fn a_journal_sends_the_checksum_for_object_lock_and_shows_the_code_of_a_refusal() {
     let (journal, requests) = journal("", &[BUSY, OK, "400 -\r\n\r\n<Code>InvalidRequest<"]);
-    let post = || journal.post(http1::Request::builder(), b"{}".to_vec());
+    let post = || journal.keep(b"{}".to_vec());
     post().await.unwrap();
     let error = post().await.unwrap_err();
     assert!(error.to_string().ends_with("400 InvalidRequest"), "{error}");

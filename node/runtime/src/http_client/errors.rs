@@ -41,7 +41,7 @@ pub(super) fn of_causes(outermost: &(dyn Error + 'static)) -> io::Error {
         .unwrap_or_default();
 
     if let Some(stack) = causes().find_map(|it| it.downcast_ref::<ErrorStack>())
-        && let Some(reason) = crate::tls::reason_of(stack)
+        && let Some(reason) = reason_of(stack)
     {
         text = text.replace(&stack.to_string(), &format!("TLS: {reason}"));
     }
@@ -54,4 +54,9 @@ pub(super) fn is_closed(error: &io::Error) -> bool {
         error.kind(),
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
     )
+}
+
+/// The reason of an error of OpenSSL. Its own text adds codes, and the lines of its source files.
+pub fn reason_of(stack: &ErrorStack) -> Option<&'static str> {
+    stack.errors().last()?.reason()
 }

@@ -38,6 +38,7 @@ use url::Url;
 
 use addresses::OtherHosts;
 use answer::Answer;
+pub use errors::reason_of;
 use pool::{Pool, Settings};
 pub use retry::{
     RETRY_AFTER_MAX, is_temporary, is_temporary_status, repeat, retry_after, temporary,

@@ -7,6 +7,7 @@
 mod document;
 mod editor;
 mod holders;
+pub mod journal_coverage;
 mod lists;
 mod node_files;
 #[cfg(test)]
@@ -232,7 +233,7 @@ impl StoredSettings {
                 }
             }
         }
-        crate::events::coverage::record(&**storage, &self.config()).await?;
+        journal_coverage::record(&**storage, &self.config()).await?;
         log_changes(&old, &new);
         self.status.store(Arc::new(new));
         Ok(())

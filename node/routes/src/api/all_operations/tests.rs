@@ -1,16 +1,17 @@
 use serde_json::{Value, json};
 
 use super::*;
+use crate::api::error;
 
 #[test]
 fn every_operation_is_described_completely() {
-    let document = json!(openapi::document());
+    let document = json!(document());
     let paths = document["paths"].as_object().unwrap().values();
     assert_eq!(
         paths
             .map(|methods| methods.as_object().unwrap().len())
             .sum::<usize>(),
-        OPERATIONS.len()
+        all().count()
     );
     let mut ids = std::collections::BTreeSet::new();
     for Operation {
@@ -18,7 +19,7 @@ fn every_operation_is_described_completely() {
         path,
         permission,
         ..
-    } in OPERATIONS
+    } in all()
     {
         let operation = &document["paths"][path][method];
         assert!(
@@ -80,7 +81,7 @@ fn every_operation_is_described_completely() {
 
 #[test]
 fn query_and_header_parameters_come_from_the_handler() {
-    let document = json!(openapi::document());
+    let document = json!(document());
     let names = |path: &str, method: &str| {
         let parameters = document["paths"][path][method]["parameters"]
             .as_array()
@@ -103,13 +104,13 @@ fn query_and_header_parameters_come_from_the_handler() {
 }
 
 #[test]
-fn the_routes_of_one_path_follow_each_other() {
-    let mut paths: Vec<_> = OPERATIONS
-        .chunk_by(|one, next| one.path == next.path)
-        .map(|some| some[0].path)
-        .collect();
-    let count = paths.len();
+fn a_path_with_a_parameter_hides_no_literal_path() {
+    let mut paths = Vec::from_iter(all().map(|operation| operation.path));
     paths.sort_unstable();
     paths.dedup();
-    assert_eq!(paths.len(), count);
+
+    for (position, path) in paths.iter().enumerate() {
+        let is_match = |earlier: &&&str| actix_web::dev::ResourceDef::new(**earlier).is_match(path);
+        assert_eq!(paths[..position].iter().find(is_match), None, "{path}");
+    }
 }

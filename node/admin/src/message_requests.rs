@@ -1,0 +1,14 @@
+//! The request for the messages that only the entities of a node know.
+
+use crate::delivery_status::{InMemory, read_memory};
+use crate::rpc::requests;
+use jid::BareJid;
+
+requests! {
+    state: ();
+
+    /// The messages between an account or a room and its contact that the entities of the node
+    /// hold, without their content.
+    "conversation-in-memory" READ: ConversationInMemory(owner: BareJid, contact: BareJid) -> InMemory =
+        |node| read_memory(&node.system, &owner, &contact).await.map_err(|error| error.to_string());
+}
