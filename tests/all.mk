@@ -132,7 +132,7 @@ simulate: needs web ## Play SEEDS (2000) histories of a whole cluster from FIRST
 .PHONY: fuzz
 fuzz: needs web ## Try random words for SECONDS (60) for each kind
 	FUZZ_SECONDS=$(or $(SECONDS),60) $(TEST) $(OPTIMISED) --test scenes -- --ignored fuzz
-	FUZZ_SECONDS=$(or $(SECONDS),60) cargo test --locked --no-default-features $(addprefix -p muster-,dependencies cluster storage actors sites ldap runtime admin) --lib fuzz
+	FUZZ_SECONDS=$(or $(SECONDS),60) cargo test --locked --no-default-features $(addprefix -p muster-,dependencies cluster storage actors sites ldap base identity diagnosis) --lib fuzz
 
 # libFuzzer needs only this instrumentation, which stable Rust has. With --target, build scripts do not get the flags.
 SANCOV := -Cpasses=sancov-module $(addprefix -Cllvm-args=-sanitizer-coverage-,level=3 inline-8bit-counters pc-table trace-compares)

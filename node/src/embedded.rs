@@ -1,7 +1,7 @@
 //! The files that the binary embeds. They are in no library, so a changed page
 //! recompiles only the program.
 
-use muster_routes::assets::{Assets, Page, Part};
+use muster_pages::assets::{Assets, Page, Part};
 
 /// All embedded files. `build.rs` lists the files of the chat.
 pub const ASSETS: Assets = Assets {

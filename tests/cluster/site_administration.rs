@@ -1,13 +1,13 @@
 //! The API and the pages of two sites.
 
-use muster_admin::site_calls::{Call, Origin};
-use muster_cli::serve::Running;
+use muster_api::site_calls::{Call, Origin};
 use muster_config::Kind;
 use muster_kit::poll_until;
 use muster_proto::BareJid;
 use muster_proto::accounts::single_sign_on::Identity;
 use muster_proto::sasl::Source;
 use muster_proto::site::SiteId;
+use muster_server::node::Running;
 use muster_tests::stage::Nodes;
 use serde_json::{Value, json};
 use tokio::runtime::Builder;

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use muster_cli::serve::{Node, Running};
 use muster_kit::client::LocalpartSuffix;
 use muster_kit::poll_until;
+use muster_server::node::{Node, Running};
 use muster_tests::stage::Nodes;
 use muster_tests::stage::sites::SiteNodes;
 use serde_json::{Value, json};

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_actors::now;
-use muster_admin::usage::{self, Selection, UsageRecorder};
+use muster_certificates::Certificates;
 use muster_config::Config;
 use muster_proto::datetime;
-use muster_runtime::certificates::Certificates;
-use muster_runtime::domains::StoredDomains;
 use muster_simulation::skip_with_deadlines;
+use muster_tenant_state::domains::StoredDomains;
+use muster_tenants::usage::{self, Selection, UsageRecorder};
 use muster_tests::Player;
 use muster_tests::stage::SimulatedNodes;
 use serde_json::{Value, json};

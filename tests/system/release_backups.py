@@ -18,7 +18,7 @@ from urllib.request import Request
 from kit import DOMAIN, HTTP, PASSWORD, Client, Node, Stream, refusal, run, stop, test_directory, until
 
 SOURCES = Path(__file__).resolve().parents[2]
-BACKUPS, SUMS = SOURCES / 'node/admin/src/backup/golden', SOURCES / 'tests/released.sha256'
+BACKUPS, SUMS = SOURCES / 'node/transfer/src/backup/golden', SOURCES / 'tests/released.sha256'
 JULIET, ROMEO, TYBALT, HALL = f'juliet@{DOMAIN}', f'romeo@{DOMAIN}', f'tybalt@{DOMAIN}', f'hall@conference.{DOMAIN}'
 CONVERSATIONS = f'/api/v1/accounts/{ROMEO}/conversations'
 PUBSUB = "<pubsub xmlns='http://jabber.org/protocol/pubsub'>{}</pubsub>".format

@@ -161,7 +161,7 @@ fn stored_data() -> Facts {
     for path in [
         "actors/storage/src/postgres/schema.rs",
         "actors/storage/src/sqlite/schema.rs",
-        "node/admin/src/backup/format.rs",
+        "node/transfer/src/backup/format.rs",
     ] {
         let code = read(path);
         let version = code

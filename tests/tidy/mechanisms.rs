@@ -23,7 +23,7 @@ const SINGLE_SWAPS: &[&str] = &[
     "proto/store/",
     "proto/src/accounts/stored.rs",
     "proto/src/site/homes/stored.rs",
-    "node/admin/src/totp.rs",
+    "node/accounts/src/totp.rs",
 ];
 
 /// The code that reads the system's date directly: for certificates, files, reports and
@@ -33,12 +33,12 @@ const DATE_READERS: &[&str] = &[
     "actors/storage/src/clock.rs",
     "node/dev/",
     "node/directory/ldap/",
-    "node/admin/src/doctor/",
-    "node/runtime/src/acme/",
-    "node/runtime/src/certificates/",
-    "node/runtime/src/credentials/",
-    "node/runtime/src/file_store/",
-    "node/runtime/src/metrics.rs",
+    "node/diagnosis/src/doctor/",
+    "node/certificates/acme/src/",
+    "node/certificates/src/",
+    "node/fleet/src/credentials/",
+    "node/files/src/",
+    "node/base/src/metrics.rs",
 ];
 
 /// A text, the beginnings of the paths that may contain it, and the mechanism that
@@ -66,16 +66,16 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
         ".owns_name(",
         &[
             "actors/src/system",
-            "node/admin/src/users.rs",
-            "node/admin/src/domains/erasure.rs",
-            "node/runtime/src/accounts/refresh_tokens.rs",
-            "node/runtime/src/directories.rs",
+            "node/accounts/src/users.rs",
+            "node/tenants/src/domains/erasure.rs",
+            "node/identity/src/refresh_tokens.rs",
+            "node/directory/src/runner.rs",
         ],
         "`System::on_owner`",
     ),
     (
         ".owns_name_among(",
-        &["node/runtime/src/acme/"],
+        &["node/certificates/acme/src/"],
         "`Tasks::on_owner`",
     ),
     // The view register has no owner. Its slot only places its keys in the store.
@@ -183,12 +183,12 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ),
     (
         "reqwest::",
-        &["node/runtime/src/http_client/"],
-        "`muster_runtime::http_client`",
+        &["node/base/src/http_client/"],
+        "`muster_base::http_client`",
     ),
     (
         "HttpServer::new",
-        &["node/routes/src/lib.rs"],
+        &["node/server/src/listeners.rs"],
         "`muster_http::serve`",
     ),
     (
@@ -230,16 +230,14 @@ const SPAWNS: &[(&str, usize)] = &[
     // The command waits for these threads.
     ("node/cli/src/", 5),
     // The monitor of a server catches the panics of its probes.
-    ("node/directory/", 1),
+    ("node/directory/ldap/", 1),
     // Each of the others ends with one request, timer or connection.
     ("actors/sites/", 9),
     ("actors/src/", 19),
     ("actors/storage/", 3),
     ("node/import/", 1),
-    ("node/admin/src/", 3),
     ("node/http/src/", 1),
-    ("node/routes/src/", 16),
-    ("node/runtime/src/", 10),
+    ("node/", 29),
     ("", 0),
 ];
 

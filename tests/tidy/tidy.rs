@@ -14,6 +14,7 @@ mod interfaces;
 mod layers;
 mod mechanisms;
 mod queues;
+mod subjects;
 mod test_kit;
 mod translations;
 
@@ -141,16 +142,6 @@ const IO: &[&str] = &[
     "tokio-postgres",
 ];
 
-/// The libraries that the crates of a node reach only through other crates.
-const BACK_ENDS: &[&str] = &[
-    "chitchat",
-    "bincode",
-    "redis",
-    "rusqlite",
-    "tokio-postgres",
-    "ldap3",
-];
-
 /// The crates that each crate may import, and those that it must not.
 const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("proto/jid", &[], &["tokio", "minidom", "rxml"]),
@@ -217,111 +208,6 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
         ],
     ),
     (
-        "node",
-        &[
-            "muster-actors",
-            "muster-features",
-            "muster-cli",
-            "muster-routes",
-        ],
-        BACK_ENDS,
-    ),
-    (
-        "node/config",
-        &[
-            "muster-actors",
-            "muster-cluster",
-            "muster-features",
-            "muster-ldap",
-            "muster-proto",
-            "muster-secret",
-        ],
-        BACK_ENDS,
-    ),
-    (
-        "node/runtime",
-        &[
-            "muster-actors",
-            "muster-cluster",
-            "muster-config",
-            "muster-features",
-            "muster-ldap",
-            "muster-metrics",
-            "muster-openssl",
-            "muster-proto",
-            "muster-sites",
-            "muster-sync",
-        ],
-        BACK_ENDS,
-    ),
-    (
-        "node/admin",
-        &[
-            "muster-actors",
-            "muster-cluster",
-            "muster-config",
-            "muster-dev",
-            "muster-features",
-            "muster-import-writer",
-            "muster-metrics",
-            "muster-ldap",
-            "muster-proto",
-            "muster-runtime",
-            "muster-sites",
-            "muster-sync",
-        ],
-        BACK_ENDS,
-    ),
-    (
-        "node/http",
-        &[
-            "muster-actors",
-            "muster-cluster",
-            "muster-config",
-            "muster-metrics",
-            "muster-proto",
-            "muster-runtime",
-        ],
-        BACK_ENDS,
-    ),
-    (
-        "node/routes",
-        &[
-            "muster-actors",
-            "muster-admin",
-            "muster-cluster",
-            "muster-config",
-            "muster-dev",
-            "muster-features",
-            "muster-http",
-            "muster-metrics",
-            "muster-proto",
-            "muster-runtime",
-            "muster-sites",
-            "muster-sync",
-        ],
-        BACK_ENDS,
-    ),
-    (
-        "node/cli",
-        &[
-            "muster-actors",
-            "muster-admin",
-            "muster-cluster",
-            "muster-config",
-            "muster-dev",
-            "muster-http",
-            "muster-import",
-            "muster-import-writer",
-            "muster-ldap",
-            "muster-proto",
-            "muster-routes",
-            "muster-runtime",
-            "muster-sites",
-        ],
-        BACK_ENDS,
-    ),
-    (
         "node/import",
         &["muster-libpq"],
         &["actix", "actix-rt", "redis"],
@@ -337,7 +223,8 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
         ],
         &[],
     ),
-    ("node/dev", &[], &["actix", "actix-rt"]),
+    ("node/demo", &[], &["actix", "actix-rt"]),
+    ("node/dev", &["muster-demo"], &["actix", "actix-rt"]),
     ("node/secret", &[], IO),
     ("node/shell", &[], IO),
     ("node/text", &[], IO),
@@ -354,10 +241,13 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     (
         "tests",
         &[
-            "muster-admin",
+            "muster-api",
+            "muster-certificates",
             "muster-cli",
             "muster-config",
-            "muster-runtime",
+            "muster-server",
+            "muster-tenant-state",
+            "muster-tenants",
             "muster-actors",
             "muster-sites",
             "muster-kit",
@@ -388,23 +278,35 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("tests/testbed", &["muster-xml", "muster-dev"], &[]),
     (
         "tests/bench",
-        &["muster-xml", "muster-store", "muster-dev", "muster-testbed"],
+        &[
+            "muster-xml",
+            "muster-store",
+            "muster-demo",
+            "muster-dev",
+            "muster-testbed",
+        ],
         &[],
     ),
     ("chaos", &["muster-kit", "muster-testbed"], &[]),
 ];
 
+fn manifest(directory: &str) -> toml::Table {
+    let text = std::fs::read_to_string(root().join(directory).join("Cargo.toml"));
+    text.unwrap().parse().unwrap()
+}
+
+/// The crates that the crate in this directory imports, apart from its tests.
+fn dependencies(directory: &str) -> Vec<String> {
+    let table = manifest(directory).remove("dependencies");
+    let names = table.iter().flat_map(|it| it.as_table().unwrap().keys());
+    names.cloned().collect()
+}
+
 #[test]
 fn crates_import_only_what_the_arrows_allow() {
     let mut faults = Vec::new();
     for (name, ours, never) in ARROWS.iter().copied() {
-        let manifest = std::fs::read_to_string(root().join(name).join("Cargo.toml")).unwrap();
-        let manifest: toml::Table = manifest.parse().unwrap();
-        let Some(dependencies) = manifest.get("dependencies").and_then(toml::Value::as_table)
-        else {
-            continue;
-        };
-        for dependency in dependencies.keys().map(String::as_str) {
+        for dependency in dependencies(name).iter().map(String::as_str) {
             // Each crate may import the backoff, the identifiers, the quoting and the decoding,
             // which import none of our crates.
             let is_ours = dependency.starts_with("muster")
@@ -426,7 +328,7 @@ fn crates_import_only_what_the_arrows_allow() {
 const PLACES: [(&str, &[&str], &str); 5] = [
     (
         "target: \"muster::audit",
-        &["proto/src/audit.rs", "node/runtime/src/log.rs"],
+        &["proto/src/audit.rs", "node/base/src/log.rs"],
         "`audit!` adds the credential and the site",
     ),
     (
@@ -498,12 +400,12 @@ fn only_the_provider_reads_and_writes_stored_accounts() {
         "account_providers/providers.rs",
         // These work on the store while no node and no provider runs.
         "node/import/writer/",
-        "node/admin/src/backup/",
-        "node/admin/src/archives.rs",
-        "node/admin/src/export.rs",
+        "node/transfer/src/backup/",
+        "node/messages/src/archives.rs",
+        "node/transfer/src/export.rs",
         "node/cli/src/backup.rs",
-        "node/runtime/src/choices.rs",
-        "node/runtime/src/file_store/mark.rs",
+        "node/tenants/state/src/choices.rs",
+        "node/files/src/mark.rs",
         "proto/src/archive/clock.rs",
         // These maintain the store's copy of the accounts of another system.
         "accounts/mirror.rs",

@@ -6,14 +6,13 @@ use std::path::PathBuf;
 use crate::mechanisms::server_sources;
 use crate::{assert_none, enclosed, root};
 
-/// The code of the pages, by the beginning of its path within `node/routes/src`.
-const PAGES: [&str; 9] = [
+/// The code of the pages, by the beginning of its path within `node/pages/src`.
+const PAGES: [&str; 8] = [
     "account/",
     "chat",
-    "forwarding.rs",
+    "home_page.rs",
     "invite.rs",
     "language.rs",
-    "lease.rs",
     "page.rs",
     "password.rs",
     "sso.rs",
@@ -135,7 +134,7 @@ fn texts_of_server(sources: &[(String, String)], faults: &mut Vec<String>) -> BT
     let mut texts = BTreeSet::new();
     for (name, code) in sources {
         let is_page = name
-            .strip_prefix("node/routes/src/")
+            .strip_prefix("node/pages/src/")
             .is_some_and(|it| PAGES.iter().any(|page| it.starts_with(page)));
         if !is_page && !ERROR_FILES.contains(&name.as_str()) {
             continue;
@@ -229,14 +228,14 @@ fn each_catalogue_has_exactly_the_texts_of_the_pages() {
     let mut needed = texts_of_server(&sources, &mut faults);
     needed.extend(texts_of_conditions(&sources));
     needed.extend(texts_of_chat());
-    let list = std::fs::read_to_string(root().join("node/routes/src/language.rs")).unwrap();
+    let list = std::fs::read_to_string(root().join("node/pages/src/language.rs")).unwrap();
 
     let mut catalogues = Vec::new();
     for path in files("node/web/locales") {
         let name = path.file_name().unwrap().display().to_string();
         if !list.contains(&format!("locales/{name}")) {
             faults.push(format!(
-                "{name} is not in the list in node/routes/src/language.rs"
+                "{name} is not in the list in node/pages/src/language.rs"
             ));
         }
         let mut of_entries = Vec::new();
@@ -279,7 +278,7 @@ fn the_check_finds_each_kind_of_fault() {
         (language.text("Log in"), refuse("It is {0} o'clock. Go."), "<p class=\"a\">{text}</p>\n", "<p>Words</p>")"#;
     let mut faults = Vec::new();
     let texts = texts_of_server(
-        &[("node/routes/src/page.rs".into(), code.into())],
+        &[("node/pages/src/page.rs".into(), code.into())],
         &mut faults,
     );
     let expected = [

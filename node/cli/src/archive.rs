@@ -3,14 +3,14 @@
 use std::io::{BufWriter, Write};
 
 use clap::{Subcommand, ValueEnum};
+use muster_base::audit_log::{record_change, record_command};
+use muster_config::addresses;
+use muster_messages::archives::{ArchiveError, ArchiveSize, Archives};
 use muster_proto::{archive, datetime, uri};
 use serde_json::{Value, json};
 
 use super::remote::Remote;
 use super::{ConfigFile, Failure, output, to_failure, user};
-use muster_admin::archives::{ArchiveError, ArchiveSize, Archives};
-use muster_config::addresses;
-use muster_runtime::audit_log::{record_change, record_command};
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -110,7 +110,7 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
                         &[address.as_str()],
                     )
                     .await?;
-                    let lock = muster_runtime::data_dir::inspect_lock(&config);
+                    let lock = muster_base::data_dir::inspect_lock(&config);
                     let config = super::settings::combined(&config, &*archives.storage).await;
                     let registries =
                         muster_proto::registries::Registries::new(archives.domains.clone());

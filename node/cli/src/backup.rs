@@ -13,10 +13,13 @@ use indicatif::HumanBytes;
 use jid::BareJid;
 use muster_actors::storage::restore_marker::RestoreMarker;
 use muster_actors::storage::{self, Kind};
+use muster_config::Config;
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::archive::{ARCHIVE, HISTORY};
 use muster_proto::domains::DOMAINS;
 use muster_proto::room::ROOM;
+use muster_transfer::backup::selective::{Selection, VerifiedBackup};
+use muster_transfer::backup::{self, Choices, DATED_NAME, Files, MAGIC, SecretOutcome, Summary};
 
 use super::import::parse_address;
 use super::owner::{as_owner, drop_privileges};
@@ -24,9 +27,6 @@ use super::paced_output::paced;
 use super::progress::{CountedFile, Progress};
 use super::user::record_change;
 use super::{ConfigFile, Failure, block_on, output, restore_selection, to_failure};
-use muster_admin::backup::selective::{Selection, VerifiedBackup};
-use muster_admin::backup::{self, Choices, DATED_NAME, Files, MAGIC, SecretOutcome, Summary};
-use muster_config::Config;
 
 /// The options of `muster backup`.
 #[derive(Args)]

@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
+use muster_acme::routes::certificates::{AcceptedRenewal, CertificateList};
+use muster_certificates::description::DomainCertificate;
 use muster_proto::datetime::stamp;
 use muster_proto::machine::Timestamp;
 use serde_json::json;
 
 use super::remote::Remote;
 use super::{ConfigFile, Failure, output, to_failure};
-use muster_routes::api::certificates::{AcceptedRenewal, CertificateList};
-use muster_runtime::certificates::description::DomainCertificate;
 
 /// The time for which the command waits for the result of a renewal.
 const RENEWAL_TIME_MAX: Duration = Duration::from_secs(330);

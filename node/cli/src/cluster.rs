@@ -4,8 +4,12 @@
 use std::path::Path;
 
 use clap::{Args, Subcommand};
+use muster_base::data_dir;
 use muster_cluster::{Load, admission};
-use muster_dev::shell;
+use muster_config::Config;
+use muster_demo::shell;
+use muster_fleet::cluster_setup;
+use muster_fleet::rotation::{RotationOptions, RotationResult, SecretChange};
 use muster_proto::uri;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -17,10 +21,6 @@ use super::remote::Remote;
 use super::serve::is_store_missing;
 use super::user::change_store;
 use super::{ConfigFile, Failure, to_failure};
-use muster_admin::rotation::{RotationOptions, RotationResult, SecretChange};
-use muster_config::Config;
-use muster_runtime::cluster_setup;
-use muster_runtime::data_dir;
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -191,7 +191,7 @@ pub(super) fn print_traffic(traffic: &Value) {
     header.extend(nodes.iter().map(|(name, _)| (*name).clone()));
     let mut rows = vec![header];
 
-    for series in &muster_admin::traffic::SERIES {
+    for series in &muster_diagnosis::traffic::SERIES {
         let mut row = vec![series.name.to_owned(), series.unit.to_owned()];
         for (_, node) in &nodes {
             let values = elements(&node["series"][series.name]);

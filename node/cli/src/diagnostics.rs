@@ -5,7 +5,9 @@ use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
+use muster_accounts::logins::Logins;
 use muster_actors::diagnostics::{LoginRecord, Trace, TraceEvent};
+use muster_diagnosis::traces::TraceEvents;
 use muster_proto::machine::Timestamp;
 use muster_proto::{datetime, uri};
 use serde::Serialize;
@@ -15,8 +17,6 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::remote::{Remote, Response};
 use super::{ConfigFile, Failure, output, to_failure};
-use muster_admin::logins::Logins;
-use muster_admin::traces::TraceEvents;
 
 /// The interval at which new events are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

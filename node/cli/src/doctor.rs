@@ -2,17 +2,17 @@
 //! if no node answers.
 
 use clap::Args;
-use muster_dev::shell;
+use muster_base::error::StartError;
+use muster_base::escape;
+use muster_base::findings::{Check, Finding, Severity};
+use muster_certificates::Certificates;
+use muster_config::{Config, ConfigError};
+use muster_demo::shell;
+use muster_diagnosis::doctor::{self, Report};
 use serde_json::json;
 
 use super::remote::{Remote, Response};
 use super::{ConfigFile, Failure, output, to_failure};
-use muster_admin::doctor::{self, Report};
-use muster_admin::findings::{Check, Finding, Severity};
-use muster_config::{Config, ConfigError};
-use muster_runtime::certificates::Certificates;
-use muster_runtime::error::StartError;
-use muster_runtime::escape;
 
 /// The timeout of a request to the node. The node can have to finish another run first.
 const RESPONSE_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(30);
@@ -125,12 +125,7 @@ fn without_node(config: &Config, what: &str, fix: &str) -> Result<Report, Failur
     ));
     // A lookup of the system can outlast its probe.
     runtime.shutdown_background();
-    report.extend(
-        certificates
-            .problems()
-            .into_iter()
-            .map(muster_admin::health::certificate_warning),
-    );
+    report.extend(certificates.problems().into_iter().map(Finding::from));
     report.extend([Check::Cluster.finding(Severity::Error, what, fix)]);
     Ok(report)
 }

@@ -6,9 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use muster_base::escape;
+use muster_config::{FILE_SUFFIX, addresses};
 use muster_proto::accounts::SuspensionReason;
 use muster_proto::domains::DomainState;
 use muster_proto::uri::encode;
+use muster_tenant_state::domains::set_state_in_store;
+use muster_tenants::domains::normal_name;
+use muster_tenants::routes::domains::{DomainDetails, DomainPage, Usage};
 use serde_json::{Map, Value, json};
 
 use super::arguments::number;
@@ -16,11 +21,6 @@ use super::progress::{self, Amount, Progress};
 use super::remote::{Remote, Response};
 use super::user::change_users;
 use super::{ConfigFile, Failure, output, to_failure};
-use muster_admin::domains::normal_name;
-use muster_config::{FILE_SUFFIX, addresses};
-use muster_routes::api::domains::{DomainDetails, DomainPage, Usage};
-use muster_runtime::domains::set_state_in_store;
-use muster_runtime::escape;
 
 #[derive(Subcommand)]
 pub(super) enum Command {

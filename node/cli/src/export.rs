@@ -7,17 +7,17 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use muster_actors::AccountProviders;
+use muster_base::audit_log::record_command;
+use muster_config::addresses;
+use muster_messages::archives::{ArchiveError, Archives};
 use muster_proto::export::KeyEncoding;
+use muster_transfer::export::{self, MIGRATOR_FILE, Report};
 
 use super::backup::{parent, require_store, uncreatable, write_atomically};
 use super::owner::as_owner;
 use super::progress::{self, Amount, Progress};
 use super::user::open_store;
 use super::{ConfigFile, Failure, block_on, output, to_failure};
-use muster_admin::archives::{ArchiveError, Archives};
-use muster_admin::export::{self, MIGRATOR_FILE, Report};
-use muster_config::addresses;
-use muster_runtime::audit_log::record_command;
 
 const LEFT_OUT: &str = "XEP-0227 has no place for rooms and their archives, the publish-subscribe service, uploaded files, \
 shared groups, archive preferences, push registrations, invitations, login tokens and passwords of devices.";

@@ -7,15 +7,15 @@ use std::path::Path;
 
 use clap::Args;
 use muster_actors::storage::{Config as Storage, Kind as StoreKind, PostgresUrl};
+use muster_base::data_dir::random_secret;
+use muster_base::setup;
 use muster_cluster::Secret;
+use muster_config::{Config, KeyFile, Kind};
+use muster_fleet::credentials::{Authority, PemPair};
 
 use super::init::files::{NewFile, Transaction};
 use super::owner::FileOwner;
 use super::{ConfigFile, Failure, to_failure};
-use muster_config::{Config, KeyFile, Kind};
-use muster_runtime::credentials::{Authority, PemPair};
-use muster_runtime::data_dir::random_secret;
-use muster_runtime::setup;
 
 const KEY_FILE: &str = "cluster/cluster.key";
 const CA: &str = "cluster/ca.pem";

@@ -1,12 +1,12 @@
 //! `muster group`: the commands for shared groups that need several calls.
 
 use clap::{Args, Subcommand, ValueEnum};
+use muster_accounts::routes::groups::{GroupDetails, GroupMember, MemberChange};
 use muster_proto::uri;
 use serde_json::json;
 
 use super::remote::Remote;
 use super::{ConfigFile, Failure, output, to_failure};
-use muster_routes::api::groups::{GroupDetails, GroupMember, MemberChange};
 
 /// The number of members in one request. A request can have 64 KiB.
 const MEMBERS_PER_REQUEST: usize = 200;

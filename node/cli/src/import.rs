@@ -8,8 +8,14 @@ use std::sync::Arc;
 
 use clap::Args;
 use jid::BareJid;
+use muster_accounts::users::UserError;
 use muster_actors::storage::{self, Storage};
+use muster_base::audit_log;
+use muster_base::data_dir::{self, DataDir};
+use muster_base::secrets::server_secret;
 use muster_cluster::ProcessLock;
+use muster_config::{Config, Kind, Service};
+use muster_files::FileDirectory;
 use muster_import::Source;
 use muster_import_writer::mechanisms::{self, KeyCounts};
 use muster_import_writer::parts::{self, Chunk};
@@ -21,6 +27,7 @@ use muster_proto::sasl::Hash;
 use muster_proto::site::table::SITES;
 use muster_proto::site::{SiteId, SiteTable};
 use muster_proto::store::{CLUSTER, Select, Store};
+use muster_transfer::backup::files::FileStore;
 use serde_json::json;
 use tokio::sync::mpsc::{self, Receiver};
 
@@ -29,13 +36,6 @@ use super::progress::{self, Amount, Progress};
 use super::serve::is_store_missing;
 use super::user::{change_store, open_store, record_change, with_users};
 use super::{ConfigFile, EXIT_CONFIG, EXIT_UNAVAILABLE, Failure, block_on, output, to_failure};
-use muster_admin::backup::files::FileStore;
-use muster_admin::users::UserError;
-use muster_config::{Config, Kind, Service};
-use muster_runtime::audit_log;
-use muster_runtime::data_dir::{self, DataDir};
-use muster_runtime::file_store::{self, FileDirectory};
-use muster_runtime::secrets::server_secret;
 
 /// The source cannot be read (EX_DATAERR of sysexits.h).
 const EXIT_SOURCE: u8 = 65;
@@ -147,7 +147,7 @@ impl Installation for ConfiguredServer<'_> {
     }
 
     fn is_run_current(&self) -> Option<Select<bool>> {
-        super::import_request::run().map(muster_admin::import_requests::is_current)
+        super::import_request::run().map(muster_transfer::import_requests::is_current)
     }
 
     fn digest_secret(&self, is_dry_run: bool) -> Result<[u8; 32], String> {
@@ -227,7 +227,7 @@ pub(super) fn run(options: &Import) -> Result<(), Failure> {
         if !options.dry_run {
             record_change(&config, &*storage, "import", &source).await?;
         }
-        let files = file_store::verify(&config, &*storage).await;
+        let files = muster_files::verify(&config, &*storage).await;
         let server = ConfiguredServer {
             files_error: files.err().map(|error| error.to_string()),
             ..ConfiguredServer::new(&config)

@@ -1,6 +1,6 @@
 //! The command that a node runs for an import request, and the output of `muster import status`.
 
-use muster_admin::import_requests::RUN_VARIABLE;
+use muster_transfer::import_requests::RUN_VARIABLE;
 use rustix::process::{
     Resource, Rlimit, Signal, getrlimit, set_parent_process_death_signal, setrlimit,
 };

@@ -2,10 +2,9 @@
 //!
 //! This is the topmost library of the server. The program in `node/src/main.rs` only calls `parser`
 //! and `run`. A command calls the API of a running node, or works on the files and the store
-//! through `muster_admin`.
+//! through the crate of its subject.
 //!
-//! Begin with `commands`, which lists the subcommands. `serve` assembles and starts a node, so it
-//! shows how the other crates fit together.
+//! Begin with `commands`, which lists the subcommands. `muster_server` starts a node.
 
 /// Prints a line and ignores errors. A closed pipe or terminal must not interrupt the
 /// command. Control characters are escaped, because the line can contain text of users and
@@ -13,13 +12,13 @@
 macro_rules! say {
     ($($words:tt)*) => {{
         let line = format!($($words)*);
-        let line = muster_runtime::escape::lines(&line);
+        let line = muster_base::escape::lines(&line);
         let _ = $crate::progress::suspend(|| writeln!($crate::output::text_stream(), "{line}"));
     }};
 }
 
 mod archive;
-mod arguments;
+pub mod arguments;
 mod backup;
 mod certificate;
 mod cluster;
@@ -60,15 +59,13 @@ mod user;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{ArgMatches, Args, Parser, Subcommand};
-
+use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use muster_base::error::StartError;
+use muster_base::escape;
 use muster_config::Config;
-use muster_runtime::choices::ChoiceError;
-use muster_runtime::error::StartError;
-use muster_runtime::escape;
+use muster_tenant_state::choices::ChoiceError;
 
 pub use self::arguments::arguments;
-use clap::{CommandFactory, FromArgMatches};
 
 /// The arguments are wrong. The parser exits with the same code.
 const EXIT_USAGE: u8 = 2;
@@ -159,7 +156,7 @@ enum Command {
     /// Stop a cluster that `muster up --detach` started
     Down(muster_dev::up::Down),
     /// Carry the links between the sites of `muster up --sites`, which starts this command
-    #[command(name = muster_dev::processes::NETWORK_COMMAND, hide = true)]
+    #[command(name = muster_demo::processes::NETWORK_COMMAND, hide = true)]
     Network,
     #[command(subcommand)]
     Generate(generate::Command),
@@ -186,7 +183,7 @@ enum Failure {
     #[error("{0}")]
     Config(#[from] muster_config::ConfigError),
     #[error("{0}")]
-    Start(#[from] muster_runtime::error::StartError),
+    Start(#[from] muster_base::error::StartError),
     #[error("{0}")]
     Other(String),
     /// A failure with an exit code of its own.

@@ -3,16 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
+use muster_accounts::account_list::{self, Entry};
+use muster_accounts::link::{
+    ACCOUNTS_MAX, LinkEntry, LinkReport, LinkRequest, LinkResult, SourceName,
+};
 use muster_proto::uri;
 use serde::Deserialize;
 
 use super::progress::{self, Amount, Progress};
 use super::remote::Remote;
 use super::{ConfigFile, Failure, output, to_failure};
-use muster_admin::account_list::{self, Entry};
-use muster_admin::link::{
-    ACCOUNTS_MAX, LinkEntry, LinkReport, LinkRequest, LinkResult, SourceName,
-};
 
 #[derive(Args)]
 #[command(group(ArgGroup::new("selection").required(true).args(["jid", "all", "list"])))]

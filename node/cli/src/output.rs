@@ -4,11 +4,11 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::OnceLock;
 
 use clap::Args;
+use muster_base::escape;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{Failure, to_failure};
-use muster_runtime::escape;
 
 static OPTIONS: OnceLock<GlobalOptions> = OnceLock::new();
 

@@ -5,10 +5,10 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use muster_actors::pause_after;
+use muster_base::http_client::{HttpClient, Limits};
+use muster_config::{Config, Kind, ListenerTls, Service};
 
 use super::remote::Remote;
-use muster_config::{Config, Kind, ListenerTls, Service};
-use muster_runtime::http_client::{HttpClient, Limits};
 
 /// The time of work between two requests to the node.
 const STEP: Duration = Duration::from_secs(1);

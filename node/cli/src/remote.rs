@@ -5,17 +5,17 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use muster_dev::shell;
+use muster_api::{PATH, Refusal};
+use muster_base::author::{USER_HEADER, local_user};
+use muster_base::http_client::{HttpClient, Limits};
+use muster_config::Config;
+use muster_demo::shell;
 use muster_proto::uri;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::output::{elements, text};
 use super::{ConfigFile, Failure, to_failure};
-use muster_config::Config;
-use muster_routes::api::{PATH, Refusal};
-use muster_runtime::author::{USER_HEADER, local_user};
-use muster_runtime::http_client::{HttpClient, Limits};
 
 /// The timeout of a request. A drain or a large import takes longest.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(600);

@@ -1,8 +1,5 @@
 //! `muster restore --only`: what it tells the operator.
 
-use muster_admin::backup::selective::{
-    self, AddressCounts, Note, Plan, Right, Selection, VerifiedBackup,
-};
 use muster_config::Config;
 use muster_proto::accounts::ORDERS;
 use muster_proto::archive::{ARCHIVE, HISTORY};
@@ -10,6 +7,9 @@ use muster_proto::groups::GROUPS;
 use muster_proto::room::AFFILIATIONS;
 use muster_proto::session::offline::OFFLINE;
 use muster_proto::session::roster::ROSTER;
+use muster_transfer::backup::selective::{
+    self, AddressCounts, Note, Plan, Right, Selection, VerifiedBackup,
+};
 
 use super::import::ConfiguredServer;
 use super::user::with_store;

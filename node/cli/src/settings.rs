@@ -5,8 +5,16 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use muster_actors::storage::Storage;
+use muster_base::author;
+use muster_base::secrets::load_server_secret;
+use muster_config::cluster_keys::{self, Values};
+use muster_config::{Config, FILE_SUFFIX, Source};
 use muster_proto::machine::Timestamp;
 use muster_proto::revisions::{Revision, Subject};
+use muster_tenant_state::settings::{
+    Edit, Editor, SettingChange, SettingsError, SettingsOutcome, SettingsPatch,
+};
+use muster_tenants::cluster_settings::{self, History, ListedRevision};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -14,14 +22,6 @@ use super::remote::{Remote, Response};
 use super::serve::is_store_missing;
 use super::user::{record_change, with_store};
 use super::{ConfigFile, Failure, output, to_failure};
-use muster_admin::cluster_settings::{self, History, ListedRevision};
-use muster_config::cluster_keys::{self, Values};
-use muster_config::{Config, FILE_SUFFIX, Source};
-use muster_runtime::author;
-use muster_runtime::secrets::load_server_secret;
-use muster_runtime::settings::{
-    Edit, Editor, SettingChange, SettingsError, SettingsOutcome, SettingsPatch,
-};
 
 #[derive(Subcommand)]
 pub(super) enum Command {

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use clap::Args;
 use data_encoding::BASE64;
+use muster_config::Config;
+use muster_diagnosis::support_bundle::{self, SupportBundle};
 use muster_proto::{datetime, uri};
 use serde_json::json;
 
@@ -14,8 +16,6 @@ use super::backup::write_atomically;
 use super::owner::as_owner;
 use super::remote::Remote;
 use super::{ConfigFile, EXIT_USAGE, Failure, output, to_failure};
-use muster_admin::support_bundle::{self, SupportBundle};
-use muster_config::Config;
 
 /// The timeout of the request to the node. The node itself waits up to ten seconds for other nodes.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(30);

@@ -7,8 +7,12 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, ensure};
 use jid::BareJid;
 use muster_actors::AccountService;
+use muster_base::http_client::{HttpClient, Limits};
 use muster_cluster::admission;
+use muster_config::Config;
 use muster_dev::up::{self, DemoUser, Pem, Server};
+use muster_fleet::cluster_setup;
+use muster_fleet::credentials::{Authority, PemPair};
 use muster_proto::accounts::{AccountEnvironment, Change};
 use muster_proto::sasl::{Credentials, External, ITERATIONS, Source};
 use serde_json::Value;
@@ -16,10 +20,6 @@ use serde_json::Value;
 use super::remote::{JSON, Remote, Response};
 use super::serve::is_store_missing;
 use super::{Failure, to_failure};
-use muster_config::Config;
-use muster_runtime::cluster_setup;
-use muster_runtime::credentials::{Authority, PemPair};
-use muster_runtime::http_client::{HttpClient, Limits};
 
 /// The timeout for opening the store. After it the nodes are started anyway.
 const STORE_TIME_MAX: Duration = Duration::from_secs(20);
@@ -36,7 +36,7 @@ struct ThisProgram;
 #[async_trait::async_trait(?Send)]
 impl Server for ThisProgram {
     fn api_prefix(&self) -> &'static str {
-        muster_routes::api::PATH
+        muster_api::PATH
     }
 
     fn call(
@@ -75,7 +75,7 @@ impl Server for ThisProgram {
     }
 
     fn parse_accounts(&self, text: &str) -> Result<Vec<(String, String)>> {
-        Ok(muster_admin::users::parse_accounts(text)?)
+        Ok(muster_accounts::users::parse_accounts(text)?)
     }
 
     fn new_link_authority(&self) -> Result<Pem> {

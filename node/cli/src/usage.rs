@@ -1,6 +1,6 @@
 //! The output of `muster usage`.
 
-use muster_admin::usage::{UsageRow, csv};
+use muster_tenants::usage::{UsageRow, csv};
 use serde_json::Value;
 
 /// The line above the usage. The second line appears only with several sites.

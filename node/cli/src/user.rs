@@ -7,9 +7,15 @@ use std::sync::Arc;
 
 use clap::Subcommand;
 use jid::BareJid;
+use muster_accounts::invitations::{self, NewInvitation};
+use muster_accounts::link::SourceName;
+use muster_accounts::password_links::{self, OPERATOR};
+use muster_accounts::users::{self, ImportList, UserError, Users};
 use muster_actors::AccountService;
 use muster_actors::storage::restore_marker::RestoreMarker;
 use muster_actors::storage::{self, Storage};
+use muster_base::audit_log;
+use muster_config::{Config, addresses};
 use serde_json::{Value, json};
 
 use super::output::{self, text};
@@ -17,12 +23,6 @@ use super::password::PasswordSource;
 use super::progress::{self, Amount, Progress};
 use super::remote::{Remote, Response};
 use super::{ConfigFile, EXIT_UNAVAILABLE, Failure, to_failure};
-use muster_admin::invitations::{self, NewInvitation};
-use muster_admin::link::SourceName;
-use muster_admin::password_links::{self, OPERATOR};
-use muster_admin::users::{self, ImportList, UserError, Users};
-use muster_config::{Config, addresses};
-use muster_runtime::{audit_log, file_store};
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -133,7 +133,7 @@ pub(super) fn remove(config: &Config, input: &Value) -> Result<Value, Failure> {
     let account = change_users(config, "user remove", &[jid.as_str()], async |users| {
         users.remove(&jid).await
     })?;
-    muster_admin::logins::erase_saved(config, &account).map_err(|error| {
+    muster_accounts::logins::erase_saved(config, &account).map_err(|error| {
         to_failure(format!(
             "{account} was removed, but not its saved logins: {error}"
         ))
@@ -172,7 +172,7 @@ pub(super) fn print_link(link: &Value) {
 pub(super) fn reset_totp(config: &Config, input: &Value) -> Result<Value, Failure> {
     let jid = text(&input["jid"]);
     change_users(config, "user reset-totp", &[jid.as_str()], async |users| {
-        muster_admin::totp::reset(&users, &jid).await
+        muster_accounts::totp::reset(&users, &jid).await
     })
     .map(|link| json!(link))
 }
@@ -297,7 +297,7 @@ pub(super) fn with_users<T>(
         .upload
         .as_deref()
         .filter(|upload| upload.bucket.is_none());
-    let files = in_directory.map(|upload| file_store::deleter(config, upload));
+    let files = in_directory.map(|upload| muster_files::deleter(config, upload));
     with_store(config, async |storage| {
         let config = super::settings::combined(config, &*storage).await;
         let iterations = config.auth.iterations;
@@ -358,8 +358,8 @@ pub(super) async fn open_store(config: &Config) -> Result<Arc<dyn Storage>, Fail
     {
         Some(_) => Err(to_failure(storage::StartError::IncompleteRestore)),
         None => {
-            muster_runtime::choices::check_archives(config, &*storage).await?;
-            muster_runtime::domains::load_into(config, &*storage)
+            muster_tenant_state::choices::check_archives(config, &*storage).await?;
+            muster_tenant_state::domains::load_into(config, &*storage)
                 .await
                 .map(|()| storage)
                 .map_err(to_failure)

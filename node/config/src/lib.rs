@@ -1,7 +1,7 @@
 //! The configuration: a TOML file, overridden by environment variables. All errors are reported
 //! together, and each names the file, the line and the fix.
 //!
-//! This crate reads and checks settings. `muster_runtime` and the crates above it act on them. A
+//! This crate reads and checks settings. The crates of the subjects act on them. A
 //! running node combines its own keys with the stored ones of its cluster, and `cluster_keys` says
 //! which keys belong to the cluster.
 //!
@@ -47,41 +47,36 @@ mod written;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use muster_actors::storage::Config as Storage;
+use muster_proto::federation::Federation as Federated;
+use muster_proto::options::{Limits, Options};
+use muster_proto::registries::Registries;
+use muster_secret as secret;
+pub use secret::{SecretError, SecretSource, read_exact_secret, read_secret, trimmed};
+
 pub use accounts::AccountSources;
-pub use acme::Acme;
-pub use acme::is_public_name;
+pub use acme::{Acme, is_public_name};
 pub use admin::Admin;
 pub use calls::Calls;
 pub use combined::{Combined, FileValues};
-pub use domain::CertificateFiles;
-pub use domain::Domain as DomainSettings;
+pub use domain::{CertificateFiles, Domain as DomainSettings};
 pub use error::{ConfigError, ConfigIssue};
 pub use key_file::KeyFile;
-use muster_secret as secret;
 pub use node_id::host_name;
 pub use peers::{Component, Federation, Peer};
-pub use receivers::signing_key;
-pub use receivers::{RedisStream, Webhook, receivers};
+pub use receivers::{RedisStream, Webhook, receivers, signing_key};
 pub use rules::{Filter, OnFailure};
-pub use secret::trimmed;
-pub use secret::{SecretError, SecretSource, read_exact_secret, read_secret};
 pub use sections::{
     Auth, Cluster, Kind, Listener, ListenerTls, Log, LogFormat, Node, Role, Tls, TlsVersion,
 };
 pub use server_secret::ServerSecret;
 pub use service::Service;
-pub use settings::{HIDDEN, without_secrets};
-pub use settings::{Setting, Source};
+pub use settings::{HIDDEN, Setting, Source, without_secrets};
 pub use sites::Sites;
 pub use stored_domain::{FILE_SUFFIX, push_from_json, source_has_file, sources_from_json};
 pub use upload::{BucketRole, Store, Upload};
 pub use urls::is_confidential;
 pub use written::WrittenSettings;
-
-use muster_actors::storage::Config as Storage;
-use muster_proto::federation::Federation as Federated;
-use muster_proto::options::{Limits, Options};
-use muster_proto::registries::Registries;
 
 /// The name of the secret that a node generates in its data directory.
 const GENERATED_SECRET: &str = "server.secret";

@@ -16,13 +16,10 @@ macro_rules! say {
 }
 
 pub mod child;
-pub mod network;
 mod ports;
 pub mod postgres;
-pub mod processes;
 pub mod proxy;
 pub mod redis;
-pub mod shell;
 pub mod slapd;
 pub mod up;
 

@@ -12,13 +12,13 @@ use muster_actors::{
     AddressLimit, AdmissionQueue, LoginTurn, NetworkLimit, NetworkPermit, PeerClass, PermitHolder,
     Priority, closed_by_peer,
 };
+use muster_base::proxy_protocol;
+use muster_config::{Kind, Listener, Service};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::budget::{Budget, CONNECTION_BYTES, count_excess};
 use super::listener::is_proxied;
-use muster_config::{Kind, Listener, Service};
-use muster_runtime::proxy_protocol;
 
 // queue: HTTPS connections in the admission queue | half of the listener's `connections_max`, and an eighth for BOSH users | that of the admission queue | – | The connection closes.
 

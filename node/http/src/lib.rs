@@ -1,7 +1,7 @@
 //! HTTP listeners: connections and their limits, WebSocket, BOSH and uploaded files.
 //!
-//! Stanzas over HTTP pass through this crate on their way to `muster_actors`. The API and the pages
-//! are in `muster_routes`, which builds on this crate and implements [`Backend`].
+//! Stanzas over HTTP pass through this crate on their way to `muster_actors`. `muster_server` adds
+//! the routes of the API and of the pages, through [`Backend`].
 //!
 //! Begin with `serve` in the module `server`, which runs one listener. `listener` says which
 //! services a listener has. The two transports of XMPP are `websocket` and `bosh`.

@@ -8,6 +8,8 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{HOST, HeaderMap, HeaderName, ORIGIN};
 use actix_web::web::Data;
 use muster_actors::{Admission, ClientListener, System};
+use muster_base::listen;
+use muster_config::{Config, Kind, Listener, ListenerTls, Service};
 use muster_proto::domains::{DomainRef, Domains};
 use muster_proto::stream::Profile;
 use url::{Position, Url};
@@ -16,8 +18,6 @@ use super::bosh;
 use super::clients::{Clients, Refusal, TOO_MANY};
 use super::server::Backend;
 use super::upload::Files;
-use muster_config::{Config, Kind, Listener, ListenerTls, Service};
-use muster_runtime::listen;
 
 /// The state of an HTTP listener that its handlers share.
 pub struct HttpListener {

@@ -7,11 +7,11 @@ use std::path::Path;
 use std::process::{Command as Program, Stdio};
 use std::time::Duration;
 
-use muster_cli::serve::Command;
 use muster_config::{Config, Kind};
 use muster_kit::client::Client;
 use muster_kit::client::pipe::Tls;
 use muster_kit::{free_address, wait_until};
+use muster_server::node::Command;
 use openssl::pkey::PKey;
 use openssl::ssl::{SslConnector, SslMethod, SslStream, SslVerifyMode};
 use openssl::x509::X509;

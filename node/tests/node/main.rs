@@ -19,8 +19,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-use muster_cli::serve::{Node, Running};
 use muster_config::Config;
+use muster_server::node::{Node, Running};
 
 /// Starts a node with the embedded files of the program, and waits until it is ready.
 #[track_caller]

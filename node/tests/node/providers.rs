@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_actors::{Accounts, ShareKey};
-use muster_cli::serve::{Node, Running};
 use muster_config::{Config, Kind};
 use muster_kit::client::Client;
 use muster_proto::accounts::Selection;
 use muster_proto::sasl::Credentials;
 use muster_proto::store::{FieldRange, StoreError};
+use muster_server::node::{Node, Running};
 
 const DOMAIN: &str = "company.example";
 const USERS: [&str; 2] = ["juliet@company.example", "romeo@company.example"];

@@ -124,7 +124,7 @@ impl Nodes {
             .arg(directory.join("muster.toml"))
             .envs(settings.iter().copied());
         self.pids
-            .push(muster_dev::processes::spawn(&directory, serve)?.id());
+            .push(muster_demo::processes::spawn(&directory, serve)?.id());
         let last = self.websockets.last().context("there is no node")?;
         Ok(SocketAddr::new(last.ip(), last.port() + PORTS_PER_NODE))
     }

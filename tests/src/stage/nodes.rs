@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use muster_cli::serve::{Node, Running};
 use muster_config::{Config, Kind};
 use muster_kit::client::mask::DOMAINS;
 use muster_kit::client::pipe::Tcp;
 use muster_kit::client::{LocalpartSuffix, Pipe};
+use muster_server::node::{Node, Running};
 use parking_lot::Mutex;
 
 use super::certificates::Authority;

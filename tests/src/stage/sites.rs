@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Weak};
 
-use muster_cli::serve::Running;
 use muster_kit::poll_until;
+use muster_server::node::Running;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 

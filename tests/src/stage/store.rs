@@ -23,7 +23,7 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
 impl Nodes {
     /// The actors of a node. Panics if it does not run.
     pub fn system(&self, number: usize) -> System {
-        self.with_node(number, muster_cli::serve::Running::system)
+        self.with_node(number, muster_server::node::Running::system)
             .flatten()
             .expect("the node runs")
     }

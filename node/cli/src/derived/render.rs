@@ -1,13 +1,13 @@
 //! Turns a response of the API into text. Its schema gives the order of members, and marks times.
 
 use indicatif::HumanBytes;
+use muster_base::escape;
 use muster_proto::datetime::stamp;
 use muster_proto::machine::Timestamp;
 use serde_json::Value;
 
 use super::schema::Schema;
 use crate::output::{self, elements};
-use muster_runtime::escape;
 
 /// A value on one line. Null is empty.
 fn cell(value: &Value, schema: Schema) -> String {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::output::elements;
 
 pub(crate) static DOCUMENT: LazyLock<Value> =
-    LazyLock::new(|| json!(muster_routes::api::all_operations::document()));
+    LazyLock::new(|| json!(muster_server::api::document()));
 
 /// The name in a segment of a path, such as `{jid}`.
 pub(super) fn parameter(segment: &str) -> Option<&str> {

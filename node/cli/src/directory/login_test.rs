@@ -3,6 +3,9 @@
 
 use clap::Args;
 use jid::BareJid;
+use muster_base::escape;
+use muster_config::Config;
+use muster_identity::ldap;
 use muster_ldap::{Diagnosis, Directory, Settings, Step};
 use muster_proto::uri;
 use serde_json::{Value, json};
@@ -10,9 +13,6 @@ use serde_json::{Value, json};
 use crate::password::PasswordSource;
 use crate::remote::{Remote, Response};
 use crate::{ConfigFile, Failure, output, to_failure};
-use muster_config::Config;
-use muster_runtime::accounts::ldap;
-use muster_runtime::escape;
 
 #[derive(Args)]
 pub(crate) struct LoginTest {
@@ -119,7 +119,7 @@ fn settings(config: &Config, domain: &str) -> Result<Settings, Failure> {
             Default::default()
         }
         None => crate::user::with_store(config, async |storage| {
-            muster_runtime::domains::read_sources(config, &*storage, domain)
+            muster_tenant_state::domains::read_sources(config, &*storage, domain)
                 .await
                 .map_err(to_failure)
         })?,

@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
+use muster_base::escape;
+use muster_directory::routes::directories::{AcceptedPass, DirectoryList};
+use muster_directory::status::DirectoryStatus;
 use muster_proto::datetime::stamp;
 use muster_proto::machine::Timestamp;
 use serde::de::DeserializeOwned;
@@ -10,9 +13,6 @@ use serde_json::json;
 
 use crate::remote::{Remote, Response};
 use crate::{ConfigFile, Failure, output, to_failure};
-use muster_admin::directories::DirectoryStatus;
-use muster_routes::api::directories::{AcceptedPass, DirectoryList};
-use muster_runtime::escape;
 
 /// The interval at which a command asks for the result of a pass.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -12,17 +12,17 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use muster_accounts::password_links::{self, OPERATOR, PasswordLink};
+use muster_accounts::users::UserError;
+use muster_base::data_dir::random_secret;
+use muster_base::error::StartError;
+use muster_config::Config;
 
 use super::owner::FileOwner;
 use super::serve::is_store_missing;
 use super::user::{change_users, with_store};
 use super::{EXIT_CONFIG, Failure, to_failure};
 use files::{NewFile, Transaction};
-use muster_admin::password_links::{self, OPERATOR, PasswordLink};
-use muster_admin::users::UserError;
-use muster_config::Config;
-use muster_runtime::data_dir::random_secret;
-use muster_runtime::error::StartError;
 use plan::Plan;
 
 /// The directory of the configuration that the systemd unit uses.

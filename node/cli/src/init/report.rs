@@ -3,14 +3,13 @@
 
 use std::path::PathBuf;
 
-use muster_dev::shell;
+use muster_accounts::password_links::PasswordLink;
+use muster_config::Config;
+use muster_demo::shell;
 
 use super::coturn;
 use super::plan::Plan;
 use crate::owner::{FileOwner, SERVICE_USER};
-use muster_admin::password_links::PasswordLink;
-use muster_config::Config;
-use muster_runtime::certificates;
 
 /// The whole output.
 pub(super) fn text(
@@ -211,7 +210,7 @@ fn commands(plan: &Plan<'_>) -> Vec<String> {
 
 /// Conditions that would keep the new server from working.
 fn warnings(plan: &Plan<'_>, config: &Config, owner: Option<&FileOwner>) -> Vec<String> {
-    let mut warnings = certificates::file_warnings(config);
+    let mut warnings = muster_certificates::file_warnings(config);
     let options = &plan.options.certificates;
     let files = [&options.certificate, &options.key, &options.acme_ca]
         .into_iter()

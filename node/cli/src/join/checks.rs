@@ -6,12 +6,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use muster_actors::storage::{Config as Storage, Kind};
+use muster_config::Config;
+use muster_fleet::join::Offer;
 use serde::Deserialize;
 
 use super::settings::{FILE, Machine, NodeSettings};
 use crate::first_node::store_servers;
-use muster_admin::join::Offer;
-use muster_config::Config;
 
 /// The timeout for a connection to a server of the store.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);

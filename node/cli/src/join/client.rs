@@ -4,8 +4,10 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::time::Duration;
 
+use muster_certificates::tls::handshake_error;
 use muster_cluster::JOIN_PREAMBLE;
-use muster_runtime::tls::handshake_error;
+use muster_fleet::join::token::JoinToken;
+use muster_fleet::join::{self, RATE_LIMITED, READY, UNAVAILABLE};
 use openssl::sha::sha256;
 use openssl::ssl::{Ssl, SslContext, SslMethod, SslRef, SslVersion};
 use openssl::x509::X509Ref;
@@ -18,8 +20,6 @@ use tokio::time::timeout;
 use tokio_openssl::SslStream;
 
 use crate::{Failure, to_failure};
-use muster_admin::join::token::JoinToken;
-use muster_admin::join::{self, RATE_LIMITED, READY, UNAVAILABLE};
 
 /// The timeout for the connection to one address, including TLS.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);

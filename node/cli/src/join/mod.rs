@@ -8,8 +8,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use muster_base::setup;
 use muster_cluster::Secret;
-use muster_dev::shell;
+use muster_config::{Config, KeyFile};
+use muster_demo::shell;
+use muster_fleet::credentials::files::{self, PUBLIC, SECRET};
+use muster_fleet::credentials::{PemPair, authority};
+use muster_fleet::join::token::{JoinToken, Purpose};
+use muster_fleet::join::{Claim, Grant, Offer};
 use serde_json::Value;
 
 use super::first_node::NodeCredentials;
@@ -19,12 +25,6 @@ use super::owner::FileOwner;
 use super::user::with_store;
 use super::{Failure, to_failure};
 use client::Connection;
-use muster_admin::join::token::{JoinToken, Purpose};
-use muster_admin::join::{Claim, Grant, Offer};
-use muster_config::{Config, KeyFile};
-use muster_runtime::credentials::files::{self, PUBLIC, SECRET};
-use muster_runtime::credentials::{PemPair, authority};
-use muster_runtime::setup;
 use settings::{FILE, Machine, NodeSettings};
 
 /// The options of `muster join`.
@@ -306,11 +306,8 @@ fn rejoin(token: &JoinToken, config: &Config) -> Result<(), Failure> {
     }
     let (grant, new) = claim(&mut connection, &config.node.id, None)?;
     if setup::auth_secret(config).map_err(to_failure)? != grant.server_secret {
-        muster_runtime::credentials::server_secret::write_server_secret(
-            config,
-            &grant.server_secret,
-        )
-        .map_err(to_failure)?;
+        muster_fleet::credentials::server_secret::write_server_secret(config, &grant.server_secret)
+            .map_err(to_failure)?;
     }
     let auth = (config.secret_file() == *key_file).then_some(grant.server_secret);
     let keys = KeyFile {

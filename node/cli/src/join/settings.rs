@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use muster_config::{WrittenSettings, host_name};
+use muster_fleet::join::Offer;
 use serde_json::json;
 
 use super::Join;
 use crate::first_node::{FILES, listen_address};
 use crate::init::data_directory;
 use crate::{Failure, to_failure};
-use muster_admin::join::Offer;
-use muster_config::{WrittenSettings, host_name};
 
 /// The name of the configuration file.
 pub(super) const FILE: &str = "muster.toml";

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
+use muster_base::escape;
 use muster_config::{addresses, dates};
-use muster_runtime::escape;
 use serde_json::{Value, json};
 
 use super::texts::{self, Text};

@@ -12,12 +12,12 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use muster_actors::storage::{self, Position, Record};
 use muster_config::Config;
+use muster_outbound::events::DeliveryStatus;
 use muster_proto::datetime;
 use muster_proto::events::journal::{Head, JOURNAL_HEADS};
 use muster_proto::events::verify::{Report, Verifier};
 use muster_proto::machine::Timestamp;
-use muster_runtime::events::DeliveryStatus;
-use muster_runtime::settings::journal_coverage::{self, Coverage, Pause};
+use muster_tenant_state::settings::journal_coverage::{self, Coverage, Pause};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -129,10 +129,10 @@ impl Journal {
     fn open(name: &str, file: &ConfigFile, exported: Option<&str>) -> Result<Self, Failure> {
         let config = file.load()?;
         let read = async || -> anyhow::Result<_> {
-            muster_runtime::setup::upload(&config)?;
+            muster_base::setup::upload(&config)?;
             let store = storage::open(&config.storage).await?;
             if let Some(user) = exported {
-                muster_runtime::audit_log::record_command(&config, &*store, "journal export", user)
+                muster_base::audit_log::record_command(&config, &*store, "journal export", user)
                     .await?;
             }
             Ok((

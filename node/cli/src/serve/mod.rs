@@ -1,24 +1,24 @@
 //! `muster serve` and `muster check`.
 
-mod lifecycle;
-mod node;
 mod systemd;
 
 use std::io::ErrorKind;
 use std::path::Path;
 
 use futures_util::FutureExt;
-use muster_actors::storage::{self, restore_marker::RestoreMarker};
+use muster_actors::storage;
+use muster_actors::storage::restore_marker::RestoreMarker;
+use muster_base::error::StartError;
+use muster_base::{data_dir, log};
 use muster_cluster::{Conflict, admission};
+use muster_config::{Config, Kind, Store};
+use muster_fleet::cluster_setup;
+use muster_server::node::{Command, Node, Running};
+use muster_tenant_state::choices;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::user::with_store;
 use super::{ConfigFile, Failure, to_failure};
-use muster_config::{Config, Kind, Store};
-use muster_runtime::cluster_setup;
-use muster_runtime::error::StartError;
-use muster_runtime::{accounts, certificates, choices, data_dir, log};
-pub use node::{Command, Node, Running};
 
 /// systemd creates these directories at the start of the service.
 const UNIT_DIRECTORIES: [&str; 2] = ["/var/lib/muster", "/run/muster"];
@@ -78,8 +78,8 @@ pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
         // The service may be unable to read a file that root can read.
         file.load()?;
     }
-    accounts::check(&config).map_err(|error| StartError::Setup(error.into()))?;
-    let mut warnings = certificates::file_warnings(&config);
+    muster_identity::check(&config).map_err(|error| StartError::Setup(error.into()))?;
+    let mut warnings = muster_certificates::file_warnings(&config);
     warnings.extend(config.origin_warnings());
     warnings.extend(config.key_warnings());
     let checked = match check_store(&config) {
@@ -174,7 +174,7 @@ async fn check_settings(
         .await
         .map_err(to_failure)?;
     choices::check(usable.config(), storage).await?;
-    let files = match muster_runtime::file_store::verify(config, storage).await {
+    let files = match muster_files::verify(config, storage).await {
         Err(error) if error.prevents_start(config) => return Err(StartError::from(error).into()),
         outcome => outcome.err().map(|error| error.to_string()),
     };

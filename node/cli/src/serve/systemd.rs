@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-use super::Running;
+use muster_server::node::Running;
 
 /// The time after which a node that is not ready counts as started. It may wait for other nodes,
 /// and systemd must not end it.

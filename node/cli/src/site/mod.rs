@@ -9,13 +9,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use muster_base::setup;
+use muster_fleet::sites;
 use serde_json::{Value, json};
 
 use super::cluster::prepare_recovery;
 use super::user::change_store;
 use super::{ConfigFile, Failure, output, to_failure};
-use muster_admin::sites;
-use muster_runtime::setup;
 pub(super) use status::print_status;
 
 #[derive(Subcommand)]

@@ -1,7 +1,8 @@
 //! `muster site status`.
 
+use muster_fleet::sites::status::{SiteStatus, SitesStatus};
+
 use crate::output;
-use muster_admin::sites::status::{SiteStatus, SitesStatus};
 
 const COLUMNS: [&str; 10] = [
     "SITE",

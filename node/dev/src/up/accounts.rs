@@ -3,13 +3,13 @@
 
 use anyhow::{Result, anyhow, bail};
 use data_encoding::HEXLOWER;
+use muster_demo::processes::{ACCOUNTS_FILE, DEMO_USERS};
 use serde_json::json;
 
 use super::demo;
 use super::files::write_secret;
 use super::plan::Plan;
 use super::server::{Server, api_path};
-use crate::processes::{ACCOUNTS_FILE, DEMO_USERS};
 
 /// The addresses and the passwords of the accounts of the domain.
 pub(super) struct Passwords {

@@ -10,10 +10,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use muster_demo::processes::DEMO_USERS;
 use openssl::ssl::{SslConnector, SslMethod, SslStream};
 
 use super::plan::Plan;
-use crate::processes::DEMO_USERS;
 
 /// How long the node may take to answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(20);

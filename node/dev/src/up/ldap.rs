@@ -2,15 +2,15 @@
 //! juliet in one group.
 
 use anyhow::Result;
+use muster_demo::network::SITE_PREFIX;
+use muster_demo::processes::DEMO_USERS;
+use muster_demo::shell;
 
 use super::accounts::Passwords;
 use super::files::write_public;
 use super::nodes::Nodes;
 use super::plan::Plan;
 use super::server::DemoUser;
-use crate::network::SITE_PREFIX;
-use crate::processes::DEMO_USERS;
-use crate::shell;
 use crate::slapd::{self, Slapd};
 
 /// The full name and the `entryUUID` of each of [`DEMO_USERS`].

@@ -17,10 +17,9 @@ use std::path::PathBuf;
 
 use anyhow::{Result, anyhow, bail};
 use clap::{Args, ValueEnum};
+use muster_demo::{processes, shell};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::processes;
-use crate::shell;
 use nodes::Nodes;
 use plan::Plan;
 pub use server::{DemoUser, Pem, Response, Server};

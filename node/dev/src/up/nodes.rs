@@ -6,12 +6,12 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail};
+use muster_demo::processes::{any_running, launch, spawn};
+use muster_demo::shell;
 
 use super::files::configure;
 use super::plan::Plan;
 use super::server::Server;
-use crate::processes::{any_running, launch, spawn};
-use crate::shell;
 
 /// The timeout for the cluster to become ready. It grows with each node, because each
 /// join changes the view.

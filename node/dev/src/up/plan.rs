@@ -5,12 +5,12 @@ use std::path::PathBuf;
 
 use anyhow::{Result, anyhow, bail};
 use jid::BareJid;
+use muster_demo::network::SITE_PREFIX;
+use muster_demo::processes::DEMO_USERS;
 use serde_json::Value;
 
 use super::Up;
 use super::server::{Response, Server};
-use crate::network::SITE_PREFIX;
-use crate::processes::DEMO_USERS;
 use crate::slapd::Ports;
 
 /// The distance between the ports of two sites, and between the ranges that are tried when the

@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
+use muster_demo::shell;
+
 use super::plan::{NodePlan, Plan};
 use super::sites::round_trip_ms;
-use crate::shell;
 
 /// Prints the report.
 pub(super) fn print(api: &str, plans: &[Plan], accounts: &[(String, String)]) {

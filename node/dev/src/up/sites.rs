@@ -5,14 +5,14 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail};
+use muster_demo::network::{self, Layout, Link, Network};
+use muster_demo::processes::{DEMO_USERS, NETWORK_COMMAND};
+use muster_demo::shell;
 
 use super::files::write_public;
 use super::nodes::Nodes;
 use super::plan::Plan;
 use super::server::{Server, api_path};
-use crate::network::{self, Layout, Link, Network};
-use crate::processes::{DEMO_USERS, NETWORK_COMMAND};
-use crate::shell;
 
 /// The file in the directory of a site that says that the site has joined.
 const JOINED_FILE: &str = "joined";

@@ -1,7 +1,7 @@
 //! A client for LDAP directories (RFC 4511): logins by search and bind, and complete listings
 //! of users and groups.
 //!
-//! `muster_runtime` uses this crate to check passwords, and `muster_sync` uses it to synchronise
+//! `muster_identity` uses this crate to check passwords, and `muster_sync` uses it to synchronise
 //! accounts. The crate itself changes no account.
 //!
 //! Begin with [`Directory`], which has several equivalent servers. It pools connections, and

@@ -1,5 +1,5 @@
 //! Synchronises the accounts, profiles and groups of a domain with its LDAP directory. This crate
-//! reads the directory through `muster_ldap`, and `muster_runtime` runs it as a background task.
+//! reads the directory through `muster_ldap`, and `muster_directory` runs it as a task.
 //!
 //! A *pass* lists all users without their profiles, and all groups. It compares them with
 //! its records of the previous passes, and writes only differences. Profiles are read only
@@ -27,12 +27,12 @@ mod report;
 #[cfg(test)]
 mod tests;
 
+use muster_proto::store::StoreError;
+
 pub use directory::{Reader, external};
 pub use hold::confirm;
 pub use pass::{Node, Synchroniser};
 pub use report::{Hold, Report, Skipped};
-
-use muster_proto::store::StoreError;
 
 /// The reason why a pass has ended early. The stored changes stay valid.
 #[derive(Debug, thiserror::Error)]

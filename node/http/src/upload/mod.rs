@@ -12,6 +12,11 @@ use actix_web::{HttpResponse, guard, web};
 use jid::BareJid;
 use muster_actors::System;
 use muster_actors::tasks::Tasks;
+use muster_base::error::StartError;
+use muster_base::setup;
+use muster_certificates::{Certificates, tls};
+use muster_config::{Config, Kind, Listener, ListenerTls};
+use muster_files::{FileDirectory, FileStoreError};
 use muster_proto::accounts::files;
 use muster_proto::store::Store;
 use muster_proto::upload::{FileLocation, Upload};
@@ -21,11 +26,6 @@ use tokio::time::timeout;
 use super::HttpListener;
 use super::clients::Clients;
 use super::server::{self, Backend, Content};
-use muster_config::{Config, Kind, Listener, ListenerTls};
-use muster_runtime::certificates::Certificates;
-use muster_runtime::error::StartError;
-use muster_runtime::file_store::{self, FileDirectory, FileStoreError};
-use muster_runtime::{setup, tls};
 
 /// Connections that the kernel may hold until they are accepted.
 const BACKLOG: u32 = 1024;
@@ -84,7 +84,7 @@ impl Files {
             return directory.is_marked();
         };
         let store = system.storage();
-        match timeout(STORE_TIME_MAX, file_store::claim(&self.config, &*store)).await {
+        match timeout(STORE_TIME_MAX, muster_files::claim(&self.config, &*store)).await {
             Ok(Ok(())) => true,
             Ok(Err(FileStoreError::Store(_))) | Err(_) => directory.is_marked(),
             Ok(Err(error)) => {

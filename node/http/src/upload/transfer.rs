@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use actix_web::web::Bytes;
 use futures_util::{Stream, StreamExt, stream};
-use muster_runtime::file_store::page_cache;
+use muster_files::page_cache;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 

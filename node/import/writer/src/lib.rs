@@ -1,5 +1,5 @@
 //! Writes the data of another server into the store. Nodes may run meanwhile. `muster_import` reads
-//! that data, and the restore of single addresses in `muster_admin` uses the same [`Target`].
+//! that data, and the restore of single addresses in `muster_transfer` uses the same [`Target`].
 //!
 //! Begin with the function `run`. One thread reads the source and groups its records ([`parts`]).
 //! The calling thread converts each chunk to writes, and stores them through the [`Target`].
@@ -33,12 +33,6 @@ mod spool;
 mod store;
 mod tombstones;
 
-pub use cancellation::{Cancelled, cancel};
-pub use ledger::{IMPORTS, Listing};
-pub use quota::check_quotas;
-pub use refusal::Refusal;
-pub use store::{Target, patiently};
-
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
@@ -62,6 +56,11 @@ use tokio::sync::mpsc::Receiver;
 use self::jobs::JobKind;
 use self::parts::{Chunk, Part};
 use self::report::{Kind, Report};
+pub use cancellation::{Cancelled, cancel};
+pub use ledger::{IMPORTS, Listing};
+pub use quota::check_quotas;
+pub use refusal::Refusal;
+pub use store::{Target, patiently};
 
 /// The number of addresses that the last steps handle at once.
 const CONCURRENT_MAX: usize = 256;

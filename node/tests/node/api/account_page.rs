@@ -1,8 +1,8 @@
 //! The pages for users: their language, and the change of the password and the export
 //! on the account page.
 
-use muster_admin::own_account;
-use muster_admin::users::Users;
+use muster_accounts::own_account;
+use muster_accounts::users::Users;
 use muster_proto::accounts::{AccountEnvironment, AccountError};
 use ureq::Body;
 use ureq::http::Response;

@@ -502,12 +502,12 @@ fn the_export_of_a_suspended_domain_has_no_password() {
     api.add(&format!("prince@{VERONA}"));
     let system = api.running.as_ref().unwrap().system().unwrap();
     let locked = || {
-        let archives = muster_admin::archives::Archives {
+        let archives = muster_messages::archives::Archives {
             storage: system.storage(),
             providers: system.providers().clone(),
             domains: system.options().domains.clone(),
         };
-        let mut export = muster_admin::export::Export {
+        let mut export = muster_transfer::export::Export {
             archives: &archives,
             domains: &[VERONA.to_owned()],
             encoding: muster_proto::export::KeyEncoding::Standard,

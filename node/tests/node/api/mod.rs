@@ -39,10 +39,10 @@ mod usage;
 
 use std::net::{SocketAddr, TcpListener};
 
-use muster_cli::serve::Running;
 use muster_config::Config;
 use muster_kit::client::Client;
 use muster_kit::{eventually, free_address, free_port};
+use muster_server::node::Running;
 use serde_json::{Value, json};
 
 pub(crate) use self::tenants::next_event;

@@ -3,11 +3,11 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use muster_cli::serve::Command;
 use muster_config::Kind;
 use muster_kit::client::login::Outcome;
 use muster_kit::client::pipe::Tls;
 use muster_kit::wait_until;
+use muster_server::node::Command;
 use openssl::pkey::PKey;
 use openssl::ssl::{Ssl, SslContext, SslMethod, SslStream, SslVersion};
 use openssl::x509::X509;

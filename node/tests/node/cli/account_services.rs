@@ -9,10 +9,10 @@ use std::process::{Child, Command, Stdio};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use muster_cli::serve::Running;
 use muster_config::Kind;
 use muster_kit::client::Client;
 use muster_proto::sasl::Hash;
+use muster_server::node::Running;
 
 use super::Scene;
 use super::directory::{between, register, request_token};

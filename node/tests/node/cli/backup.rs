@@ -12,7 +12,7 @@ fn mode(path: &Path) -> u32 {
     path.metadata().unwrap().permissions().mode() & 0o777
 }
 
-fn start(scene: &Scene) -> muster_cli::serve::Running {
+fn start(scene: &Scene) -> muster_server::node::Running {
     start_node(scene.config())
 }
 
@@ -87,14 +87,14 @@ fn a_running_server_moves_to_a_machine_on_which_init_has_run() {
 }
 
 /// Starts a node that accepts clients.
-fn start_with_clients(scene: &Scene) -> muster_cli::serve::Running {
+fn start_with_clients(scene: &Scene) -> muster_server::node::Running {
     let mut config = scene.config();
     config.listeners[1].address.set_port(0);
     start_node(config)
 }
 
 /// Logs in with these inline requests (XEP-0388), and returns the answer.
-fn log_in(node: &muster_cli::serve::Running, user: &str, inline: &str) -> (Client, String) {
+fn log_in(node: &muster_server::node::Running, user: &str, inline: &str) -> (Client, String) {
     let mut client = Client::connect(node.addresses(muster_config::Kind::Client)[0]);
     client.features(&format!("to='capulet.lit' from='{user}@capulet.lit'"));
     let answer = client.sasl2("PLAIN", format!("\0{user}\0r0m30").as_bytes(), inline);

@@ -6,12 +6,12 @@ mod synchronisation;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use muster_cli::serve::Running;
 use muster_config::Kind;
 use muster_dev::child::Process;
 use muster_dev::slapd::{self, Ports, Slapd};
 use muster_kit::client::Client;
 use muster_proto::sasl::Hash;
+use muster_server::node::Running;
 use openssl::hash::MessageDigest;
 
 use super::Scene;

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 
-use muster_cli::serve::Running;
+use muster_server::node::Running;
 use openssl::ssl::{SslAcceptor, SslConnector, SslFiletype, SslMethod, SslVerifyMode};
 use openssl::x509::X509;
 
@@ -357,7 +357,7 @@ fn all_nodes_follow_the_settings_and_no_file_reverts_them() {
         "[node]",
         "[limits]\nresume_seconds_max = 7\nresources_max = 7\n[node]",
     );
-    first.send(muster_cli::serve::Command::Reload);
+    first.send(muster_server::node::Command::Reload);
     wait_until(|| first.system().unwrap().options().limits.resources_max == 7);
     assert_eq!([limit(&first), limit(&second)], [120; 2]);
     assert!(!b.says(&["config", "history"], "").contains("resources_max"));

@@ -3,7 +3,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use muster_cli::serve::Running;
+use muster_server::node::Running;
 
 use super::*;
 use crate::{make_private, start_node};

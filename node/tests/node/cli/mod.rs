@@ -34,9 +34,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use muster_cli::serve::Node;
 use muster_config::Config;
 use muster_kit::{free_address, free_port, wait_until};
+use muster_server::node::Node;
 
 use crate::{http_client, start_node};
 

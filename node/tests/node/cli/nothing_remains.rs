@@ -9,11 +9,11 @@ use std::fs;
 use std::ops::ControlFlow;
 
 use muster_actors::storage::{self, Record, decompress_frame};
-use muster_cli::serve::Running;
 use muster_config::Kind;
 use muster_kit::client::Client;
 use muster_kit::poll_until;
 use muster_proto::ns;
+use muster_server::node::Running;
 use serde_json::{Value, json};
 
 use super::*;

@@ -4,15 +4,13 @@ use std::net::SocketAddr;
 use std::ops::ControlFlow;
 
 use muster_actors::storage::{self, Record};
-use muster_cli::serve::Running;
 use muster_dev::child::Process;
 use muster_dev::postgres::Postgres;
 use muster_kit::client::Client;
 use muster_kit::poll_until;
-use muster_proto::accounts::LOCK;
-use muster_proto::accounts::ORDERS;
 use muster_proto::accounts::records::{DASHBOARD_SESSIONS, TOTP};
 use muster_proto::accounts::stored::{ACCOUNTS, CREDENTIALS};
+use muster_proto::accounts::{LOCK, ORDERS};
 use muster_proto::hooks::FEATURES;
 use muster_proto::invitations::INVITATIONS;
 use muster_proto::machine::{ClusterTime, Timestamp};
@@ -25,6 +23,7 @@ use muster_proto::session::Item;
 use muster_proto::session::roster::ROSTER;
 use muster_proto::store::{Select, Store, Write as StoreWrite};
 use muster_proto::{Element, ns};
+use muster_server::node::Running;
 use serde_json::{Value, json};
 
 use super::*;

@@ -1,7 +1,7 @@
 //! Files are read as editors, Windows and spreadsheets save them.
 
+use muster_certificates::Certificate;
 use muster_config::{CertificateFiles, SecretSource, tokens};
-use muster_runtime::certificates::Certificate;
 use openssl::pkey::PKey;
 use openssl::symm::Cipher;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
@@ -102,7 +102,7 @@ fn the_server_secret_keeps_each_byte() {
     let scene = Scene::new("[auth]\nsecret_file = 'secret'\n");
     for content in from_windows(&KEY[..14]) {
         save(&scene, "secret", &content);
-        let secret = muster_runtime::secrets::server_secret(&scene.config()).unwrap();
+        let secret = muster_base::secrets::server_secret(&scene.config()).unwrap();
         assert_eq!(secret.keys[0].0, content);
     }
     let check = scene.muster(&["check"], "");

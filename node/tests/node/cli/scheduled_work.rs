@@ -2,12 +2,12 @@
 //! background tasks of a node.
 
 use muster_actors::storage::{self, Batch};
-use muster_cli::serve::Running;
 use muster_dev::child::Process;
 use muster_kit::{eventually, poll_until};
 use muster_proto::accounts::files::{DISCARDED_FILES, UPLOADS};
 use muster_proto::store::{self, CLUSTER, catalogue};
 use muster_proto::upload::FileLocation;
+use muster_server::node::Running;
 use serde_json::{Value, json};
 
 use super::membership::members;

@@ -2,12 +2,12 @@
 
 use std::fs;
 
-use muster_cli::serve::Running;
 use muster_proto::accounts::files::{self, is_finished};
 use muster_proto::archive::{ACCEPTED_DATE, AcceptedDate, next_id};
 use muster_proto::machine::Timestamp;
 use muster_proto::store::CLUSTER;
 use muster_proto::upload::{IMPORTED_DAY, UploadRequest, UploadSlot, day};
+use muster_server::node::Running;
 
 use super::*;
 

@@ -8,9 +8,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use muster_actors::AddressLimit;
-use muster_cli::serve::Running;
 use muster_config::{Config, Kind};
 use muster_kit::free_address;
+use muster_server::node::Running;
 use openssl::ssl::{SslConnector, SslMethod, SslStream, SslVerifyMode};
 
 use crate::{make_private, start_node};

@@ -161,7 +161,7 @@ impl<'a> Cluster<'a> {
 impl Drop for Cluster<'_> {
     fn drop(&mut self) {
         // An orderly stop would hand all sessions from node to node.
-        for (pid, _) in muster_dev::processes::running(&self.directory) {
+        for (pid, _) in muster_demo::processes::running(&self.directory) {
             let _ = kill_process(pid, Signal::KILL);
         }
     }

@@ -2,7 +2,7 @@
 //! creating each account through XMPP.
 //!
 //! A copy differs from its original only in the numbers of names such as `user000017` and `room3`.
-//! `node/admin/src/backup/format.rs` describes the format.
+//! `node/transfer/src/backup/format.rs` describes the format.
 
 use std::io::{BufWriter, Write};
 use std::ops::Range;

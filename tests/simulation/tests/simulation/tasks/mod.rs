@@ -1,4 +1,4 @@
-//! The event sender, retention and the settings follower of `muster-runtime` on simulated nodes.
+//! The event sender, retention and the settings follower on simulated nodes.
 
 mod events;
 mod retention;
@@ -9,11 +9,11 @@ use std::io::Write;
 use std::sync::Arc;
 
 use muster_actors::System;
+use muster_certificates::Certificates;
 use muster_config::{Config, Kind, Listener};
 use muster_proto::options::Options;
-use muster_runtime::certificates::Certificates;
-use muster_runtime::settings::StoredSettings;
 use muster_simulation::NodeTasks;
+use muster_tenant_state::settings::StoredSettings;
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
@@ -86,9 +86,9 @@ impl NodeTasks for Runtime {
                 .await;
             system.replace_options(options);
             settings.follow(system.clone());
-            muster_runtime::retention::start(system.clone());
+            muster_messages::retention::start(system.clone());
             let new_client = move |url: &str, limits| webhooks.client(url, limits);
-            muster_runtime::events::start_with(system, settings, Box::new(new_client));
+            muster_outbound::events::start_with(system, settings, Box::new(new_client));
         });
     }
 

@@ -9,10 +9,10 @@ use std::time::Duration;
 use muster_actors::System;
 use muster_config::Config;
 use muster_proto::store::CLUSTER;
-use muster_runtime::settings::{
+use muster_simulation::{Fault, FaultTargets, ScheduledFault, play_with_tasks};
+use muster_tenant_state::settings::{
     CLUSTER_SETTINGS, Edit, Editor, SettingChange, SettingsError, SettingsPatch,
 };
-use muster_simulation::{Fault, FaultTargets, ScheduledFault, play_with_tasks};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -1,0 +1,134 @@
+//! The profile (XEP-0054, XEP-0292) and the presence (RFC 6121 §4) of an account.
+
+use std::cmp::Reverse;
+
+use actix_web::web::{Data, Json, Path};
+use data_encoding::BASE64;
+use muster_api::asking::inspect;
+use muster_api::error::{ApiError, check_stanza};
+use muster_api::state::Shared;
+use muster_api::{ApiResult, Done};
+use muster_features::account::managed_profile::{self, CHARS_MAX, PhotoChange, media_type};
+use muster_proto::ns;
+use muster_proto::stanza::{IqType, Stanza};
+use muster_proto::xml::el;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::accounts::users;
+
+/// A profile. Each name and the mail address can have 256 characters.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Profile {
+    /// The name that other users see. It is also the nickname.
+    name: Option<String>,
+    /// The given name.
+    given_name: Option<String>,
+    /// The family name.
+    family_name: Option<String>,
+    /// The mail address.
+    mail: Option<String>,
+    /// A PNG, JPEG, GIF or WebP image in base64. An empty text removes the avatar.
+    /// Default: the avatar stays.
+    avatar: Option<String>,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(super) struct Presence {
+    /// Whether contacts see the user as online.
+    #[serde(default)]
+    #[schema(required = true)]
+    available: bool,
+    /// The end of the last session, or the present time during a session, in seconds since 1970.
+    last_active: Option<u64>,
+    /// The clients with a session, the highest priority first.
+    clients: Vec<ClientPresence>,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+struct ClientPresence {
+    /// The resource of the client's address.
+    resource: String,
+    /// Whether the client has sent available presence.
+    available: bool,
+    /// `away`, `chat`, `dnd` or `xa`.
+    show: Option<String>,
+    /// The user's status text.
+    status: Option<String>,
+    /// From -128 to 127.
+    priority: i8,
+}
+
+pub(super) async fn show(shared: Data<Shared>, jid: Path<String>) -> ApiResult<Profile> {
+    let (system, users) = users(&shared)?;
+    let request = Stanza::iq(IqType::Get, "", Some(&el("vCard", ns::VCARD)));
+    let answer = system
+        .request(request.with_to(users.existing(&jid).await?))
+        .await?;
+    let vcard = check_stanza(answer)?.child("vCard", ns::VCARD);
+    let text = |path: &[&str]| {
+        let field = path.iter().try_fold(vcard.as_ref()?, |parent, name| {
+            parent.get_child(name, ns::VCARD)
+        })?;
+        Some(field.text()).filter(|text| !text.is_empty())
+    };
+    Ok(Json(Profile {
+        name: text(&["FN"]).or_else(|| text(&["NICKNAME"])),
+        given_name: text(&["N", "GIVEN"]),
+        family_name: text(&["N", "FAMILY"]),
+        mail: text(&["EMAIL", "USERID"]),
+        avatar: text(&["PHOTO", "BINVAL"]).map(|lines| lines.split_whitespace().collect()),
+    }))
+}
+
+pub(super) async fn set(shared: Data<Shared>, jid: Path<String>, new: Json<Profile>) -> ApiResult {
+    let (system, users) = users(&shared)?;
+    let Profile {
+        name,
+        given_name,
+        family_name,
+        mail,
+        avatar,
+    } = new.into_inner();
+    let texts = [name, given_name, family_name, mail].map(Option::unwrap_or_default);
+    if texts.iter().any(|text| text.chars().count() > CHARS_MAX) {
+        return Err(ApiError::bad_request(format!(
+            "a field of a profile can have {CHARS_MAX} characters"
+        )));
+    }
+    let avatar = avatar.map(|text| BASE64.decode(text.as_bytes()));
+    let photo = match &avatar {
+        None => PhotoChange::Keep,
+        Some(Ok(bytes)) if bytes.is_empty() => PhotoChange::Remove,
+        Some(Ok(bytes)) if media_type(bytes).is_some() => PhotoChange::Set(bytes),
+        Some(_) => {
+            return Err(ApiError::bad_request(
+                "the avatar is no PNG, JPEG, GIF or WebP image in base64",
+            ));
+        }
+    };
+    let [name, given_name, family_name, mail] = texts;
+    let profile = managed_profile::Profile {
+        name,
+        given_name,
+        family_name,
+        mail,
+    };
+    check_stanza(
+        system
+            .request(profile.request(&users.existing(&jid).await?, photo))
+            .await?,
+    )?;
+    Ok(Json(Done {}))
+}
+
+pub(super) async fn presence(shared: Data<Shared>, jid: Path<String>) -> ApiResult<Presence> {
+    let (system, users) = users(&shared)?;
+    let mut presence: Presence = inspect(&system, &users.existing(&jid).await?, "account").await?;
+    presence.available = presence.clients.iter().any(|client| client.available);
+    presence
+        .clients
+        .sort_by_key(|client| Reverse((client.available, client.priority)));
+    Ok(Json(presence))
+}

@@ -1,0 +1,289 @@
+//! The keys that verify tokens, and the check of a JWT against them (RFC 7517, RFC 7519, RFC 8725).
+//!
+//! The key decides which algorithms are allowed. The header of a token only chooses among them, and
+//! its URLs are ignored.
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::errors::ErrorKind;
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Header, Validation};
+use muster_config::accounts::SECRET_BYTES_MIN;
+use muster_proto::sasl::bearer::BearerError;
+use openssl::bn::BigNum;
+use openssl::ec::{EcGroup, EcKey};
+use openssl::nid::Nid;
+use openssl::pkey::{Id, PKey, Public};
+use openssl::rsa::Rsa;
+use openssl::x509::X509;
+use serde_json::Value;
+
+use super::claims::Claims;
+use super::{invalid, signature};
+
+/// The size of the smallest RSA key (RFC 7518 §3.3).
+const RSA_BITS_MIN: u32 = 2_048;
+/// The sizes of the largest modulus and exponent. They decide the cost of a verification, which
+/// any client can cause.
+const RSA_BITS_MAX: u32 = 8_192;
+const RSA_EXPONENT_BITS_MAX: i32 = 32;
+/// The number of entries of a JWK set that are examined, including unusable ones.
+const ENTRIES_MAX: usize = 64;
+/// The number of keys of one issuer. Further keys are not used.
+const KEYS_MAX: usize = 32;
+/// How far the clock of an issuer may be ahead, in seconds.
+const CLOCK_SKEW_SECONDS_MAX: u64 = 30;
+
+/// The keys of one issuer.
+pub(super) struct Keys(Vec<Key>);
+
+struct Key {
+    id: Option<String>,
+    algorithms: Vec<Algorithm>,
+    key: DecodingKey,
+}
+
+/// The values that a token must have. A token with an audience is refused if none is expected
+/// (RFC 7519 §4.1.3).
+#[derive(Clone, Copy)]
+pub(super) struct Expected<'a> {
+    pub(super) issuer: Option<&'a str>,
+    pub(super) audience: Option<&'a str>,
+}
+
+/// The header of a JWT, which is not verified yet.
+pub(super) fn header(token: &str) -> Result<Header, BearerError> {
+    jsonwebtoken::decode_header(token)
+        .map_err(|_| invalid("the token is no JWT with a supported algorithm"))
+}
+
+impl Keys {
+    /// Reads shared secrets, one on each line.
+    pub(super) fn of_secrets(text: &str) -> Result<Self, String> {
+        let key = |secret: &str| {
+            let key = DecodingKey::from_secret(secret.as_bytes()).ok()?;
+            Some(Key {
+                id: None,
+                algorithms: AlgorithmFamily::Hmac.algorithms().to_vec(),
+                key,
+            })
+        };
+        Self::of(
+            text.lines()
+                .filter(|line| line.len() >= SECRET_BYTES_MIN)
+                .filter_map(key),
+        )
+    }
+
+    /// Reads public keys: a JWK set, one JWK, or keys and certificates as PEM. Keys for other
+    /// purposes are skipped.
+    pub(super) fn of_public(text: &str) -> Result<Self, String> {
+        if let Ok(json) = serde_json::from_str::<Value>(text) {
+            let keys = json["keys"]
+                .as_array()
+                .map_or(std::slice::from_ref(&json), Vec::as_slice);
+            return Self::of(keys.iter().take(ENTRIES_MAX).filter_map(Key::of_jwk));
+        }
+        let read = |block: &str| {
+            let block = format!("-----BEGIN{block}").into_bytes();
+            let key = X509::from_pem(&block).and_then(|certificate| certificate.public_key());
+            Key::of_public(&key.or_else(|_| PKey::public_key_from_pem(&block)).ok()?)
+        };
+        Self::of(text.split("-----BEGIN").skip(1).filter_map(read))
+    }
+
+    fn of(keys: impl Iterator<Item = Key>) -> Result<Self, String> {
+        let keys: Vec<_> = keys.take(KEYS_MAX).collect();
+        let why = "it has no usable key for signatures (RSA with 2048 to 8192 bits, P-256, P-384, Ed25519 or a long secret)";
+        if keys.is_empty() {
+            Err(why.to_owned())
+        } else {
+            Ok(Self(keys))
+        }
+    }
+
+    /// Whether newer keys could not change the verdict on a token.
+    pub(super) fn can_decide(&self, token: &str, header: &Header, expected: Expected<'_>) -> bool {
+        let is_named = header.kid.is_some() && self.0.iter().any(|key| key.id == header.kid);
+        is_named
+            || header.alg.family() == AlgorithmFamily::Hmac
+            || self.decode(token, header, expected).is_some()
+    }
+
+    /// The claims of a token whose signature, times, issuer and audience are correct.
+    pub(super) fn verify(
+        &self,
+        token: &str,
+        header: &Header,
+        expected: Expected<'_>,
+    ) -> Result<Claims, BearerError> {
+        let decoded = self.decode(token, header, expected);
+        decoded
+            .ok_or_else(|| invalid("no key of the issuer has signed the token"))?
+            .map_err(|kind| match kind {
+                ErrorKind::ExpiredSignature => invalid("the token has expired"),
+                ErrorKind::ImmatureSignature => {
+                    invalid("the token is not valid yet; compare the clocks")
+                }
+                ErrorKind::InvalidIssuer => invalid("the token has another issuer (iss)"),
+                ErrorKind::InvalidAudience => invalid("the token is for another audience (aud)"),
+                ErrorKind::MissingRequiredClaim(name) => {
+                    invalid(format!("the token lacks the claim {name}"))
+                }
+                _ => invalid("the token is malformed"),
+            })
+    }
+
+    /// `None`: no key has signed the token.
+    fn decode(
+        &self,
+        token: &str,
+        header: &Header,
+        expected: Expected<'_>,
+    ) -> Option<Result<Claims, ErrorKind>> {
+        signature::install();
+        let mut rules = Validation::new(header.alg);
+        // The two values cancel out for `exp`, so the tolerance applies only to `nbf`.
+        (rules.leeway, rules.reject_tokens_expiring_in_less_than) =
+            (CLOCK_SKEW_SECONDS_MAX, CLOCK_SKEW_SECONDS_MAX);
+        rules.validate_nbf = true;
+        rules.iss = expected.issuer.map(|issuer| [issuer.to_owned()].into());
+        rules.aud = expected
+            .audience
+            .map(|audience| [audience.to_owned()].into());
+        let required = [
+            expected.issuer.and(Some("iss")),
+            expected.audience.and(Some("aud")),
+        ];
+        rules
+            .required_spec_claims
+            .extend(required.into_iter().flatten().map(str::to_owned));
+        let fits = |key: &&Key| {
+            key.algorithms.contains(&header.alg)
+                && key
+                    .id
+                    .as_ref()
+                    .zip(header.kid.as_ref())
+                    .is_none_or(|(a, b)| a == b)
+        };
+        let decode = |key: &Key| {
+            jsonwebtoken::decode(token, &key.key, &rules).map_err(|error| error.into_kind())
+        };
+        let mut results = self.0.iter().filter(fits).map(decode);
+        Some(
+            results
+                .find(|result| !matches!(result, Err(ErrorKind::InvalidSignature)))?
+                .map(|data| data.claims),
+        )
+    }
+}
+
+impl Key {
+    fn of_public(key: &PKey<Public>) -> Option<Self> {
+        let der = key.public_key_to_der().ok()?;
+        let curve = key.ec_key().ok().and_then(|key| key.group().curve_name());
+        let (key, algorithms) = match (key.id(), curve) {
+            (Id::RSA, _)
+                if (RSA_BITS_MIN..=RSA_BITS_MAX).contains(&key.bits())
+                    && key.rsa().ok()?.e().num_bits() <= RSA_EXPONENT_BITS_MAX =>
+            {
+                (
+                    DecodingKey::from_rsa_der(&der),
+                    AlgorithmFamily::Rsa.algorithms().to_vec(),
+                )
+            }
+            (_, Some(Nid::X9_62_PRIME256V1)) => {
+                (DecodingKey::from_ec_der(&der), vec![Algorithm::ES256])
+            }
+            (_, Some(Nid::SECP384R1)) => (DecodingKey::from_ec_der(&der), vec![Algorithm::ES384]),
+            (Id::ED25519, _) => (DecodingKey::from_ed_der(&der), vec![Algorithm::EdDSA]),
+            _ => return None,
+        };
+        Some(Self {
+            id: None,
+            algorithms,
+            key,
+        })
+    }
+
+    fn of_jwk(jwk: &Value) -> Option<Self> {
+        let text = |name: &str| jwk[name].as_str();
+        let bytes = |name: &str| {
+            URL_SAFE_NO_PAD
+                .decode(text(name)?.trim_end_matches('='))
+                .ok()
+        };
+        let number = |name: &str| BigNum::from_slice(&bytes(name)?).ok();
+        let point = |curve| {
+            let group = EcGroup::from_curve_name(curve).ok()?;
+            let x = number("x")?;
+            let y = number("y")?;
+            PKey::from_ec_key(EcKey::from_public_key_affine_coordinates(&group, &x, &y).ok()?).ok()
+        };
+        let may_verify = jwk["key_ops"]
+            .as_array()
+            .is_none_or(|all| all.iter().any(|name| name == "verify"));
+        let key = match (text("kty")?, text("crv")) {
+            _ if !may_verify || text("use").is_some_and(|purpose| purpose != "sig") => return None,
+            ("RSA", _) => {
+                PKey::from_rsa(Rsa::from_public_components(number("n")?, number("e")?).ok()?)
+                    .ok()?
+            }
+            ("EC", Some("P-256")) => point(Nid::X9_62_PRIME256V1)?,
+            ("EC", Some("P-384")) => point(Nid::SECP384R1)?,
+            ("OKP", Some("Ed25519")) => {
+                PKey::public_key_from_raw_bytes(&bytes("x")?, Id::ED25519).ok()?
+            }
+            _ => return None,
+        };
+        let mut key = Self {
+            id: text("kid").map(str::to_owned),
+            ..Self::of_public(&key)?
+        };
+        key.algorithms
+            .retain(|own| text("alg").is_none_or(|name| name.parse().ok() == Some(*own)));
+        (!key.algorithms.is_empty()).then_some(key)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn rsa(bits: usize, exponent_bits: usize) -> Value {
+        let [n, e] = [bits, exponent_bits].map(|bits| URL_SAFE_NO_PAD.encode(vec![0xff; bits / 8]));
+        json!({"kty": "RSA", "n": n, "e": e})
+    }
+
+    #[test]
+    fn the_number_and_the_size_of_keys_are_limited() {
+        let count = |keys: Vec<Value>| {
+            Keys::of_public(&json!({"keys": keys}).to_string()).map_or(0, |it| it.0.len())
+        };
+        assert_eq!(
+            count(vec![rsa(8_192, 24), rsa(8_200, 24), rsa(3_072, 3_000)]),
+            1
+        );
+        assert_eq!(count(vec![rsa(2_048, 24); 100]), KEYS_MAX);
+        assert_eq!(
+            count([vec![json!({}); ENTRIES_MAX], vec![rsa(2_048, 24)]].concat()),
+            0
+        );
+    }
+
+    #[test]
+    fn fuzz_key_sets() {
+        let x = "A".repeat(43);
+        let keys = [
+            rsa(2_048, 24),
+            json!({"kty": "OKP", "crv": "Ed25519", "x": x, "alg": "EdDSA", "key_ops": ["verify"]}),
+            json!({"kty": "EC", "crv": "P-256", "x": x, "y": x}),
+        ];
+        let samples = keys.map(|key| json!({"keys": [key]}).to_string());
+        muster_mutation::fuzz(&samples, 8 << 20, |_, set| {
+            muster_actors::json::check(set, 2 << 20).is_ok()
+                && Keys::of_public(&String::from_utf8_lossy(set)).is_ok()
+        });
+    }
+}

@@ -1,0 +1,178 @@
+//! Firebase Cloud Messaging, HTTP v1. A token does not show its platform, so each message has the
+//! options for all three. Android apps and browsers show the data themselves.
+
+use std::time::{Duration, Instant};
+
+use http1::{Request, Response};
+use muster_base::http_client::HttpClient;
+use muster_config::HIDDEN;
+use muster_proto::push::{DirectPush, Provider, Urgency};
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+
+use super::{
+    Cause, FAILURE_PAUSE, Failure, LIMITS, STORED_SECONDS, Sender, apns, json_body, unix_seconds,
+    web_push,
+};
+
+const SCOPE: &str = "https://www.googleapis.com/auth/firebase.messaging";
+/// RFC 7523 §2.1, encoded for a form.
+const GRANT_TYPE: &str = "urn%3Aietf%3Aparams%3Aoauth%3Agrant-type%3Ajwt-bearer";
+/// The longest lifetime of an assertion and of an access token.
+const TOKEN_SECONDS_MAX: u64 = 3_600;
+/// The length of a Firebase installation id. A registration token is much longer.
+const INSTALLATION_ID_BYTES: usize = 22;
+
+pub(super) struct Fcm {
+    messages: HttpClient,
+    tokens: HttpClient,
+    /// The outcome of the last request for an access token, and the time until which it applies.
+    token: Mutex<Option<(Result<String, Failure>, Instant)>>,
+    /// The last access token with which FCM has accepted a message.
+    accepted: parking_lot::Mutex<String>,
+}
+
+impl Fcm {
+    pub(super) fn new(provider: &Provider) -> Self {
+        let client = |url: &str| HttpClient::trusting(url, provider.ca.as_deref(), LIMITS);
+        Self {
+            messages: client(&provider.url),
+            tokens: client(&provider.token_url),
+            token: Mutex::default(),
+            accepted: parking_lot::Mutex::default(),
+        }
+    }
+
+    pub(super) async fn send(&self, sender: &Sender, push: &DirectPush) -> Result<(), Failure> {
+        let token = self.token(sender).await?;
+        let request = Request::post(&sender.provider.url)
+            .header("authorization", format!("Bearer {token}"))
+            .header("content-type", "application/json");
+        let response = self
+            .messages
+            .exchange(request, message(push).to_string().into_bytes())
+            .await?;
+        if response.status().is_success() {
+            *self.accepted.lock() = token;
+            return Ok(());
+        }
+
+        if response.status() == 401
+            && let Some((_, until)) = &mut *self.token.lock().await
+        {
+            *until = (*until).min(Instant::now() + FAILURE_PAUSE);
+        }
+        let has_worked = *self.accepted.lock() == token;
+        Err(failure(&response, has_worked, &push.device.token))
+    }
+
+    async fn token(&self, sender: &Sender) -> Result<String, Failure> {
+        let mut known = self.token.lock().await;
+        if let Some((token, _)) = known.as_ref().filter(|(_, until)| Instant::now() < *until) {
+            return token.clone();
+        }
+        let (token, lifetime) = match self.request_token(sender).await {
+            Ok((token, lifetime)) => (Ok(token), lifetime * 9 / 10),
+            Err(failure) => (Err(failure), FAILURE_PAUSE),
+        };
+        known.insert((token, Instant::now() + lifetime)).0.clone()
+    }
+
+    /// An access token and its lifetime.
+    async fn request_token(&self, sender: &Sender) -> Result<(String, Duration), Failure> {
+        let Provider {
+            issuer, token_url, ..
+        } = &*sender.provider;
+        let now = unix_seconds();
+        let end = now + TOKEN_SECONDS_MAX;
+        let claims =
+            json!({ "iss": issuer, "scope": SCOPE, "aud": token_url, "iat": now, "exp": end });
+        let form = format!(
+            "grant_type={GRANT_TYPE}&assertion={}",
+            sender.sign(&claims)?
+        );
+        let request =
+            Request::post(token_url).header("content-type", "application/x-www-form-urlencoded");
+        let response = self.tokens.exchange(request, form.into_bytes()).await?;
+        let body = json_body(&response);
+        let token = body["access_token"].as_str().ok_or_else(|| {
+            let [error, text] =
+                ["error", "error_description"].map(|it| body[it].as_str().unwrap_or_default());
+            Failure::of(&response, &format!("{error} {text}"), None)
+        })?;
+        let seconds = body["expires_in"]
+            .as_u64()
+            .unwrap_or(u64::MAX)
+            .min(TOKEN_SECONDS_MAX);
+        Ok((token.to_owned(), Duration::from_secs(seconds)))
+    }
+}
+
+pub(super) fn message(push: &DirectPush) -> Value {
+    // FCM takes only strings.
+    let text = |value: &Value| {
+        value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned)
+    };
+    let members = push.data.as_object().into_iter().flatten();
+    let data: Value = members
+        .map(|(name, value)| (name.clone(), text(value)))
+        .collect();
+
+    // Android restricts an app that shows nothing for messages of high priority. An update has a
+    // collapse key of its own, so it replaces no alert.
+    let (priority, seconds, collapse_key) = match push.urgency {
+        Urgency::Background => ("NORMAL", STORED_SECONDS, "update"),
+        Urgency::Alert => ("HIGH", STORED_SECONDS, "alert"),
+        Urgency::Call => ("HIGH", 0, "call"),
+    };
+    let mut android = json!({ "priority": priority, "ttl": format!("{seconds}s") });
+    if push.is_collapsible {
+        android["collapse_key"] = collapse_key.into();
+    }
+
+    let token = &push.device.token;
+    let is_installation = token.len() == INSTALLATION_ID_BYTES && !token.contains(':');
+    let target = if is_installation { "fid" } else { "token" };
+    json!({ "message": {
+        target: token,
+        "data": data,
+        "android": android,
+        "apns": {
+            "headers": Value::from_iter(apns::headers(push.urgency, false)),
+            "payload": { "aps": apns::aps(push) },
+        },
+        "webpush": { "headers": Value::from_iter(web_push::headers(push.urgency)) },
+    } })
+}
+
+/// Firebase's reference "ErrorCode" lists the codes. Status 400 or 404 alone can concern the
+/// payload or the project. `has_worked`: FCM has accepted the access token before.
+pub(super) fn failure(response: &Response<Vec<u8>>, has_worked: bool, device: &str) -> Failure {
+    let error = &json_body(response)["error"];
+    let code = entries(&error["details"]).find_map(|detail| detail["errorCode"].as_str());
+    let is_malformed = entries(&error["details"])
+        .flat_map(|detail| entries(&detail["fieldViolations"]))
+        .any(|it| matches!(it["field"].as_str(), Some("message.token" | "message.fid")));
+    let cause = match code {
+        _ if is_malformed => Some(Cause::Unregistered),
+        Some("UNREGISTERED") => Some(Cause::Unregistered),
+        Some("SENDER_ID_MISMATCH") => Some(Cause::BadToken),
+        // The access token has ended early, and the next attempt has a new one.
+        None if response.status() == 401 && has_worked => Some(Cause::Temporary),
+        _ => None,
+    };
+
+    let code = code.or(error["status"].as_str()).unwrap_or_default();
+    let text = error["message"].as_str().unwrap_or_default();
+    Failure::of(
+        response,
+        &format!("{code} {}", text.replace(device, HIDDEN)),
+        cause,
+    )
+}
+
+fn entries(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}

@@ -1,0 +1,31 @@
+//! The routes of the API for rooms.
+
+mod room_admin;
+pub mod rooms;
+
+use muster_api::permission::{by_handler, by_path};
+use muster_api::{Operation, operations};
+use muster_proto::authorization::Scope;
+
+/// The routes, each with its summary and its permission.
+pub static OPERATIONS: &[Operation] = operations! {
+    /// A page of rooms, sorted by address: all persistent rooms, and public rooms in use.
+    get "/rooms" by_handler(Scope::Read) => rooms::list;
+    /// Creates a persistent room.
+    post "/rooms" by_handler(Scope::Rooms) => rooms::create;
+    /// One room with its occupants, without its messages.
+    get "/rooms/{jid}" by_path(Scope::Read) => rooms::show;
+    /// Destroys a room (XEP-0045 §10.9).
+    delete "/rooms/{jid}" by_path(Scope::Rooms) => rooms::remove;
+    /// The configuration form of a room, without its password.
+    get "/rooms/{jid}/configuration" by_path(Scope::Read) => room_admin::configuration;
+    /// Changes fields of the configuration form.
+    patch "/rooms/{jid}/configuration" by_path(Scope::Rooms) => room_admin::configure;
+    /// A page of the owners, administrators, members and banned users of a room, sorted by address.
+    get "/rooms/{jid}/affiliations" by_path(Scope::Read) => room_admin::affiliations;
+    /// Sets the affiliation of a user. `outcast` bans the user, or a whole domain. 409: the lists
+    /// are full, or the nickname is taken.
+    post "/rooms/{jid}/affiliations" by_path(Scope::Rooms) => room_admin::set_affiliation;
+    /// Sets the role of an occupant. `none` kicks the occupant.
+    post "/rooms/{jid}/roles" by_path(Scope::Rooms) => room_admin::set_role;
+};

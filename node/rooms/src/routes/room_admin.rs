@@ -1,0 +1,378 @@
+//! The configuration, the affiliations and the roles of a room. The server sends the requests of
+//! XEP-0045 as an owner, so the room checks and announces each change as it does for clients.
+
+use std::collections::BTreeMap;
+
+use actix_web::http::StatusCode;
+use actix_web::web::{Data, Json, Path, Query, ReqData};
+use futures_util::future::try_join_all;
+use jid::BareJid;
+use minidom::Element;
+use muster_api::asking::{inspect, request};
+use muster_api::caller::Caller;
+use muster_api::error::ApiError;
+use muster_api::paging::Cursor;
+use muster_api::state::Shared;
+use muster_api::{ApiResult, Done, system};
+use muster_proto::form::{Field, FieldKind, Form, FormKind};
+use muster_proto::ns;
+use muster_proto::stanza::IqType;
+use muster_proto::xml::{Build, el};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::rooms::{Room, room};
+
+/// The field that makes a room persistent.
+const PERSISTENT: &str = "muc#roomconfig_persistentroom";
+
+/// The configuration form of a room (XEP-0045 §10.2).
+#[derive(Serialize, ToSchema)]
+pub(super) struct RoomConfiguration {
+    fields: Vec<FormField>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct FormField {
+    /// Such as `muc#roomconfig_roomname`.
+    name: String,
+    /// The type of the field in XEP-0004, such as `boolean` or `list-single`.
+    kind: String,
+    label: String,
+    /// A boolean is `1` or `0`. Empty for a password.
+    values: Vec<String>,
+    /// The possible values of a list.
+    options: Vec<FormOption>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct FormOption {
+    value: String,
+    label: String,
+}
+
+/// A change of the configuration of a room.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ConfigurationChange {
+    /// The new values by the name of the field. Other fields do not change.
+    values: BTreeMap<String, Vec<String>>,
+    /// Confirms that a persistent room becomes temporary. That erases its archive at once, and
+    /// the room itself as soon as it is empty.
+    #[serde(default)]
+    erase: bool,
+}
+
+/// The lasting rank of a user in a room. `outcast` is a ban, and `none` removes the
+/// user from the lists.
+#[derive(Clone, Copy, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Affiliation {
+    Owner,
+    Admin,
+    Member,
+    Outcast,
+    None,
+}
+
+/// The rank of an occupant for one visit. `none` kicks the occupant, and a `visitor` cannot write.
+#[derive(Clone, Copy, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Role {
+    Moderator,
+    Participant,
+    Visitor,
+    None,
+}
+
+/// The affiliation of a user, or of all users of a domain.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct AffiliationEntry {
+    /// The address of a user, or a domain.
+    jid: String,
+    affiliation: Affiliation,
+    /// The registered nickname, which no other user can take. Without one, a member writes
+    /// under the user name, or under a neutral nickname in an anonymous room.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nick: Option<String>,
+    /// The room stores the reason, and shows it to its occupants.
+    reason: Option<String>,
+}
+
+/// The filter of a list of affiliations.
+#[derive(Deserialize, IntoParams)]
+pub(super) struct AffiliationFilter {
+    /// Only users with this affiliation.
+    #[param(inline)]
+    affiliation: Option<Affiliation>,
+}
+
+/// A page of the affiliations of a room.
+#[derive(Serialize, ToSchema)]
+pub(super) struct AffiliationPage {
+    affiliations: Vec<AffiliationEntry>,
+    /// The value of `after` for the next page.
+    next: Option<String>,
+}
+
+/// The new role of an occupant.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RoleChange {
+    /// The nickname of the occupant.
+    nick: String,
+    role: Role,
+    /// The room shows the reason to its occupants.
+    reason: Option<String>,
+}
+
+/// The name of a role or an affiliation, which is the same in JSON and in XML.
+fn name(rank: impl Serialize) -> String {
+    serde_json::json!(rank)
+        .as_str()
+        .unwrap_or_default()
+        .to_owned()
+}
+
+/// The fields that an owner can change.
+async fn fields(shared: &Shared, room: &BareJid) -> Result<Vec<Field>, ApiError> {
+    let answer = request(shared, IqType::Get, room, &el("query", ns::MUC_OWNER)).await?;
+    let form = answer
+        .child("query", ns::MUC_OWNER)
+        .and_then(|query| Form::inside(&query).ok()?);
+    let mut fields = form
+        .ok_or_else(|| ApiError::not_found("the room has no configuration"))?
+        .fields;
+    fields.retain(|field| !matches!(field.kind, Some(FieldKind::Hidden | FieldKind::Fixed)));
+    Ok(fields)
+}
+
+pub(super) async fn configuration(
+    shared: Data<Shared>,
+    jid: Path<String>,
+) -> ApiResult<RoomConfiguration> {
+    let describe = |field: Field| {
+        let kind = field.kind.unwrap_or(FieldKind::TextSingle);
+        let option = |(value, label): (String, Option<String>)| FormOption {
+            label: label.unwrap_or_else(|| value.clone()),
+            value,
+        };
+        FormField {
+            label: field.label.unwrap_or_else(|| field.var.clone()),
+            name: field.var,
+            kind: kind.name().to_owned(),
+            values: if kind == FieldKind::TextPrivate {
+                vec![]
+            } else {
+                field.values
+            },
+            options: field.options.into_iter().map(option).collect(),
+        }
+    };
+    let fields = fields(&shared, &room(&shared, &jid)?).await?;
+    Ok(Json(RoomConfiguration {
+        fields: fields.into_iter().map(describe).collect(),
+    }))
+}
+
+/// A room ignores unknown fields and some impossible values, for the sake of old clients.
+/// The API refuses them.
+fn submitted(offered: &[Field], name: &str, values: &[String]) -> Result<Field, ApiError> {
+    let refuse = |why: &str| {
+        ApiError::bad_request(format!(
+            "{name:?} {why}; see `muster room settings`, or GET on this path"
+        ))
+    };
+    let field = offered
+        .iter()
+        .find(|field| field.var == name)
+        .ok_or_else(|| refuse("is not a field"))?;
+    let is_list = matches!(
+        field.kind,
+        Some(FieldKind::JidMulti | FieldKind::ListMulti | FieldKind::TextMulti)
+    );
+    if !is_list && values.len() != 1 {
+        return Err(refuse("takes exactly one value"));
+    }
+    let is_offered = |value: &String| field.options.iter().any(|(option, _)| option == value);
+    if !field.options.is_empty() && !values.iter().all(is_offered) {
+        return Err(refuse("does not offer this value"));
+    }
+    Ok(Field {
+        label: None,
+        values: values.to_vec(),
+        options: vec![],
+        ..field.clone()
+    })
+}
+
+pub(super) async fn configure(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    jid: Path<String>,
+    change: Json<ConfigurationChange>,
+) -> ApiResult {
+    let room = room(&shared, &jid)?;
+    let offered = fields(&shared, &room).await?;
+    let mut form = Form::new(FormKind::Submit, ns::MUC_ROOMCONFIG);
+    for (name, values) in &change.values {
+        let field = submitted(&offered, name, values)?;
+        if field.kind == Some(FieldKind::JidMulti) {
+            for user in values.iter().filter_map(|user| BareJid::new(user).ok()) {
+                caller.record(user);
+            }
+        }
+        form.fields.push(field);
+    }
+
+    let is_kept = |field: &Field| field.var == PERSISTENT && field.values == ["1"];
+    let is_dropped = matches!(form.boolean(PERSISTENT), Ok(Some(false)));
+    if is_dropped && offered.iter().any(is_kept) && !change.erase {
+        let why = "nothing was changed, because a room that is not kept loses its archive at once, and is deleted \
+                   as soon as it is empty. Confirm this with --erase, or with \"erase\": true in the API";
+        return Err(ApiError::new(StatusCode::CONFLICT, why));
+    }
+
+    caller.record_change(
+        change
+            .values
+            .keys()
+            .map(String::as_str)
+            .collect::<Vec<_>>()
+            .join(" "),
+    );
+    request(
+        &shared,
+        IqType::Set,
+        &room,
+        &el("query", ns::MUC_OWNER).child(form.to_element()),
+    )
+    .await?;
+    Ok(Json(Done {}))
+}
+
+pub(super) async fn affiliations(
+    shared: Data<Shared>,
+    jid: Path<String>,
+    cursor: Query<Cursor>,
+    filter: Query<AffiliationFilter>,
+) -> ApiResult<AffiliationPage> {
+    let room = room(&shared, &jid)?;
+    let range = cursor.range(vec![]);
+    let all = [
+        Affiliation::Owner,
+        Affiliation::Admin,
+        Affiliation::Member,
+        Affiliation::Outcast,
+    ];
+    // The room finds a page by the address before it. For a prefix it sends the whole list.
+    let is_address = range.after.is_empty() || BareJid::new(&range.after).is_ok();
+    let page = (is_address && range.prefix.is_empty()).then(|| {
+        el("set", ns::RSM)
+            .child(el("max", ns::RSM).text_of(range.limit.to_string()))
+            .child(el("after", ns::RSM).text_of(&range.after))
+    });
+    let list = async |affiliation: Affiliation| {
+        let item = el("item", ns::MUC_ADMIN).with("affiliation", name(affiliation));
+        let answer = request(
+            &shared,
+            IqType::Get,
+            &room,
+            &el("query", ns::MUC_ADMIN)
+                .child(item)
+                .children_of(page.clone()),
+        )
+        .await?;
+        Ok::<_, ApiError>((affiliation, answer.child("query", ns::MUC_ADMIN)))
+    };
+    let wanted = filter
+        .affiliation
+        .map_or(all.to_vec(), |affiliation| vec![affiliation]);
+    let mut entries = BTreeMap::new();
+    for (affiliation, query) in try_join_all(wanted.into_iter().map(list)).await? {
+        for item in query.iter().flat_map(Element::children) {
+            let Some(jid) = item.attr("jid").filter(|jid| range.contains(jid)) else {
+                continue;
+            };
+            let reason = item.get_child("reason", ns::MUC_ADMIN).map(Element::text);
+            let nick = item.attr("nick").map(str::to_owned);
+            entries.insert(
+                jid.to_owned(),
+                AffiliationEntry {
+                    jid: jid.to_owned(),
+                    affiliation,
+                    nick,
+                    reason,
+                },
+            );
+        }
+    }
+    let (affiliations, next) = cursor.page(entries);
+    Ok(Json(AffiliationPage { affiliations, next }))
+}
+
+pub(super) async fn set_affiliation(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    jid: Path<String>,
+    entry: Json<AffiliationEntry>,
+) -> ApiResult {
+    let room = room(&shared, &jid)?;
+    let affiliation = name(entry.affiliation);
+    let user = BareJid::new(&entry.jid).map_err(|error| {
+        ApiError::bad_request(format!(
+            "{:?} is not the address of a user or a domain ({error})",
+            entry.jid
+        ))
+    })?;
+    let item = el("item", ns::MUC_ADMIN)
+        .with("jid", user.as_str())
+        .with("affiliation", affiliation.as_str())
+        .with_some("nick", entry.nick.as_deref());
+    caller.record(user);
+    caller.record_change(format!("affiliation {affiliation}"));
+    administer(&shared, &room, item, entry.reason.as_deref()).await
+}
+
+pub(super) async fn set_role(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    jid: Path<String>,
+    change: Json<RoleChange>,
+) -> ApiResult {
+    let room = room(&shared, &jid)?;
+    let role = name(change.role);
+    let details: Room = inspect(&system(&shared)?, &room, "room").await?;
+    let occupant = details
+        .occupants
+        .iter()
+        .find(|occupant| occupant.nick == change.nick);
+    let occupant = occupant
+        .ok_or_else(|| ApiError::not_found("the room has no occupant with this nickname"))?;
+    if let Ok(user) = BareJid::stored(&occupant.jid) {
+        caller.record(user);
+    }
+    caller.record_change(format!("role {role}"));
+    let item = el("item", ns::MUC_ADMIN)
+        .with("nick", change.nick.as_str())
+        .with("role", role);
+    administer(&shared, &room, item, change.reason.as_deref()).await
+}
+
+async fn administer(
+    shared: &Shared,
+    room: &BareJid,
+    item: Element,
+    reason: Option<&str>,
+) -> ApiResult {
+    let item = item.children_of(reason.map(|reason| el("reason", ns::MUC_ADMIN).text_of(reason)));
+    request(
+        shared,
+        IqType::Set,
+        room,
+        &el("query", ns::MUC_ADMIN).child(item),
+    )
+    .await?;
+    Ok(Json(Done {}))
+}

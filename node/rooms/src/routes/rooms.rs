@@ -1,0 +1,302 @@
+//! Rooms: lists, details, creation and destruction.
+
+use std::collections::{BTreeMap, HashMap};
+
+use actix_web::web::{Data, Json, Path, Query, ReqData};
+use futures_util::future::try_join_all;
+use jid::BareJid;
+use muster_actors::System;
+use muster_api::asking::{Address, inspect, request};
+use muster_api::caller::Caller;
+use muster_api::error::ApiError;
+use muster_api::paging::{Cursor, DomainFilter, TextFilter, read_page};
+use muster_api::placement::find_site;
+use muster_api::site_calls::own_name;
+use muster_api::state::Shared;
+use muster_api::{ApiResult, Created, Done, WithStatus, system};
+use muster_proto::ns;
+use muster_proto::room::{Listing, ROOMS};
+use muster_proto::stanza::IqType;
+use muster_proto::xml::{Build, el};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The number of the longest pages that one request searches.
+const SEARCHED_PAGES_MAX: usize = 10;
+
+/// A new room.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewRoom {
+    /// The address of the room.
+    jid: String,
+    /// The name that clients show.
+    #[serde(default)]
+    name: String,
+    /// The account that owns the room.
+    owner: Option<String>,
+    /// `true`: everybody can find the room, also at other servers. `false`: no list has it.
+    /// By default, only the users of its domain can find and enter it.
+    public: Option<bool>,
+    /// Whether only members can join.
+    members_only: Option<bool>,
+    /// The home site. Default: the site that is asked.
+    site: Option<String>,
+}
+
+/// A page of rooms.
+#[derive(Serialize, ToSchema)]
+pub(super) struct RoomPage {
+    rooms: Vec<ListedRoom>,
+    /// The value of `after` for the next page.
+    next: Option<String>,
+    /// The sites that have not answered. Their entries are missing. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unanswered_sites: Vec<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct ListedRoom {
+    jid: String,
+    /// The home site. Omitted if the cluster is no site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    site: Option<String>,
+    name: String,
+    /// Whether everybody finds the room, also outside its domain.
+    public: bool,
+    /// Whether the users of its domain find the room.
+    listed: bool,
+    open: bool,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(super) struct Room {
+    jid: String,
+    /// The home site. Omitted if the cluster is no site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    site: Option<String>,
+    name: String,
+    description: String,
+    /// With `members_only` or a password, it needs the scope `content`.
+    subject: Option<String>,
+    persistent: bool,
+    public: bool,
+    /// Who needs no invitation if the room is not public: `domain`, `unlisted` or `anyone`.
+    #[serde(default = "any_reach")]
+    reach: String,
+    members_only: bool,
+    moderated: bool,
+    password: bool,
+    anonymous: bool,
+    owners: Vec<String>,
+    admins: Vec<String>,
+    members: u64,
+    banned: u64,
+    pub(super) occupants: Vec<Occupant>,
+}
+
+/// A node of version 0.1.0 names no reach, and admits anyone.
+fn any_reach() -> String {
+    "anyone".to_owned()
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(super) struct Occupant {
+    pub(super) nick: String,
+    pub(super) jid: String,
+    role: String,
+    affiliation: String,
+    clients: u64,
+}
+
+/// The address of a room in a hosted conference service.
+pub fn room(shared: &Shared, jid: &str) -> Result<BareJid, ApiError> {
+    let room = BareJid::strict(jid)
+        .ok()
+        .filter(|room| room.node().is_some());
+    room.filter(|room| {
+        shared
+            .options()
+            .conference(room.domain().as_str())
+            .is_some()
+    })
+    .ok_or_else(|| {
+        let example = shared
+            .options()
+            .domains
+            .first()
+            .map(|it| it.conference.clone())
+            .unwrap_or_default();
+        ApiError::bad_request(format!(
+            "{jid:?} is not the address of a room, such as hall@{example}"
+        ))
+    })
+}
+
+pub(super) async fn list(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    cursor: Query<Cursor>,
+    domain: Query<DomainFilter>,
+    text: Query<TextFilter>,
+) -> ApiResult<RoomPage> {
+    let system = system(&shared)?;
+    // The filter names a service, or the domain that has it.
+    let mut services = domain.select(caller.conferences());
+    if services.is_empty() {
+        let service = |name: String| {
+            system
+                .options()
+                .domain(&name)
+                .map(|it| it.conference.clone())
+        };
+        services.extend(
+            domain
+                .select(caller.domains())
+                .into_iter()
+                .filter_map(service),
+        );
+    }
+
+    let (rooms, next) = if text.is_empty() {
+        read_rooms(&system, &cursor, services).await?
+    } else {
+        search(&system, &cursor, &text, &services).await?
+    };
+    Ok(Json(RoomPage {
+        rooms,
+        next,
+        unanswered_sites: vec![],
+    }))
+}
+
+/// The matches among the next rooms, and the address after which the search continues.
+async fn search(
+    system: &System,
+    cursor: &Cursor,
+    text: &TextFilter,
+    services: &[String],
+) -> Result<(Vec<ListedRoom>, Option<String>), ApiError> {
+    let mut found = BTreeMap::new();
+    let mut end = Some(cursor.after.clone());
+    for _ in 0..SEARCHED_PAGES_MAX {
+        let Some(after) = end.take_if(|_| found.len() <= cursor.limit()) else {
+            break;
+        };
+        let longest = cursor.longest_after(after);
+        let (mut rooms, next) = read_rooms(system, &longest, services.to_vec()).await?;
+        rooms.retain(|room| text.matches(&room.jid, &room.name));
+        found.extend(rooms.into_iter().map(|room| (room.jid.clone(), room)));
+        end = next;
+    }
+
+    let (rooms, next) = cursor.page(found);
+    Ok((rooms, next.or(end)))
+}
+
+/// A page of the rooms of these services, and the value of `after` for the next page.
+async fn read_rooms(
+    system: &System,
+    cursor: &Cursor,
+    services: Vec<String>,
+) -> Result<(Vec<ListedRoom>, Option<String>), ApiError> {
+    let query = |domain: String, names| ROOMS.names(domain, names).query.into();
+    let (found, next) = read_page(system, query, cursor, services).await?;
+
+    let storage = system.storage();
+    let found: Vec<_> = found.iter().flat_map(|jid| BareJid::stored(jid)).collect();
+    let mut by_service = BTreeMap::<_, Vec<_>>::new();
+    for jid in &found {
+        by_service
+            .entry(jid.domain().as_str())
+            .or_default()
+            .push(jid);
+    }
+    let reads = by_service
+        .into_iter()
+        .map(|(service, jids)| ROOMS.get_many(service, jids).read(&*storage));
+    let mut listings: HashMap<_, _> = try_join_all(reads).await?.into_iter().flatten().collect();
+
+    let mut rooms = Vec::new();
+    for jid in &found {
+        // An administrator must also see a room with a damaged listing.
+        let Listing {
+            name,
+            public: listed,
+            domain_only,
+            is_open: open,
+            ..
+        } = listings.remove(jid).unwrap_or_default();
+        rooms.push(ListedRoom {
+            jid: jid.to_string(),
+            site: own_name(&system.options()),
+            name,
+            public: listed && !domain_only,
+            listed,
+            open,
+        });
+    }
+    Ok((rooms, next))
+}
+
+pub(super) async fn show(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    jid: Path<String>,
+) -> ApiResult<Room> {
+    let room = room(&shared, &jid)?;
+    let mut shown: Room = inspect(&system(&shared)?, &room, "room").await?;
+    let is_private = shown.members_only || shown.password;
+    shown
+        .subject
+        .take_if(|_| is_private && !caller.reads_content(room.domain().as_str()));
+    Ok(Json(Room {
+        site: own_name(&shared.options()),
+        ..shown
+    }))
+}
+
+pub(super) async fn create(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    new: Json<NewRoom>,
+) -> Created<Address> {
+    let room = room(&shared, &new.jid)?;
+    caller.authorize_new(room.as_str())?;
+    new.site
+        .as_deref()
+        .map(|name| find_site(&shared.options(), name))
+        .transpose()?;
+    let owner = new.owner.as_deref().map(BareJid::new).transpose();
+    let owner = owner
+        .map_err(|error| ApiError::bad_request(format!("the owner is not an address: {error}")))?;
+    for owner in owner.iter() {
+        caller.record(owner.clone());
+    }
+    let payload = el("room", ns::INSPECTION)
+        .with("name", new.name.as_str())
+        .with_some("owner", owner.as_ref().map(|owner| owner.as_str()))
+        .with_some("public", new.public.map(|public| public.to_string()))
+        .with_some(
+            "members-only",
+            new.members_only.map(|only| only.to_string()),
+        );
+    request(&shared, IqType::Set, &room, &payload).await?;
+    Ok(WithStatus(Address {
+        jid: room.to_string(),
+    }))
+}
+
+pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> ApiResult {
+    let room = room(&shared, &jid)?;
+    let reason = el("reason", ns::MUC_OWNER).text_of("An administrator has removed this room.");
+    let destroy = el("destroy", ns::MUC_OWNER).child(reason);
+    request(
+        &shared,
+        IqType::Set,
+        &room,
+        &el("query", ns::MUC_OWNER).child(destroy),
+    )
+    .await?;
+    Ok(Json(Done {}))
+}
