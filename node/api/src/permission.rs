@@ -118,7 +118,8 @@ impl Permission {
         }
     }
 
-    pub(super) fn is_public(self) -> bool {
+    /// Whether the route needs no authentication.
+    pub fn is_public(self) -> bool {
         self.account.0 == ScopeSet::EMPTY.0
     }
 
@@ -140,7 +141,7 @@ impl Permission {
     }
 
     /// The values of `--scopes` of which each gives a sufficient token.
-    pub(super) fn token_scope_names(self) -> Vec<&'static str> {
+    pub fn token_scope_names(self) -> Vec<&'static str> {
         if self.is_for_full_tokens {
             return vec!["all"];
         }

@@ -8,7 +8,7 @@ use muster_actors::{FailingAppServer, RefusalCause, Status, System};
 use muster_base::findings::{Check, Finding, Severity, stored_findings};
 use muster_base::metrics;
 use muster_base::redaction::known_phrases;
-use muster_certificates::{Certificates, Problem, Source};
+use muster_certificates::{Certificates, Source};
 use muster_cluster::{Load, Member, MemberStatus, State};
 use muster_config::{CertificateFiles, Config, HIDDEN};
 use muster_outbound::events;

@@ -13,7 +13,7 @@ use muster_base::{data_dir, log};
 use muster_cluster::{Conflict, admission};
 use muster_config::{Config, Kind, Store};
 use muster_fleet::cluster_setup;
-use muster_server::node::{Command, Node, Running};
+use muster_server::node::{Command, Node};
 use muster_tenant_state::choices;
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -15,7 +15,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 pub use memory::{InMemory, read_memory};
-pub use messages::{DeliveryState, MessageStatus, WaitingQueue};
+pub use messages::{MessageStatus, WaitingQueue};
 pub use side::{Side, SideError};
 
 /// One of the two addresses, and what is known about it.
