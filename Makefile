@@ -36,6 +36,8 @@ OMEMO   := $(TARGET)/share/muster/omemo
 # tests/dependencies makes cargo choose the same features for each development build, so the dependencies are compiled once.
 BUILD   := cargo build --workspace --locked
 TEST    := cargo test --workspace --locked
+# The default features without jemalloc, which takes long to compile.
+NO_JEMALLOC := --no-default-features --features muster-tests/default
 SUDO    := $(if $(filter 0,$(shell id -u)),,sudo)
 # Installs the Debian packages $(2) if the command $(1) fails.
 need = @tests/need "$(1)" $(2)
@@ -63,22 +65,15 @@ needs:
 
 .PHONY: build
 build: needs web ## Build the server for production, target/release/muster, and its load generator
-	cargo build --profile $(PROFILE) --locked --features muster/jemalloc -p muster -p muster-bench
+	cargo build --profile $(PROFILE) --locked -p muster -p muster-bench
 
 # Gather the files of the chat for browsers.
 .PHONY: web
 web: $(WEB)/chat/chat.html.gz
 
-# The README promises `make up` on a Debian 12 that has only Rust, so the chat must be packed with Debian's Node.js 18.
-# The tests need a newer one, which tests/require names.
-$(WEB)/chat/chat.html.gz: $(wildcard node/web/*.* node/web/chat/*)
+$(WEB)/chat/chat.html.gz: node/web/build $(wildcard node/web/*.* node/web/chat/*)
 	$(call need,command -v node && command -v npm,nodejs npm ca-certificates)
-	@printf '%s\n' v18.17 "$$(node --version)" | sort -VC || \
-	  { echo "The web chat needs Node.js 18.17 or newer, and this is $$(node --version). Install a newer one, and run make again." >&2; exit 1; }
-	@mkdir -p $(WEB) && cp node/web/package.json node/web/package-lock.json $(WEB)/
-	@npm ci --prefix $(WEB) --install-links=false --omit=dev --ignore-scripts --no-audit --no-fund --loglevel=error || \
-	  { echo "npm could not fetch Converse.js for the web chat. Check the network and the error above, and run make again." >&2; exit 1; }
-	node node/web/pack.mjs $(WEB) $(WEB)/chat $(OMEMO)
+	node/web/build $(WEB) $(OMEMO)
 
 # Each call of cargo can replace the program in debug/ by another build.
 LINK_QUICK := @mkdir -p $(dir $(QUICK)) && { [ $(QUICK) -ef $(TARGET)/debug/muster ] || ln -f $(TARGET)/debug/muster $(QUICK); }
@@ -87,7 +82,7 @@ LINK_QUICK := @mkdir -p $(dir $(QUICK)) && { [ $(QUICK) -ef $(TARGET)/debug/must
 .PHONY: demo
 demo: needs web
 	$(call need,command -v pkill,procps)
-	cargo build --locked --bin muster
+	cargo build --locked $(NO_JEMALLOC) --bin muster
 	$(LINK_QUICK)
 
 .PHONY: up
@@ -107,11 +102,11 @@ test: needs ## Run the tests that take minutes and need no other program; the sa
 
 .PHONY: test-compile
 test-compile:
-	cargo test --locked --no-run
+	cargo test --locked $(NO_JEMALLOC) --no-run
 
 .PHONY: test-default
 test-default:
-	cargo test --locked --no-fail-fast -- --quiet
+	cargo test --locked $(NO_JEMALLOC) --no-fail-fast -- --quiet
 
 .PHONY: test-all
 test-all: web ## Run `make test` and then all other tests that CI runs; installs databases and XMPP clients

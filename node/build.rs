@@ -1,15 +1,24 @@
-//! Embeds the files of the web chat from the directory that `MUSTER_WEB` names (see
-//! `web/README.md`). Without these files `/chat` explains how to get them.
+//! Embeds the files of the web chat (see `web/README.md`). With the feature `chat` this script
+//! fetches them, and otherwise `MUSTER_WEB` names their directory. Without these files `/chat`
+//! explains how to get them.
 
+use std::env::var_os;
+use std::error::Error;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::SystemTime;
 
-fn main() -> std::io::Result<()> {
+fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rerun-if-env-changed=MUSTER_WEB");
+    let out = var_os("OUT_DIR").map(PathBuf::from).unwrap_or_default();
+
     let mut list = "&[\n".to_owned();
-    if let Some(directory) = std::env::var_os("MUSTER_WEB").map(PathBuf::from) {
+    if cfg!(feature = "chat") {
+        let directory = fetch(&out)?;
+        add(&directory, &directory, &mut list)?;
+    } else if let Some(directory) = var_os("MUSTER_WEB").map(PathBuf::from) {
         println!("cargo:rerun-if-changed={}", directory.display());
         if directory.is_dir() {
             add(&directory, &directory, &mut list)?;
@@ -21,10 +30,25 @@ fn main() -> std::io::Result<()> {
         }
     }
     list.push(']');
-    let out = std::env::var_os("OUT_DIR")
-        .map(PathBuf::from)
-        .unwrap_or_default();
-    std::fs::write(out.join("chat.rs"), list)
+
+    Ok(std::fs::write(out.join("chat.rs"), list)?)
+}
+
+/// Runs the script of `make web`, and returns the directory with the files of the chat. Cargo
+/// installs only programs, so `MUSTER_OMEMO` names the place for the library for OMEMO.
+fn fetch(out: &Path) -> Result<PathBuf, Box<dyn Error>> {
+    println!("cargo:rerun-if-changed=web");
+    println!("cargo:rerun-if-env-changed=MUSTER_OMEMO");
+    let omemo = var_os("MUSTER_OMEMO").map_or_else(|| out.join("omemo"), PathBuf::from);
+    if omemo.is_relative() {
+        return Err("MUSTER_OMEMO must be an absolute path".into());
+    }
+
+    let status = Command::new("web/build").args([out, &omemo]).status()?;
+    if !status.success() {
+        return Err("the web chat could not be built".into());
+    }
+    Ok(out.join("chat"))
 }
 
 /// Creates the directory with an old date. Cargo repeats the build if a watched path is missing, or

@@ -1,7 +1,7 @@
 # The tests that `make test-all` adds to `make test`. Each part can be run by itself. The root Makefile includes this file.
 
 OPTIMISED := --config .cargo/optimised.toml --features muster-simulation/sabotage,muster-tests/default
-SERVER_FEATURES := --features muster/jemalloc,muster/sabotage
+SERVER_FEATURES := --features muster/sabotage
 BUILD_SERVER := $(BUILD) $(OPTIMISED) $(SERVER_FEATURES) --bin muster
 # The crates in which `make test` ignores tests. Slow tests run several times faster in the optimised build.
 TEST_IGNORED := cargo test --locked $(OPTIMISED) $(SERVER_FEATURES) $(addprefix -p ,muster muster-features muster-tests muster-dependencies) --tests
@@ -83,6 +83,7 @@ test-integration: quick needs-ldap needs-redis needs-postgres needs-pebble
 	$(call need,command -v curl && command -v jq && command -v openssl,curl jq openssl)
 	$(TEST_IGNORED) --no-fail-fast -- --ignored --skip ::real_
 	SEEDS=100 $(TEST_OTHER_CRATES) --test '*' --no-fail-fast -- --skip seeds::every_history
+	tests/system/allocator $(QUICK)
 	tests/system/certificates.py $(QUICK) first
 	tests/system/release_backups.py $(QUICK)
 

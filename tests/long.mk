@@ -5,7 +5,7 @@ test-long: $(if $(filter test-long,$(MAKECMDGOALS)),$(addprefix long-,$(T))) ## 
 	@$(if $(T),true,sed -nE 's/^long-([a-z-]+):.*## /\1\t/p' $(MAKEFILE_LIST) | sort | expand -t 18)
 
 # The build for tests of upgrades. It compiles for longer than it runs, so it is not optimised.
-NEXT_VERSION := --config profile.dev.incremental=false --features muster/next-version,muster-simulation/next-version
+NEXT_VERSION := --config profile.dev.incremental=false $(NO_JEMALLOC) --features muster/next-version,muster-simulation/next-version
 
 .PHONY: next-version
 next-version: needs web
@@ -119,7 +119,7 @@ arm64-program: needs web
 	$(call need,command -v aarch64-linux-gnu-gcc && command -v qemu-aarch64 && dpkg -s libssl-dev:arm64,gcc-aarch64-linux-gnu libc6-dev-arm64-cross libssl-dev:arm64 qemu-user)
 	rustup target add $(ARM64)
 	PKG_CONFIG_ALLOW_CROSS=1 PKG_CONFIG_LIBDIR=/usr/lib/aarch64-linux-gnu/pkgconfig \
-	  cargo build --profile $(PROFILE) --locked --features jemalloc -p muster --target $(ARM64) --config 'target.$(ARM64).linker="aarch64-linux-gnu-gcc"'
+	  cargo build --profile $(PROFILE) --locked -p muster --target $(ARM64) --config 'target.$(ARM64).linker="aarch64-linux-gnu-gcc"'
 
 # QEMU's default processor authenticates pointers, which is slow.
 .PHONY: long-arm64

@@ -3,7 +3,7 @@
 # BENCH= names a load generator that is already built.
 .PHONY: generator
 generator: needs
-	$(if $(filter file,$(origin BENCH)),cargo build --profile $(PROFILE) --locked --features muster/jemalloc -p muster -p muster-bench --bin muster-bench)
+	$(if $(filter file,$(origin BENCH)),cargo build --profile $(PROFILE) --locked -p muster -p muster-bench --bin muster-bench)
 
 RUNS  ?= 3
 TIME  ?= 1.2

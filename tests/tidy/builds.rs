@@ -47,7 +47,7 @@ fn crates_with_features(selection: &str) -> BTreeSet<String> {
     let mut cargo = Command::new(env!("CARGO"));
     let output = cargo
         .args(arguments.split(' '))
-        .arg(selection)
+        .args(selection.split(' '))
         .current_dir(root())
         .output()
         .unwrap();
@@ -65,7 +65,8 @@ fn crates_with_features(selection: &str) -> BTreeSet<String> {
 
 #[test]
 fn the_tests_of_one_crate_use_the_dependencies_of_the_whole_workspace() {
-    let all = crates_with_features("--workspace");
+    // The short tests must not compile jemalloc.
+    let all = crates_with_features("--workspace --exclude muster-allocator");
     let pinned = crates_with_features("-pmuster-dependencies");
     let missing = all
         .difference(&pinned)

@@ -223,6 +223,7 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
         ],
         &[],
     ),
+    ("node/allocator", &[], IO),
     ("node/demo", &[], &["actix", "actix-rt"]),
     ("node/dev", &["muster-demo"], &["actix", "actix-rt"]),
     ("node/secret", &[], IO),
