@@ -22,8 +22,8 @@ const SUBJECTS: &[(&str, &[&str])] = &[
     ("node/tenants", &[]),
     ("node/certificates/acme", &["tenants"]),
     ("node/accounts", &["tenants"]),
-    ("node/pages", &["accounts"]),
     ("node/messages", &["accounts", "rooms", "tenants"]),
+    ("node/pages", &["accounts", "messages"]),
     ("node/outbound", &["accounts", "tenants"]),
     ("node/fleet", &["accounts", "acme"]),
     (
@@ -77,7 +77,9 @@ fn the_crates_of_a_node_import_only_earlier_ones() {
 
     let mut faults = Vec::new();
     for (position, directory) in directories.iter().enumerate() {
-        let is_refused = |it: &String| names[position..].contains(it) || BACK_ENDS.contains(&&**it);
+        // `node/dev` fills the LDAP server that it starts.
+        let is_back_end = |it: &str| *directory != "node/dev" && BACK_ENDS.contains(&it);
+        let is_refused = |it: &String| names[position..].contains(it) || is_back_end(it);
         let refused = dependencies(directory).into_iter().filter(is_refused);
         faults.extend(refused.map(|it| format!("{directory} must not import {it}")));
     }
