@@ -25,13 +25,15 @@ const ERROR_FILES: [&str; 3] = [
 ];
 /// The file whose macro `conditions!` has the usual text of each stanza error.
 const CONDITIONS_FILE: &str = "proto/xml/src/stanza/error.rs";
-/// HTML that contains one of these texts stays in English: the names of apps, a command, and a
+/// A template that shows one of these texts stays in English: the names of apps, a command, and a
 /// note for developers.
 const UNTRANSLATED: [&str; 3] = [
-    "conversations.im",
+    "Conversations",
     "muster user reset-link",
     "This build has no chat",
 ];
+/// The attributes whose values a user reads or hears.
+const SHOWN_ATTRIBUTES: [&str; 4] = ["alt", "aria-label", "placeholder", "title"];
 
 /// An English text, with the `msgctxt` of its entry: `error`, `chat`, `form`, or an empty one for
 /// the text of a page.
@@ -62,6 +64,8 @@ struct Literal<'a> {
     /// The code before it, without the last white space.
     before: &'a str,
     value: String,
+    /// The position of the `html!` template that shows the literal to the user.
+    template: Option<usize>,
 }
 
 fn fixed_parts(text: &str) -> Vec<&str> {
@@ -77,13 +81,40 @@ fn joined_lines(code: &str) -> String {
     code.split("\\\n").map(str::trim_start).collect()
 }
 
+/// Whether the value of an attribute that no user reads follows this code of a template.
+fn is_before_hidden_value(code: &str) -> bool {
+    code.strip_suffix('=')
+        .and_then(|rest| rest.rsplit(char::is_whitespace).next())
+        .is_some_and(|name| !name.is_empty() && !SHOWN_ATTRIBUTES.contains(&name))
+}
+
+/// Whether a template shows the literals in the bracket that follows this code. It does not show
+/// the arguments of a function, such as the name of an action.
+fn shows_content(code: &str, bracket: char) -> bool {
+    let is_call = bracket != '{' && code.ends_with(|it: char| it.is_alphanumeric() || it == '_');
+    !is_call && !is_before_hidden_value(code)
+}
+
 /// The string literals of Rust code whose lines are joined.
 fn literals(code: &str) -> Vec<Literal<'_>> {
     let mut found = Vec::new();
+    // For each open bracket, the template that shows its literals.
+    let mut brackets: Vec<Option<usize>> = Vec::new();
     let mut chars = code.char_indices();
     while let Some((at, char)) = chars.next() {
+        let before = code[..at].trim_end();
+        let template = brackets.last().copied().flatten();
         if code[at..].starts_with("//") {
             chars.find(|(_, char)| *char == '\n');
+        } else if char == '\'' && code[at..].chars().nth(2) == Some('\'') {
+            // A character literal can be a bracket or a quotation mark.
+            chars.nth(1);
+        } else if "{([".contains(char) && before.ends_with("html!") {
+            brackets.push(Some(at));
+        } else if "{([".contains(char) {
+            brackets.push(template.filter(|_| shows_content(&code[..at], char)));
+        } else if "})]".contains(char) {
+            brackets.pop();
         } else if char == '"' {
             let mut value = String::new();
             while let Some((_, char)) = chars.next().filter(|(_, char)| *char != '"') {
@@ -99,8 +130,9 @@ fn literals(code: &str) -> Vec<Literal<'_>> {
                 });
             }
             found.push(Literal {
-                before: code[..at].trim_end(),
+                before,
                 value,
+                template: template.filter(|_| !is_before_hidden_value(before)),
             });
         }
     }
@@ -119,14 +151,17 @@ fn error_sentences(value: &str) -> Vec<Text> {
         .collect()
 }
 
-/// Whether HTML has words outside its tags and its placeholders.
-fn has_words(html: &str) -> bool {
-    let outside_tags = html
-        .split(['<', '>'])
-        .step_by(2)
-        .flat_map(fixed_parts)
-        .collect::<String>();
-    html.contains("</") && outside_tags.contains(char::is_alphabetic)
+/// Whether a literal shows words outside its placeholders: in a template, or between its own tags.
+fn shows_words(
+    Literal {
+        value, template, ..
+    }: &Literal<'_>,
+) -> bool {
+    let has_words = |text| fixed_parts(text).concat().contains(char::is_alphabetic);
+    if template.is_some() {
+        return has_words(value);
+    }
+    value.contains("</") && value.split(['<', '>']).step_by(2).any(has_words)
 }
 
 /// The texts in the Rust code. `faults` gets the HTML whose words bypass the catalogues.
@@ -139,15 +174,26 @@ fn texts_of_server(sources: &[(String, String)], faults: &mut Vec<String>) -> BT
         if !is_page && !ERROR_FILES.contains(&name.as_str()) {
             continue;
         }
-        for Literal { before, value } in literals(code) {
+        let literals = literals(code);
+        let in_english: BTreeSet<_> = literals
+            .iter()
+            .filter(|it| UNTRANSLATED.iter().any(|text| it.value.contains(text)))
+            .filter_map(|it| it.template)
+            .collect();
+        for literal in &literals {
+            let Literal {
+                before,
+                value,
+                template,
+            } = literal;
             if is_page && (before.ends_with(".text(") || before.ends_with(".format(")) {
-                texts.insert(Text::new("", &value));
-            } else if has_words(&value) && !UNTRANSLATED.iter().any(|text| value.contains(text)) {
+                texts.insert(Text::new("", value));
+            } else if !shows_words(literal) {
+                texts.extend(error_sentences(value));
+            } else if template.is_none_or(|it| !in_english.contains(&it)) {
                 faults.push(format!(
                     "{name}: {value:?}: get its words from `Language::text`"
                 ));
-            } else {
-                texts.extend(error_sentences(&value));
             }
         }
     }
@@ -302,4 +348,37 @@ fn the_check_finds_each_kind_of_fault() {
         (read_catalogue(&file, &mut faults).len(), faults.len()),
         (3, 2)
     );
+}
+
+#[test]
+fn the_check_finds_the_words_of_a_template() {
+    let faults_in = |content: &str| {
+        let code = format!("text.find('{{'); html! {{ {content} }}; \"after the template\"");
+        let mut faults = Vec::new();
+        texts_of_server(&[("node/pages/src/page.rs".into(), code)], &mut faults);
+        faults.len()
+    };
+
+    for content in [
+        r#"p { "Words" }"#,
+        r#"p class="a" { (name) " says" }"#,
+        r#"p { ("Words") }"#,
+        r#"p { (format!("Hello {name}")) }"#,
+        r#"@if is_new() { "Words" }"#,
+        r#"@match it { None => "Words" }"#,
+        r#"input placeholder="Words";"#,
+        r#"a aria-label={ "Revoke " (name) } {}"#,
+        r#"(form("export", &html! { button { "Words" } }))"#,
+        r#"(html! { b { "Conversations" } "Android" }) "Words""#,
+    ] {
+        assert_eq!(faults_in(content), 1, "{content}");
+    }
+    for content in [
+        r#"p class="lead" { (name) " @ " (format!("{domain}")) }"#,
+        r#"a href={ "/chat?as=" (name) } { (language.text("Chat")) }"#,
+        r#"p { (language.format("Chat as {name}", &[("name", &name)])) }"#,
+        r#"(form("export", &fields))"#,
+    ] {
+        assert_eq!(faults_in(content), 0, "{content}");
+    }
 }

@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use actix_web::http::header::{CACHE_CONTROL, ContentType};
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse};
+use maud::html;
 use muster_api::state::Shared;
 use muster_config::{Config, Kind, Listener, Service};
 use muster_http::HttpListener;
@@ -15,7 +16,7 @@ use serde::Serialize;
 use url::Url;
 
 use super::language::Language;
-use super::page::{alert, html, translated};
+use super::page::{alert, english, translated};
 use super::sso::DomainQuery;
 use super::static_file;
 use crate::assets::Assets;
@@ -136,23 +137,31 @@ pub(super) async fn page(
     {
         let language = Language::of(&request);
         let title = language.text("Chat");
-        let mut response = translated(
-            language,
-            &title,
-            &format!("<h1>{title}</h1>\n{}", alert(language, &text)),
-        );
+        let body = html! {
+            h1 { (title) }
+            (alert(language, &text))
+        };
+        let mut response = translated(language, title, &body);
         *response.status_mut() = actix_web::http::StatusCode::SERVICE_UNAVAILABLE;
         return response;
     }
     if let Some(response) = find(&request, &chat, "chat.html") {
         return response;
     }
-    html(
-        "Chat",
-        "<nav><a href=\"/\">Muster</a></nav>\n<h1>Chat</h1>\n\
-         <p>This build has no chat. <code>make up</code> and <code>make build</code> put it into the program; <code>cargo build</code> alone does not.</p>\n\
-         <p>Programs in a browser can connect all the same: the <a href=\"/manual/web\">manual</a> says how.</p>\n",
-    )
+
+    let body = html! {
+        nav { a href="/" { "Muster" } }
+        h1 { "Chat" }
+        p {
+            "This build has no chat. " code { "make up" } " and " code { "make build" }
+            " put it into the program; " code { "cargo build" } " alone does not."
+        }
+        p {
+            "Programs in a browser can connect all the same: the "
+            a href="/manual/web" { "manual" } " says how."
+        }
+    };
+    english("Chat", &body)
 }
 
 /// A file of the chat.

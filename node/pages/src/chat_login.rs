@@ -8,6 +8,7 @@ use std::time::Duration;
 use actix_web::web::{Data, Json};
 use actix_web::{HttpRequest, HttpResponse};
 use jid::BareJid;
+use maud::html;
 use muster_actors::System;
 use muster_actors::diagnostics::LoginAttempt;
 use muster_api::ApiError;
@@ -20,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::home_page::HomePage;
 use super::language::Language;
-use super::page::{escaped, private, starting};
+use super::page::{private, starting};
 
 /// The time after which the chat needs a new login at the provider. An open session continues.
 const LIFETIME: Duration = Duration::from_secs(24 * 3_600);
@@ -45,16 +46,14 @@ pub(super) async fn begin_session(
 
 /// The page whose script passes a device password to the chat.
 pub(super) fn open(language: Language, account: &BareJid, password: &str) -> HttpResponse {
-    let account = escaped(account.as_str());
-    let password = escaped(password);
-    let text = language.text("The chat opens. It needs JavaScript.");
-    let body = format!(
-        "<p>{text}</p>\n\
-         <script src=\"/chat/welcome.js\" data-jid=\"{account}\" data-password=\"{password}\" data-sso=\"true\"></script>\n"
-    );
+    let body = html! {
+        p { (language.text("The chat opens. It needs JavaScript.")) }
+        script src="/chat/welcome.js" data-jid=(account.as_str()) data-password=(password)
+            data-sso="true" {}
+    };
     private(
         language,
-        &language.text("Chat"),
+        language.text("Chat"),
         actix_web::http::StatusCode::OK,
         &body,
     )

@@ -7,6 +7,7 @@ use actix_web::http::StatusCode;
 use actix_web::web::{Data, Form, Path};
 use actix_web::{HttpRequest, HttpResponse};
 use jid::BareJid;
+use maud::{Html, html};
 use muster_actors::System;
 use muster_api::qr_code;
 use muster_api::state::Shared;
@@ -16,16 +17,21 @@ use muster_proto::stream::Registrant;
 use serde::{Deserialize, Serialize};
 
 use super::language::Language;
-use super::page::{alert, bold, escaped, organisation, private, starting, translated};
+use super::page::{alert, bold, organisation, private, starting, translated};
 use super::password::{self, new_password_field};
 use super::submission::{self, Submission, Submitted};
 
 /// Links to apps that understand invitations.
-pub(super) const APPS: &str = "<div class=\"cards apps\">\n\
-    <a href=\"https://conversations.im\"><b>Conversations</b>Android</a>\n\
-    <a href=\"https://monal-im.org\"><b>Monal</b>iPhone, iPad, Mac</a>\n\
-    <a href=\"https://gajim.org\"><b>Gajim</b>Windows, Linux</a>\n\
-    <a href=\"https://dino.im\"><b>Dino</b>Linux</a>\n</div>\n";
+pub(super) fn apps() -> Html {
+    html! {
+        div class="cards apps" {
+            a href="https://conversations.im" { b { "Conversations" } "Android" }
+            a href="https://monal-im.org" { b { "Monal" } "iPhone, iPad, Mac" }
+            a href="https://gajim.org" { b { "Gajim" } "Windows, Linux" }
+            a href="https://dino.im" { b { "Dino" } "Linux" }
+        }
+    }
+}
 
 /// The form that an invited user submits.
 #[derive(Serialize, Deserialize)]
@@ -73,12 +79,11 @@ async fn find(
             return Ok((token, invitation));
         }
     }
-    let body = format!(
-        "<h1>{}</h1>\n<p>{}</p>\n",
-        language.text("This invitation is not valid"),
-        language.text("It was used, or it is too old. Please ask for a new one."),
-    );
-    let mut response = translated(language, &language.text("Invitation"), &body);
+    let body = html! {
+        h1 { (language.text("This invitation is not valid")) }
+        p { (language.text("It was used, or it is too old. Please ask for a new one.")) }
+    };
+    let mut response = translated(language, language.text("Invitation"), &body);
     *response.status_mut() = StatusCode::NOT_FOUND;
     Err(response)
 }
@@ -106,87 +111,87 @@ fn show(
     invitation: &Invitation,
     refusal: Option<&Refusal<'_>>,
 ) -> HttpResponse {
-    let domain = escaped(token.owner.domain().as_str());
-    let domain_options = system.options().domain(token.owner.domain().as_str());
-    let title = domain_options
-        .as_deref()
-        .map_or_else(|| domain.clone(), organisation);
+    let domain = token.owner.domain().as_str();
+    let domain_options = system.options().domain(domain);
+    let title = domain_options.as_deref().map_or(domain, organisation);
     let lead = match token.owner.node() {
         Some(_) if invitation.contact => language.format(
             "{address} invites you to chat.",
-            &[("address", &escaped(token.owner.as_str()))],
+            &[("address", &token.owner.as_str())],
         ),
         _ => language.format(
             "You are invited to chat at {domain}.",
             &[("domain", &domain)],
         ),
     };
-    let mut body = format!("<h1>{title}</h1>\n<p class=\"lead\">{lead}</p>\n");
-
     let link = token
         .web_page(&system.options())
         .unwrap_or_else(|| invitation.uri(token));
-    if let Some(code) = qr_code::svg(&link, &language.text("QR code of this invitation")) {
-        let caption = language.text("Scan to continue on a phone");
-        body += &format!("<figure>{code}<figcaption>{caption}</figcaption></figure>\n");
-    }
-    body.extend(refusal.map(|it| alert(language, it.problem)));
-    if invitation.account {
-        let typed = refusal.map_or("", |it| it.username);
-        let chars_min = password::chars_min(system, &token.owner);
-        let reserved = invitation.name.as_deref();
-        body += &registration_form(language, &domain, reserved, typed, chars_min);
-    }
+    let code = qr_code::svg(&link, language.text("QR code of this invitation"));
 
-    body += &format!(
-        "<h2>{}</h2>\n<p>{}</p>\n{APPS}<p><a class=\"button\" href=\"{}\">{}</a></p>\n",
-        language.text("Use an app"),
-        language
-            .text("Install one of these apps. Then return to this page, and open the invitation."),
-        escaped(&invitation.uri(token)),
-        language.text("Open the invitation in the app"),
-    );
+    let body = html! {
+        h1 { (title) }
+        p class="lead" { (lead) }
+        @if let Some(code) = code {
+            figure {
+                (code)
+                figcaption { (language.text("Scan to continue on a phone")) }
+            }
+        }
+        @if let Some(refusal) = refusal { (alert(language, refusal.problem)) }
+        @if invitation.account {
+            @let typed = refusal.map_or("", |it| it.username);
+            @let chars_min = password::chars_min(system, &token.owner);
+            (registration_form(language, domain, invitation.name.as_deref(), typed, chars_min))
+        }
+
+        h2 { (language.text("Use an app")) }
+        p {
+            (language.text(
+                "Install one of these apps. Then return to this page, and open the invitation."
+            ))
+        }
+        (apps())
+        p {
+            a class="button" href=(invitation.uri(token)) {
+                (language.text("Open the invitation in the app"))
+            }
+        }
+    };
     let status = refusal.map_or(StatusCode::OK, |_| StatusCode::BAD_REQUEST);
-    private(language, &language.text("Invitation"), status, &body)
+    private(language, language.text("Invitation"), status, &body)
 }
 
-/// The form for a new account. `domain` is HTML, and `reserved` is the address that the
-/// invitation prescribes. `typed` is the user name of a refused attempt.
+/// The form for a new account. `reserved` is the address that the invitation prescribes.
+/// `typed` is the user name of a refused attempt.
 fn registration_form(
     language: Language,
     domain: &str,
     reserved: Option<&str>,
     typed: &str,
     chars_min: usize,
-) -> String {
-    let example = format!("<i>{}</i>@{domain}", language.text("name"));
-    let username = match reserved {
-        Some(address) => {
-            format!(
-                "<p>{}</p>\n",
-                language.format(
-                    "Your address will be {address}.",
-                    &[("address", &bold(address))]
-                )
-            )
+) -> Html {
+    let example = html! { i { (language.text("name")) } "@" (domain) };
+    html! {
+        h2 { (language.text("Make an account")) }
+        form method="post" {
+            (submission::id_field())
+            @if let Some(address) = reserved.map(bold) {
+                p { (language.format("Your address will be {address}.", &[("address", &address)])) }
+            } @else {
+                label for="username" {
+                    (language.format(
+                        "User name (your address will be {address})",
+                        &[("address", &example)],
+                    ))
+                }
+                input id="username" name="username" value=(typed) required
+                    autocomplete="username" autocapitalize="none";
+            }
+            (new_password_field(language, chars_min, false))
+            button { (language.text("Make the account")) }
         }
-        None => format!(
-            "<label for=\"username\">{}</label>\n\
-             <input id=\"username\" name=\"username\" value=\"{}\" required autocomplete=\"username\" autocapitalize=\"none\">\n",
-            language.format(
-                "User name (your address will be {address})",
-                &[("address", &example)]
-            ),
-            escaped(typed),
-        ),
-    };
-    format!(
-        "<h2>{}</h2>\n<form method=\"post\">\n{}{username}{}<button>{}</button>\n</form>\n",
-        language.text("Make an account"),
-        submission::id_field(),
-        new_password_field(language, chars_min, false),
-        language.text("Make the account"),
-    )
+    }
 }
 
 /// Creates the account of the invited user.
@@ -286,20 +291,18 @@ fn welcome(
         &[("address", &bold(account.as_str()))],
     );
     let chat = super::chat::path_for(account);
-    let account = escaped(account.as_str());
-    let contact = escaped(contact.map_or("", |jid| jid.as_str()));
-    let script = password.map(escaped).map(|password| {
-        format!(
-            "<script src=\"/chat/welcome.js\" data-jid=\"{account}\" data-password=\"{password}\" \
-             data-contact=\"{contact}\"></script>\n"
-        )
-    });
     let title = language.text("Welcome");
-    let body = format!(
-        "<h1>{title}</h1>\n<p class=\"lead\">{lead}</p>\n<p><a class=\"button\" href=\"{chat}\">{}</a></p>\n<p>{}</p>\n{APPS}{}",
-        language.text("Chat in this browser"),
-        language.text("Or log in with an app: it asks for this address and your password."),
-        script.unwrap_or_default()
-    );
-    private(language, &title, StatusCode::OK, &body)
+
+    let body = html! {
+        h1 { (title) }
+        p class="lead" { (lead) }
+        p { a class="button" href=(chat) { (language.text("Chat in this browser")) } }
+        p { (language.text("Or log in with an app: it asks for this address and your password.")) }
+        (apps())
+        @if let Some(password) = password {
+            script src="/chat/welcome.js" data-jid=(account.as_str()) data-password=(password)
+                data-contact=(contact.map_or("", |jid| jid.as_str())) {}
+        }
+    };
+    private(language, title, StatusCode::OK, &body)
 }

@@ -14,7 +14,7 @@ use actix_web::http::header::{
     AcceptLanguage, CONTENT_LANGUAGE, Header, HeaderValue, Quality, VARY,
 };
 use actix_web::{HttpRequest, HttpResponse};
-use muster_base::escape::html as escaped;
+use maud::{Html, ToHtml, html};
 
 /// The tag (BCP 47) and the catalogue of each language except English.
 const TRANSLATIONS: &[(&str, &str)] = &[
@@ -138,32 +138,31 @@ impl Language {
         response
     }
 
-    /// A text of a page, as HTML.
-    pub(crate) fn text(self, english: &'static str) -> String {
-        self.format(english, &[])
+    /// A text of a page.
+    pub(crate) fn text(self, english: &'static str) -> &'static str {
+        self.0.pages.get(english).map_or(english, String::as_str)
     }
 
-    /// A text with placeholders, as HTML. Each value has the name of its placeholder, and
-    /// must be HTML already.
-    pub(crate) fn format(self, english: &'static str, values: &[(&str, &str)]) -> String {
-        let text = self.0.pages.get(english).map_or(english, String::as_str);
-        fill(&escaped(text), values)
+    /// A text with placeholders. Each value has the name of its placeholder. The result fits an
+    /// attribute only if no value has tags.
+    pub(crate) fn format(self, english: &'static str, values: &[(&str, &dyn ToHtml)]) -> Html {
+        fill(self.text(english), values)
     }
 
-    /// The English text of an error in this language, as HTML.
+    /// The English text of an error in this language.
     ///
     /// Errors arrive as text from the other crates and from other sites, so they are translated
     /// here, sentence by sentence. A sentence that the catalogue lacks, such as the report of a
     /// database, stays in English.
-    pub(crate) fn error(self, error: &(impl Display + ?Sized)) -> String {
+    pub(crate) fn error(self, error: &(impl Display + ?Sized)) -> Html {
         let text = as_sentence(error);
         if self.0.errors.is_empty() {
-            return escaped(&text);
+            return text.to_html();
         }
         // The reason of a suspension is the administrator's own text.
         if let Some((state, reason)) = text.split_once(" Reason: ") {
-            let reason = self.format("Reason: {reason}", &[("reason", &escaped(reason))]);
-            return format!("{} {reason}", self.error(state));
+            let reason = self.format("Reason: {reason}", &[("reason", &reason)]);
+            return html! { (self.error(state)) " " (reason) };
         }
 
         let mut parts = Vec::new();
@@ -172,18 +171,20 @@ impl Language {
             let sentence = format!("{}.", sentence.strip_suffix('.').unwrap_or(sentence));
             let translated = self.error_sentence(&sentence);
             is_known |= translated.is_some();
-            parts.push(match translated {
-                Some(translated) => escaped(&translated),
-                None => format!("<span lang=\"en\">{}</span>", escaped(&sentence)),
-            });
+            parts.push(translated.unwrap_or_else(|| html! { span lang="en" { (sentence) } }));
         }
         if !is_known {
-            parts.insert(0, self.text("The request has failed."));
+            parts.insert(0, self.text("The request has failed.").to_html());
         }
-        parts.join(" ")
+        html! {
+            @for (at, part) in parts.iter().enumerate() {
+                @if at > 0 { " " }
+                (part)
+            }
+        }
     }
 
-    fn error_sentence(self, sentence: &str) -> Option<String> {
+    fn error_sentence(self, sentence: &str) -> Option<Html> {
         self.0
             .errors
             .iter()
@@ -219,17 +220,19 @@ pub(crate) fn as_sentence(error: &(impl Display + ?Sized)) -> String {
 }
 
 /// Replaces the placeholders of a text. Braces within a value have no meaning.
-fn fill(text: &str, values: &[(&str, &str)]) -> String {
-    let mut parts = text.split(['{', '}']);
-    let mut filled = parts.next().unwrap_or_default().to_owned();
-    while let Some(name) = parts.next() {
-        filled += values
-            .iter()
-            .find(|(known, _)| *known == name)
-            .map_or(name, |(_, value)| *value);
-        filled += parts.next().unwrap_or_default();
+fn fill(text: &str, values: &[(&str, impl ToHtml)]) -> Html {
+    // Fixed parts and the names of placeholders alternate.
+    let parts = text
+        .split(['{', '}'])
+        .zip([false, true].into_iter().cycle());
+    html! {
+        @for (part, is_name) in parts {
+            @match values.iter().find(|(name, _)| is_name && *name == part) {
+                Some((_, value)) => { (value) }
+                None => { (part) }
+            }
+        }
     }
-    filled
 }
 
 /// The values that make this sentence out of a text with placeholders. A value is one word, such as

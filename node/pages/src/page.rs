@@ -9,20 +9,20 @@ use actix_web::http::header::{
 };
 use actix_web::web::{self, Data};
 use actix_web::{HttpRequest, HttpResponse, ResponseError, Route, guard};
+use maud::{DOCTYPE, Html, html};
 use muster_api::ApiError;
 use muster_api::state::Shared;
-pub(super) use muster_base::escape::html as escaped;
 use muster_config::Service;
 use muster_demo::network::Network;
 use muster_demo::processes::DEMO_USERS;
 use muster_http::HttpListener;
 use muster_proto::options::Domain;
 
-use super::invite::APPS;
+use super::invite::apps;
 use super::language::Language;
 use super::{demo, static_file};
 
-const LAYOUT: &str = include_str!("page.html");
+const STYLE: Html = Html::from_already_escaped_const(include_str!("page.css"));
 /// The content security policy of pages with this layout.
 pub(super) const POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; \
                                  form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
@@ -32,22 +32,35 @@ pub(super) fn route() -> Route {
     web::route().guard(guard::Any(guard::Get()).or(guard::Head()))
 }
 
-/// An English page with this title and content. Text from clients must be [`escaped`].
-pub(super) fn html(title: &str, body: &str) -> HttpResponse {
+/// An English page with this title and content.
+pub(super) fn english(title: &str, body: &Html) -> HttpResponse {
     in_layout("en", title, body)
 }
 
-/// As [`html`], for a page in the language of the browser.
-pub(super) fn translated(language: Language, title: &str, body: &str) -> HttpResponse {
+/// As [`english`], for a page in the language of the browser.
+pub(super) fn translated(language: Language, title: &str, body: &Html) -> HttpResponse {
     language.declare(in_layout(language.tag(), title, body))
 }
 
-fn in_layout(language_tag: &str, title: &str, body: &str) -> HttpResponse {
-    let layout = LAYOUT.replace("{language}", language_tag);
+fn in_layout(language_tag: &str, title: &str, body: &Html) -> HttpResponse {
+    let page = html! {
+        (DOCTYPE)
+        html lang=(language_tag) {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (title) }
+                link rel="icon" href="/logo.svg";
+                link rel="stylesheet" href="/theme.css";
+                style { (STYLE) }
+            }
+            body { main { (body) } }
+        }
+    };
     HttpResponse::Ok()
         .content_type("text/html; charset=utf-8")
         .insert_header(("content-security-policy", POLICY))
-        .body(layout.replace("{body}", body).replacen("{title}", title, 1))
+        .body(page.into_string())
 }
 
 /// A page whose content or URL is a secret. Browsers must neither store it nor tell
@@ -56,9 +69,12 @@ pub(super) fn private(
     language: Language,
     title: &str,
     status: StatusCode,
-    body: &str,
+    body: &Html,
 ) -> HttpResponse {
-    let body = format!("<script src=\"/clicks.js\"></script>\n{body}");
+    let body = html! {
+        script src="/clicks.js" {}
+        (body)
+    };
     let mut response = with_scripts(translated(language, title, &body));
     *response.status_mut() = status;
     response
@@ -72,28 +88,24 @@ pub(super) fn private(
 }
 
 /// The paragraph with an error, whose text is English.
-pub(super) fn alert(language: Language, error: &(impl Display + ?Sized)) -> String {
-    format!(
-        "<p class=\"problem\" role=\"alert\">{}</p>\n",
-        language.error(error)
-    )
+pub(super) fn alert(language: Language, error: &(impl Display + ?Sized)) -> Html {
+    html! { p class="problem" role="alert" { (language.error(error)) } }
 }
 
-/// A text in bold type, as HTML.
-pub(super) fn bold(text: &str) -> String {
-    format!("<b>{}</b>", escaped(text))
+/// A text in bold type.
+pub(super) fn bold(text: &str) -> Html {
+    html! { b { (text) } }
 }
 
 /// The page that takes the place of one that cannot be shown.
 pub(super) fn unavailable(request: &HttpRequest, error: &ApiError) -> HttpResponse {
     let language = Language::of(request);
     let title = language.text("This page is unavailable");
-    private(
-        language,
-        &title,
-        error.status_code(),
-        &format!("<h1>{title}</h1>\n{}", alert(language, error)),
-    )
+    let body = html! {
+        h1 { (title) }
+        (alert(language, error))
+    };
+    private(language, title, error.status_code(), &body)
 }
 
 /// The page of a node whose actors have not started.
@@ -142,13 +154,13 @@ pub(super) async fn logo(request: HttpRequest) -> HttpResponse {
     )
 }
 
-/// The name of the organisation that has a domain, as HTML.
-pub(super) fn organisation(domain: &Domain) -> String {
-    escaped(if domain.title.is_empty() {
+/// The name of the organisation that has a domain.
+pub(super) fn organisation(domain: &Domain) -> &str {
+    if domain.title.is_empty() {
         &domain.name
     } else {
         &domain.title
-    })
+    }
 }
 
 /// The start page: the name of the organisation, and the ways to chat.
@@ -165,84 +177,84 @@ pub(super) async fn start(
     };
     let language = Language::of(&request);
     let title = organisation(&domain);
-    let lead = language.text("Messages and group chats, on your phone and your computer.");
-    let mut body = format!("<h1>{title}</h1>\n<p class=\"lead\">{lead}</p>\n");
-    body.extend(domain.unavailability().map(|text| alert(language, &text)));
-
-    if listener.serves(Service::Chat) {
-        body.extend(
-            demo::directory(&request, &listener, &shared).map(|it| demo_cards(language, it)),
-        );
-        body += &format!(
-            "<div class=\"cards\">\n<a href=\"/chat\"><b>{}</b>{}</a>\n<a href=\"/account\"><b>{}</b>{}</a>\n</div>\n",
-            language.text("Chat in this browser"),
-            language.text("Log in and write, with nothing to install"),
-            language.text("Your account"),
-            language.text("Manage your passwords, and download your data"),
-        );
-    }
-
     let example = bold(&format!("{}@{}", language.text("name"), domain.name));
-    body += &format!(
-        "<h2>{}</h2>\n<p>{}</p>\n{APPS}<p>{}</p>\n",
-        language.text("Get an app"),
-        language.format(
-            "Install an app, and log in with your address and your password. Your address looks like {address}.",
-            &[("address", &example)]
-        ),
-        if domain.registration {
-            language.text("No account yet? Create one in the app.")
-        } else {
-            language.text("No account yet? Ask your administrator.")
-        },
-    );
-
-    let links = [
+    let mut links = vec![
         (Service::Dashboard, "/admin", language.text("Dashboard")),
         (Service::Manual, "/manual", language.text("Manual")),
     ];
-    let links = links
-        .into_iter()
-        .filter(|(service, ..)| listener.serves(*service));
-    let links: String = links
-        .map(|(_, path, title)| format!(" <a href=\"{path}\">{title}</a>"))
-        .collect();
-    if !links.is_empty() {
-        body += &format!(
-            "<footer>{}{links}</footer>\n",
-            language.text("For administrators:")
-        );
-    }
-    translated(language, &title, &body)
+    links.retain(|(service, ..)| listener.serves(*service));
+
+    let body = html! {
+        h1 { (title) }
+        p class="lead" {
+            (language.text("Messages and group chats, on your phone and your computer."))
+        }
+        @if let Some(text) = domain.unavailability() { (alert(language, &text)) }
+
+        @if listener.serves(Service::Chat) {
+            @if let Some(directory) = demo::directory(&request, &listener, &shared) {
+                (demo_cards(language, directory))
+            }
+            div class="cards" {
+                a href="/chat" {
+                    b { (language.text("Chat in this browser")) }
+                    (language.text("Log in and write, with nothing to install"))
+                }
+                a href="/account" {
+                    b { (language.text("Your account")) }
+                    (language.text("Manage your passwords, and download your data"))
+                }
+            }
+        }
+
+        h2 { (language.text("Get an app")) }
+        p {
+            (language.format(
+                "Install an app, and log in with your address and your password. \
+                 Your address looks like {address}.",
+                &[("address", &example)],
+            ))
+        }
+        (apps())
+        @if domain.registration {
+            p { (language.text("No account yet? Create one in the app.")) }
+        } @else {
+            p { (language.text("No account yet? Ask your administrator.")) }
+        }
+
+        @if !links.is_empty() {
+            footer {
+                (language.text("For administrators:"))
+                @for (_, path, label) in &links { " " a href=(path) { (label) } }
+            }
+        }
+    };
+    translated(language, title, &body)
 }
 
 /// A link for each user of the demonstration. A second click reuses the tab, because two tabs must
 /// not share one OMEMO device.
-fn demo_cards(language: Language, cluster_directory: &Path) -> String {
+fn demo_cards(language: Language, cluster_directory: &Path) -> Html {
     let layout = Network::of_site(cluster_directory).and_then(|network| network.layout().ok());
-    let card = |(number, name): (usize, &str)| {
-        let (origin, text) = match layout.as_ref().and_then(|layout| layout.sites.get(number)) {
-            Some((site, port)) => (
-                format!("http://localhost:{port}"),
-                language.format(
-                    "Opens in a new tab, logged in at {site}",
-                    &[("site", &escaped(site))],
-                ),
-            ),
-            None => (
-                String::new(),
-                language.text("Opens in a new tab, logged in"),
-            ),
-        };
-        let title = language.format("Chat as {name}", &[("name", name)]);
-        format!("<a href=\"{origin}/chat?as={name}\" target=\"{name}\"><b>{title}</b>{text}</a>\n")
-    };
-    format!(
-        "<div class=\"cards demo\">\n{}</div>\n",
-        DEMO_USERS
-            .into_iter()
-            .enumerate()
-            .map(card)
-            .collect::<String>()
-    )
+    html! {
+        div class="cards demo" {
+            @for (number, name) in DEMO_USERS.into_iter().enumerate() {
+                @let site = layout.as_ref().and_then(|layout| layout.sites.get(number));
+                a href={
+                    @if let Some((_, port)) = site { "http://localhost:" (port) }
+                    "/chat?as=" (name)
+                } target=(name) {
+                    b { (language.format("Chat as {name}", &[("name", &name)])) }
+                    @if let Some((site, _)) = site {
+                        (language.format(
+                            "Opens in a new tab, logged in at {site}",
+                            &[("site", site)],
+                        ))
+                    } @else {
+                        (language.text("Opens in a new tab, logged in"))
+                    }
+                }
+            }
+        }
+    }
 }

@@ -6,6 +6,7 @@ use actix_web::http::header::{HeaderValue, REFERRER_POLICY};
 use actix_web::web::{Data, Form, Path};
 use actix_web::{HttpRequest, HttpResponse};
 use jid::BareJid;
+use maud::{Html, html};
 use muster_accounts::users::Users;
 use muster_accounts::{password_links, totp};
 use muster_actors::System;
@@ -20,9 +21,9 @@ use muster_proto::{audit, sasl};
 use serde::{Deserialize, Serialize};
 
 use super::home_page::HomePage;
-use super::invite::APPS;
+use super::invite::apps;
 use super::language::Language;
-use super::page::{alert, bold, escaped, private, starting};
+use super::page::{alert, bold, private, starting};
 use super::submission::{self, Submission, Submitted};
 
 /// The form that the user submits.
@@ -93,16 +94,11 @@ impl HomePage for View {
             },
             Self::Invalid => invalid(language),
             Self::Unavailable => {
-                let title = language.text("The link cannot be checked");
-                let problem = alert(
-                    language,
-                    "The database is unavailable. Please try again later.",
-                );
-                respond(
-                    language,
-                    StatusCode::SERVICE_UNAVAILABLE,
-                    &format!("<h1>{title}</h1>\n{problem}"),
-                )
+                let body = html! {
+                    h1 { (language.text("The link cannot be checked")) }
+                    (alert(language, "The database is unavailable. Please try again later."))
+                };
+                respond(language, StatusCode::SERVICE_UNAVAILABLE, &body)
             }
         }
     }
@@ -225,16 +221,14 @@ pub(super) fn check(system: &System, account: &BareJid, password: &str) -> Resul
 }
 
 /// The label and the field for a new password.
-pub(super) fn new_password_field(language: Language, chars_min: usize, has_focus: bool) -> String {
-    let focus = if has_focus { " autofocus" } else { "" };
-    format!(
-        "<label for=\"password\">{}</label>\n\
-         <input id=\"password\" name=\"password\" type=\"password\" minlength=\"{chars_min}\" required{focus} autocomplete=\"new-password\">\n",
-        language.format(
-            "New password ({count} characters or more)",
-            &[("count", &chars_min.to_string())]
-        ),
-    )
+pub(super) fn new_password_field(language: Language, chars_min: usize, has_focus: bool) -> Html {
+    html! {
+        label for="password" {
+            (language.format("New password ({count} characters or more)", &[("count", &chars_min)]))
+        }
+        input id="password" name="password" type="password" minlength=(chars_min) required
+            autofocus[has_focus] autocomplete="new-password";
+    }
 }
 
 fn form(
@@ -244,20 +238,18 @@ fn form(
     status: StatusCode,
     problem: Option<&str>,
 ) -> HttpResponse {
-    let body = format!(
-        "<h1>{}</h1>\n<p class=\"lead\">{}</p>\n{}<form method=\"post\">\n{}<label for=\"address\">{}</label>\n\
-         <input id=\"address\" value=\"{}\" readonly autocomplete=\"username\">\n{}<button>{}</button>\n</form>\n",
-        language.text("Choose a password"),
-        language.text("The new password logs out all devices of this account."),
-        problem
-            .map(|problem| alert(language, problem))
-            .unwrap_or_default(),
-        submission::id_field(),
-        language.text("Address"),
-        escaped(account.as_str()),
-        new_password_field(language, chars_min(system, account), true),
-        language.text("Set the password"),
-    );
+    let body = html! {
+        h1 { (language.text("Choose a password")) }
+        p class="lead" { (language.text("The new password logs out all devices of this account.")) }
+        @if let Some(problem) = problem { (alert(language, problem)) }
+        form method="post" {
+            (submission::id_field())
+            label for="address" { (language.text("Address")) }
+            input id="address" value=(account.as_str()) readonly autocomplete="username";
+            (new_password_field(language, chars_min(system, account), true))
+            button { (language.text("Set the password")) }
+        }
+    };
     respond(language, status, &body)
 }
 
@@ -280,42 +272,49 @@ fn done(
     let has_link =
         system.options().has_role(account) && system.options().foreign_home(account).is_none();
     let language = Language::of(request);
-    let label = language.text("Open the dashboard");
-    let link =
-        |origin| format!(" <a class=\"button\" href=\"{origin}{dashboard_path}\">{label}</a>");
-    let dashboard = origin.filter(|_| has_link).map(link).unwrap_or_default();
     let chat = super::chat::path_for(account);
-    let body = format!(
-        "<h1>{}</h1>\n<p class=\"lead\">{}</p>\n<p><a class=\"button\" href=\"{chat}\">{}</a>{dashboard}</p>\n{APPS}",
-        language.text("Your password is set"),
-        language.format(
-            "Log in as {address}.",
-            &[("address", &bold(account.as_str()))]
-        ),
-        language.text("Chat in this browser"),
-    );
+    let address = bold(account.as_str());
+
+    let body = html! {
+        h1 { (language.text("Your password is set")) }
+        p class="lead" { (language.format("Log in as {address}.", &[("address", &address)])) }
+        p {
+            a class="button" href=(chat) { (language.text("Chat in this browser")) }
+            @if let Some(origin) = origin.filter(|_| has_link) {
+                " "
+                a class="button" href={ (origin) (dashboard_path) } {
+                    (language.text("Open the dashboard"))
+                }
+            }
+        }
+        (apps())
+    };
     respond(language, StatusCode::OK, &body)
 }
 
 fn invalid(language: Language) -> HttpResponse {
-    let command = "<code>muster user reset-link ADDRESS</code>";
-    let body = format!(
-        "<h1>{}</h1>\n<p>{}</p>\n<p>{}</p>\n",
-        language.text("This link is not valid"),
-        language.text(
-            "It was used or replaced, or it is too old. Please ask an administrator for a new one."
-        ),
-        language.format(
-            "On the server, {command} creates a new link.",
-            &[("command", command)]
-        ),
-    );
+    let command = html! { code { "muster user reset-link ADDRESS" } };
+    let body = html! {
+        h1 { (language.text("This link is not valid")) }
+        p {
+            (language.text(
+                "It was used or replaced, or it is too old. \
+                 Please ask an administrator for a new one."
+            ))
+        }
+        p {
+            (language.format(
+                "On the server, {command} creates a new link.",
+                &[("command", &command)],
+            ))
+        }
+    };
     respond(language, StatusCode::NOT_FOUND, &body)
 }
 
 /// A page whose URL is a secret, so the browser sends no referrer at all.
-fn respond(language: Language, status: StatusCode, body: &str) -> HttpResponse {
-    let mut response = private(language, &language.text("Password"), status, body);
+fn respond(language: Language, status: StatusCode, body: &Html) -> HttpResponse {
+    let mut response = private(language, language.text("Password"), status, body);
     response
         .headers_mut()
         .insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));

@@ -13,6 +13,7 @@ use actix_web::{HttpRequest, HttpResponse, ResponseError};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::future::join_all;
+use maud::html;
 use muster_actors::diagnostics::LoginAttempt;
 use muster_actors::{CodeFlow, ShareKey, System, now};
 use muster_api::cookies::{host_cookie, read_cookie};
@@ -32,7 +33,7 @@ use serde::{Deserialize, Serialize};
 use super::account::{self, confidential_peer};
 use super::chat_login;
 use super::language::{Language, as_sentence};
-use super::page::{alert, escaped, private, starting};
+use super::page::{alert, private, starting};
 use crate::Pages;
 
 /// The path to which a provider sends the browser back. Each domain, and so each provider, has its
@@ -551,11 +552,10 @@ fn failed(request: &HttpRequest, domain: &str, back: &str, error: &BearerError) 
 fn problem(request: &HttpRequest, status: StatusCode, text: &str, back: &str) -> HttpResponse {
     let language = Language::of(request);
     let title = language.text("You are not logged in");
-    let body = format!(
-        "<h1>{title}</h1>\n{}<p><a class=\"button\" href=\"{}\">{}</a></p>\n",
-        alert(language, text),
-        escaped(back),
-        language.text("Go back"),
-    );
-    private(language, &title, status, &body)
+    let body = html! {
+        h1 { (title) }
+        (alert(language, text))
+        p { a class="button" href=(back) { (language.text("Go back")) } }
+    };
+    private(language, title, status, &body)
 }

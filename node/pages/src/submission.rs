@@ -13,6 +13,7 @@ use actix_web::HttpRequest;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use data_encoding::HEXLOWER;
+use maud::{Html, html};
 use muster_actors::{AccountService, System, now};
 use muster_proto::machine::Timestamp;
 use muster_proto::store::{StoreError, table};
@@ -85,9 +86,9 @@ impl Sealed {
 }
 
 /// The hidden field with the id of a form.
-pub(super) fn id_field() -> String {
+pub(super) fn id_field() -> Html {
     let id = HEXLOWER.encode(&rand::random::<[u8; 16]>());
-    format!("<input type=\"hidden\" name=\"submission\" value=\"{id}\">")
+    html! { input type="hidden" name="submission" value=(id); }
 }
 
 /// The fields of a form, and the value of its [`id_field`].

@@ -63,7 +63,7 @@ pub(super) async fn require(
             );
             let challenge = TotpChallenge {
                 secret: Some(secret),
-                qr: qr_code::svg(&link, "QR code of this secret"),
+                qr: qr_code::svg(&link, "QR code of this secret").map(String::from),
             };
             return ask(
                 "add this secret to an authenticator app, and enter its code",

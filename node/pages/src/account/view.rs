@@ -2,6 +2,7 @@
 
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
+use maud::{Html, ToHtml, html};
 use muster_api::reply::allowed_status;
 use muster_api::sessions::SessionToken;
 use muster_proto::datetime;
@@ -9,9 +10,9 @@ use muster_proto::machine::Timestamp;
 use muster_proto::sasl::device_passwords::NAME_CHARS_MAX;
 use serde::{Deserialize, Serialize};
 
-use crate::invite::APPS;
+use crate::invite::apps;
 use crate::language::Language;
-use crate::page::{alert, bold, escaped, private};
+use crate::page::{alert, bold, private};
 use crate::password::new_password_field;
 use crate::{chat_login, submission};
 
@@ -58,35 +59,54 @@ pub(super) enum Notice {
 }
 
 impl Notice {
-    fn respond(&self, language: Language, lead: &str, body: &str) -> HttpResponse {
-        let report = |text: String| format!("<p role=\"status\">{text}</p>\n");
-        let notice = match self {
-            Self::None => String::new(),
+    fn render(&self, language: Language) -> Html {
+        match self {
+            Self::None => Html::default(),
             Self::Problem(_, text) => alert(language, text),
-            Self::Revoked(name) => report(
-                language.format("{name} is logged out, and its password no longer works.", &[("name", &device_name(language, name))]),
-            ),
-            Self::PasswordChanged => report(
-                language.text("Your password is changed, and all devices are logged out. Log in with the new password."),
-            ),
-            Self::Created { name, password } => format!(
-                "<h2>{}</h2>\n<pre id=\"new-password\" role=\"status\">{}</pre>\n<p>{}</p>\n",
-                language.format("The password for {name}", &[("name", &escaped(name))]),
-                escaped(password),
-                language.text("Enter your address and this password in the app now. This page shows the password only once."),
-            ),
-        };
+            Self::Revoked(name) => html! {
+                p role="status" {
+                    (language.format(
+                        "{name} is logged out, and its password no longer works.",
+                        &[("name", &device_name(language, name))],
+                    ))
+                }
+            },
+            Self::PasswordChanged => html! {
+                p role="status" {
+                    (language.text(
+                        "Your password is changed, and all devices are logged out. \
+                         Log in with the new password."
+                    ))
+                }
+            },
+            Self::Created { name, password } => html! {
+                h2 { (language.format("The password for {name}", &[("name", name)])) }
+                pre id="new-password" role="status" { (password) }
+                p {
+                    (language.text(
+                        "Enter your address and this password in the app now. \
+                         This page shows the password only once."
+                    ))
+                }
+            },
+        }
+    }
+
+    fn respond(&self, language: Language, lead: impl ToHtml, content: &Html) -> HttpResponse {
         let status = match self {
             Self::Problem(status, _) => allowed_status(*status),
             _ => StatusCode::OK,
         };
 
         let title = language.text("Your account");
-        let start = language.text("Start page");
-        let head = format!(
-            "<nav><a href=\"/\">{start}</a></nav>\n<h1>{title}</h1>\n<p class=\"lead\">{lead}</p>\n"
-        );
-        private(language, &title, status, &format!("{head}{notice}{body}"))
+        let body = html! {
+            nav { a href="/" { (language.text("Start page")) } }
+            h1 { (title) }
+            p class="lead" { (lead) }
+            (self.render(language))
+            (content)
+        };
+        private(language, title, status, &body)
     }
 }
 
@@ -97,31 +117,27 @@ pub(super) fn login(
     notice: &Notice,
     typed: &Typed,
 ) -> HttpResponse {
-    let button = |domain: &String| {
-        let domain = escaped(domain);
-        let text = language.format("Single sign-on for {domain}", &[("domain", &domain)]);
-        format!(
-            "<p><a class=\"button\" href=\"/sso/login?page=account&amp;domain={domain}\">{text}</a></p>\n"
-        )
+    let content = html! {
+        @for domain in providers {
+            p {
+                a class="button" href={ "/sso/login?page=account&domain=" (domain) } {
+                    (language.format("Single sign-on for {domain}", &[("domain", domain)]))
+                }
+            }
+        }
+        form method="post" {
+            input type="hidden" name="action" value="login";
+            label for="jid" { (language.text("Address")) }
+            input id="jid" name="jid" value=(typed.jid) required
+                autocomplete="username" autocapitalize="none" spellcheck="false";
+            label for="password" { (language.text("Password")) }
+            input id="password" name="password" type="password" required
+                autocomplete="current-password";
+            button { (language.text("Log in")) }
+        }
     };
-    let body = format!(
-        "{}<form method=\"post\">\n<input type=\"hidden\" name=\"action\" value=\"login\">\n\
-         <label for=\"jid\">{}</label>\n\
-         <input id=\"jid\" name=\"jid\" value=\"{}\" required autocomplete=\"username\" autocapitalize=\"none\" spellcheck=\"false\">\n\
-         <label for=\"password\">{}</label>\n\
-         <input id=\"password\" name=\"password\" type=\"password\" required autocomplete=\"current-password\">\n\
-         <button>{}</button>\n</form>\n",
-        providers.iter().map(button).collect::<String>(),
-        language.text("Address"),
-        escaped(&typed.jid),
-        language.text("Password"),
-        language.text("Log in"),
-    );
-    notice.respond(
-        language,
-        &language.text("Log in to manage your passwords, or to download your data."),
-        &body,
-    )
+    let lead = language.text("Log in to manage your passwords, or to download your data.");
+    notice.respond(language, lead, &content)
 }
 
 /// The page of a user who is logged in. A new password needs `password_chars_min` characters.
@@ -137,30 +153,25 @@ pub(super) fn account(
         Notice::Problem(..) => typed.name.as_str(),
         _ => "",
     };
-    let export = format!(
-        "<h2>{}</h2>\n<p>{}</p>\n{}",
-        language.text("Your data"),
-        language.text(
-            "The file has your contacts, messages, profile and settings. It lacks messages in group chats, and the content of uploaded files."
-        ),
-        form(token, "export", &button(&language.text("Download your data"))),
-    );
-    let body = [
-        devices_section(language, token, &overview.devices, refused_name),
-        password_section(
-            language,
-            token,
-            overview.has_local_password,
-            password_chars_min,
-        ),
-        export,
-        form(token, "logout", &button(&language.text("Log out"))),
-    ];
+    let content = html! {
+        (devices_section(language, token, &overview.devices, refused_name))
+        (password_section(language, token, overview.has_local_password, password_chars_min))
+
+        h2 { (language.text("Your data")) }
+        p {
+            (language.text(
+                "The file has your contacts, messages, profile and settings. \
+                 It lacks messages in group chats, and the content of uploaded files."
+            ))
+        }
+        (form(token, "export", &html! { button { (language.text("Download your data")) } }))
+        (form(token, "logout", &html! { button { (language.text("Log out")) } }))
+    };
     let lead = language.format(
         "Your address is {address}.",
         &[("address", &bold(token.account.as_str()))],
     );
-    notice.respond(language, &lead, &body.concat())
+    notice.respond(language, lead, &content)
 }
 
 fn devices_section(
@@ -168,52 +179,59 @@ fn devices_section(
     token: &SessionToken,
     devices: &[Device],
     refused_name: &str,
-) -> String {
-    let row = |device: &Device| {
-        let name = device_name(language, &device.name);
-        let id = escaped(&device.id);
-        let button = format!(
-            "<input type=\"hidden\" name=\"id\" value=\"{id}\"><button aria-label=\"{}\">{}</button>",
-            language.format("Revoke {name}", &[("name", &name)]),
-            language.text("Revoke"),
-        );
-        let time = |at| time(language, at);
-        let created = time(device.created);
-        let expires = device.expires.map_or_else(|| language.text("never"), time);
-        let revoke = form(token, "revoke", &button);
-        format!("<tr><td>{name}</td><td>{created}</td><td>{expires}</td><td>{revoke}</td></tr>\n")
+) -> Html {
+    let fields = html! {
+        label for="name" { (language.text("Name of a new device")) }
+        input id="name" name="name" value=(refused_name) required maxlength=(NAME_CHARS_MAX)
+            placeholder=(language.text("My phone")) autocomplete="off";
+        button { (language.text("Create a password")) }
     };
-    let table = if devices.is_empty() {
-        format!(
-            "<p>{}</p>\n",
-            language.text("You have no device passwords.")
-        )
-    } else {
-        format!(
-            "<table class=\"devices\">\n<tr><th>{}</th><th>{}</th><th>{}</th><td></td></tr>\n{}</table>\n",
-            language.text("Device"),
-            language.text("Created"),
-            language.text("Expires"),
-            devices.iter().map(row).collect::<String>(),
-        )
-    };
+    html! {
+        h2 { (language.text("Device passwords")) }
+        p {
+            (language.text(
+                "Give each chat app a password of its own. \
+                 If you lose a device, revoke its password. The device is then logged out at once."
+            ))
+        }
+        @if devices.is_empty() {
+            p { (language.text("You have no device passwords.")) }
+        } @else {
+            table class="devices" {
+                tr {
+                    th { (language.text("Device")) }
+                    th { (language.text("Created")) }
+                    th { (language.text("Expires")) }
+                    td {}
+                }
+                @for device in devices { (device_row(language, token, device)) }
+            }
+        }
+        (form(token, "create", &fields))
+        (apps())
+    }
+}
 
-    let fields = format!(
-        "<label for=\"name\">{}</label>\
-         <input id=\"name\" name=\"name\" value=\"{}\" required maxlength=\"{NAME_CHARS_MAX}\" placeholder=\"{}\" autocomplete=\"off\">{}",
-        language.text("Name of a new device"),
-        escaped(refused_name),
-        language.text("My phone"),
-        button(&language.text("Create a password")),
-    );
-    format!(
-        "<h2>{}</h2>\n<p>{}</p>\n{table}{}{APPS}",
-        language.text("Device passwords"),
-        language.text(
-            "Give each chat app a password of its own. If you lose a device, revoke its password. The device is then logged out at once."
-        ),
-        form(token, "create", &fields),
-    )
+fn device_row(language: Language, token: &SessionToken, device: &Device) -> Html {
+    let name = device_name(language, &device.name);
+    let fields = html! {
+        input type="hidden" name="id" value=(device.id);
+        button aria-label=(language.format("Revoke {name}", &[("name", &name)])) {
+            (language.text("Revoke"))
+        }
+    };
+    html! {
+        tr {
+            td { (name) }
+            td { (time(language, device.created)) }
+            @if let Some(expires) = device.expires {
+                td { (time(language, expires)) }
+            } @else {
+                td { (language.text("never")) }
+            }
+            td { (form(token, "revoke", &fields)) }
+        }
+    }
 }
 
 fn password_section(
@@ -221,59 +239,58 @@ fn password_section(
     token: &SessionToken,
     is_local: bool,
     chars_min: usize,
-) -> String {
+) -> Html {
     let title = language.text("Main password");
     if !is_local {
         let text = language.text(
             "Another system, such as the company directory, manages your login. Change your password there.",
         );
-        return format!("<h2>{title}</h2>\n<p>{text}</p>\n");
+        return html! { h2 { (title) } p { (text) } };
     }
 
     // The field without a name tells a password manager which account the new password belongs to.
-    let fields = format!(
-        "<input hidden value=\"{}\" autocomplete=\"username\"><label for=\"current\">{}</label>\
-         <input id=\"current\" name=\"current\" type=\"password\" required autocomplete=\"current-password\">{}{}",
-        escaped(token.account.as_str()),
-        language.text("Current password"),
-        new_password_field(language, chars_min, false),
-        button(&language.text("Change the password")),
-    );
+    let fields = html! {
+        input hidden value=(token.account.as_str()) autocomplete="username";
+        label for="current" { (language.text("Current password")) }
+        input id="current" name="current" type="password" required autocomplete="current-password";
+        (new_password_field(language, chars_min, false))
+        button { (language.text("Change the password")) }
+    };
     let text =
         language.text("A new password logs out all your devices, and revokes their passwords.");
-    format!(
-        "<h2>{title}</h2>\n<p>{text}</p>\n{}",
-        form(token, "password", &fields)
-    )
-}
-
-fn form(token: &SessionToken, action: &str, content: &str) -> String {
-    format!(
-        "<form method=\"post\" action=\"/account\" class=\"{action}\"><input type=\"hidden\" name=\"action\" value=\"{action}\">\
-         <input type=\"hidden\" name=\"csrf\" value=\"{}\">{}{content}</form>\n",
-        token.csrf(),
-        submission::id_field(),
-    )
-}
-
-fn button(label: &str) -> String {
-    format!("<button>{label}</button>")
-}
-
-/// The name of a device, as HTML. The server has chosen the name of the web chat.
-fn device_name(language: Language, name: &str) -> String {
-    if name == chat_login::DEVICE_NAME {
-        language.text("Web chat")
-    } else {
-        escaped(name)
+    html! {
+        h2 { (title) }
+        p { (text) }
+        (form(token, "password", &fields))
     }
 }
 
-fn time(language: Language, at: Timestamp) -> String {
+fn form(token: &SessionToken, action: &str, content: &Html) -> Html {
+    html! {
+        form method="post" action="/account" class=(action) {
+            input type="hidden" name="action" value=(action);
+            input type="hidden" name="csrf" value=(token.csrf());
+            (submission::id_field())
+            (content)
+        }
+    }
+}
+
+/// The name of a device. The server has chosen the name of the web chat.
+fn device_name(language: Language, name: &str) -> &str {
+    if name == chat_login::DEVICE_NAME {
+        language.text("Web chat")
+    } else {
+        name
+    }
+}
+
+fn time(language: Language, at: Timestamp) -> Html {
     let stamp = datetime::stamp(at);
+    let numbers = Vec::from_iter(stamp.split(['-', 'T', ':']));
     let parts = ["year", "month", "day", "hour", "minute"]
         .into_iter()
-        .zip(stamp.split(['-', 'T', ':']));
+        .zip(numbers.iter().map(|number| number as &dyn ToHtml));
 
     language.format(
         "{year}-{month}-{day} {hour}:{minute} UTC",

@@ -9,15 +9,16 @@ use std::sync::OnceLock;
 use actix_web::http::StatusCode;
 use actix_web::web::{Path, Query};
 use actix_web::{HttpRequest, HttpResponse};
+use maud::{Html, html};
 use serde::Deserialize;
 
-use super::page::{POLICY, escaped, html};
+use super::page::{POLICY, english};
 use super::static_file;
 use crate::assets::{Assets, Part};
 use render::Rendered;
 use search::Index;
 
-const STYLE: &str = include_str!("manual.css");
+const STYLE: Html = Html::from_already_escaped_const(include_str!("manual.css"));
 
 /// The query of `/manual`.
 #[derive(Deserialize)]
@@ -43,7 +44,7 @@ fn pages() -> &'static [Rendered] {
 }
 
 /// The results of a search. The first search builds the index.
-fn results(query: &str) -> String {
+fn results(query: &str) -> Html {
     static INDEX: OnceLock<Index<'static>> = OnceLock::new();
     match pages() {
         [] => Index::new(&[]).results(query),
@@ -60,10 +61,10 @@ pub(super) async fn contents(query: Query<SearchQuery>) -> HttpResponse {
         .take(search::QUERY_CHARS_MAX)
         .collect();
     if query.is_empty() {
-        let body = format!(
-            "<h1>Manual</h1>\n<div class=\"parts\">\n{}</div>\n",
-            links(None)
-        );
+        let body = html! {
+            h1 { "Manual" }
+            div class="parts" { (links(None)) }
+        };
         return layout("Contents", None, "", &body);
     }
     layout("Search", None, &query, &results(&query))
@@ -87,8 +88,11 @@ pub(super) async fn page(request: HttpRequest, name: Path<String>) -> HttpRespon
         .iter()
         .find(|rendered| rendered.page.name == name.as_str())
     else {
-        let body = "<h1>Not found</h1>\n<p>The manual has no such page. Use the search or the contents.</p>\n";
-        let mut response = layout("Not found", None, "", body);
+        let body = html! {
+            h1 { "Not found" }
+            p { "The manual has no such page. Use the search or the contents." }
+        };
+        let mut response = layout("Not found", None, "", &body);
         *response.status_mut() = StatusCode::NOT_FOUND;
         return response;
     };
@@ -97,57 +101,60 @@ pub(super) async fn page(request: HttpRequest, name: Path<String>) -> HttpRespon
 
 /// Puts the search and the sidebar around the content. A narrow window shows a menu in
 /// place of the sidebar.
-fn layout(title: &str, current: Option<&Rendered>, query: &str, content: &str) -> HttpResponse {
+fn layout(title: &str, current: Option<&Rendered>, query: &str, content: &Html) -> HttpResponse {
     let links = links(current);
-    let query = escaped(query);
-    let length = search::QUERY_CHARS_MAX;
-    let body = format!(
-        "<style>\n{STYLE}</style>\n<header><a class=\"brand\" href=\"/\">Muster</a> <a href=\"/manual\">Manual</a>\n\
-         <form role=\"search\" action=\"/manual\"><input type=\"search\" name=\"q\" value=\"{query}\" \
-         maxlength=\"{length}\" placeholder=\"Search the manual\" aria-label=\"Search the manual\"></form></header>\n\
-         <details class=\"menu\"><summary>Contents</summary>\n{links}</details>\n\
-         <nav class=\"sidebar\" aria-label=\"Contents\">\n{links}</nav>\n<article>\n{content}</article>\n"
-    );
-    html(&format!("{title} – Muster manual"), &body)
+    let body = html! {
+        style { (STYLE) }
+        header {
+            a class="brand" href="/" { "Muster" } " " a href="/manual" { "Manual" }
+            form role="search" action="/manual" {
+                input type="search" name="q" value=(query) maxlength=(search::QUERY_CHARS_MAX)
+                    placeholder="Search the manual" aria-label="Search the manual";
+            }
+        }
+        details class="menu" { summary { "Contents" } (links) }
+        nav class="sidebar" aria-label="Contents" { (links) }
+        article { (content) }
+    };
+    english(&format!("{title} – Muster manual"), &body)
 }
 
 /// The links to all pages, by part, and to the main sections of the current page.
-fn links(current: Option<&Rendered>) -> String {
-    let link = |rendered: &Rendered| {
-        let name = rendered.page.name;
-        let title = rendered.page.title;
-        if current.is_none_or(|current| current.page.name != name) {
-            return format!("<li><a href=\"/manual/{name}\">{title}</a></li>\n");
-        }
-        let main = rendered.sections.iter().filter(|section| section.is_main);
-        let sections: String = main
-            .map(|it| {
-                format!(
-                    "<li><a href=\"#{}\">{}</a></li>",
-                    it.anchor,
-                    escaped(&it.title)
-                )
-            })
-            .collect();
-        format!(
-            "<li><a href=\"/manual/{name}\" aria-current=\"page\">{title}</a><ul>{sections}</ul></li>\n"
-        )
-    };
-    let part = |part: Part| {
-        let links: String = pages()
-            .iter()
-            .filter(|rendered| rendered.page.part == part)
-            .map(link)
-            .collect();
-        format!("<section><b>{part:?}</b><ul>\n{links}</ul></section>\n")
-    };
-    [
+fn links(current: Option<&Rendered>) -> Html {
+    let parts = [
         Part::Start,
         Part::Deploy,
         Part::Operate,
         Part::Develop,
         Part::Reference,
-    ]
-    .map(part)
-    .concat()
+    ];
+    html! {
+        @for part in parts {
+            section {
+                b { (format!("{part:?}")) }
+                ul {
+                    @for rendered in pages().iter().filter(|it| it.page.part == part) {
+                        li { (link(rendered, current)) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn link(rendered: &Rendered, current: Option<&Rendered>) -> Html {
+    let page = rendered.page;
+    let is_current = current.is_some_and(|current| current.page.name == page.name);
+    html! {
+        a href={ "/manual/" (page.name) } aria-current=[is_current.then_some("page")] {
+            (page.title)
+        }
+        @if is_current {
+            ul {
+                @for section in rendered.sections.iter().filter(|section| section.is_main) {
+                    li { a href={ "#" (section.anchor) } { (section.title) } }
+                }
+            }
+        }
+    }
 }

@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 
+use maud::Html;
 use pulldown_cmark::{Event, HeadingLevel, Options, Parser, Tag, TagEnd};
 
 use crate::assets::Page;
@@ -10,7 +11,7 @@ use crate::assets::Page;
 /// A page as HTML and as plain text.
 pub(super) struct Rendered {
     pub(super) page: &'static Page,
-    pub(super) html: String,
+    pub(super) html: Html,
     pub(super) sections: Vec<Section>,
 }
 
@@ -85,7 +86,7 @@ impl Rendered {
             .replace("<table>", "<table tabindex=\"0\">");
         Self {
             page,
-            html,
+            html: Html::from_already_escaped(html),
             sections,
         }
     }
@@ -206,7 +207,7 @@ mod tests {
             page("settings", "muster.toml", ""),
         ];
         assert_eq!(
-            Rendered::new(&PAGES[0], &PAGES).html,
+            Rendered::new(&PAGES[0], &PAGES).html.into_string(),
             "<p><a href=\"/manual/b#health\">a</a> <a href=\"/manual/settings\">b</a> c \
              <a href=\"https://xmpp.org\">d</a> e</p>\n"
         );
@@ -216,6 +217,7 @@ mod tests {
     fn each_table_of_the_settings_is_a_section_with_its_own_anchor() {
         static PAGE: Page = page("settings", "muster.toml", "");
         let Rendered { html, sections, .. } = Rendered::new(&PAGE, &[]);
+        let html = html.into_string();
         assert!(
             sections
                 .iter()

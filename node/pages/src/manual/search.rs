@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use maud::{Html, html};
 use rust_stemmers::{Algorithm, Stemmer};
 
 use super::render::{Rendered, Section};
 use crate::assets::Part;
-use crate::page::escaped;
 
 /// The length of a query, in characters.
 pub(super) const QUERY_CHARS_MAX: usize = 120;
@@ -99,8 +99,8 @@ impl<'a> Index<'a> {
         Self { sections, weights }
     }
 
-    /// The results of a search, as HTML. The best result is the first.
-    pub(super) fn results(&self, query: &str) -> String {
+    /// The results of a search. The best result is the first.
+    pub(super) fn results(&self, query: &str) -> Html {
         let phrase = query.to_ascii_lowercase();
         let mut terms = BTreeSet::new();
         let mut unknown = Vec::new();
@@ -121,41 +121,32 @@ impl<'a> Index<'a> {
             }
         }
         let found = self.ranked(&terms, &phrase);
-        let summary = if found.is_empty() {
-            "Nothing was found. Try other words, or the contents.".to_owned()
-        } else if unknown.is_empty() {
-            "The best matches come first.".to_owned()
-        } else {
-            format!(
-                "The manual does not mention: {}.",
-                escaped(&unknown.join(", "))
-            )
-        };
-        let item = |at: usize| {
-            let (
-                rendered,
-                Section {
-                    anchor,
-                    title,
-                    text,
-                    ..
-                },
-            ) = self.sections[at];
-            let name = rendered.page.name;
-            let page = rendered.page.title;
-            let is_first = *anchor == rendered.sections[0].anchor;
-            let title = if is_first {
-                escaped(page)
-            } else {
-                format!("{page} › {}", escaped(title))
-            };
-            let excerpt = marked(&excerpt(text, &phrase, &terms), &terms);
-            format!("<li><a href=\"/manual/{name}#{anchor}\">{title}</a><p>{excerpt}</p></li>\n")
-        };
-        let items: String = found.into_iter().map(item).collect();
-        format!(
-            "<h1>Search</h1>\n<p class=\"lead\">{summary}</p>\n<ol class=\"results\">\n{items}</ol>\n"
-        )
+
+        html! {
+            h1 { "Search" }
+            p class="lead" {
+                @if found.is_empty() {
+                    "Nothing was found. Try other words, or the contents."
+                } @else if unknown.is_empty() {
+                    "The best matches come first."
+                } @else {
+                    "The manual does not mention: " (unknown.join(", ")) "."
+                }
+            }
+            ol class="results" {
+                @for (rendered, section) in found.iter().map(|at| self.sections[*at]) {
+                    li {
+                        a href={ "/manual/" (rendered.page.name) "#" (section.anchor) } {
+                            (rendered.page.title)
+                            @if section.anchor != rendered.sections[0].anchor {
+                                " › " (section.title)
+                            }
+                        }
+                        p { (marked(&excerpt(&section.text, &phrase, &terms), &terms)) }
+                    }
+                }
+            }
+        }
     }
 
     /// The term itself if it is known. Otherwise the most common term that completes it, or differs
@@ -266,17 +257,15 @@ fn excerpt(text: &str, phrase: &str, terms: &BTreeSet<&str>) -> String {
     format!("{before}{}{after}", &text[start..end])
 }
 
-/// Escapes a text, and marks the words that have one of the terms.
-fn marked(text: &str, terms: &BTreeSet<&str>) -> String {
-    let mark = |piece: &str| {
-        let (word, separator) = piece.split_at(piece.trim_end_matches(is_separator).len());
-        if has_term(word, terms) {
-            format!("<mark>{word}</mark>{}", escaped(separator))
-        } else {
-            escaped(piece)
+/// Marks the words of a text that have one of the terms.
+fn marked(text: &str, terms: &BTreeSet<&str>) -> Html {
+    html! {
+        @for piece in text.split_inclusive(is_separator) {
+            @let (word, separator) = piece.split_at(piece.trim_end_matches(is_separator).len());
+            @if has_term(word, terms) { mark { (word) } } @else { (word) }
+            (separator)
         }
-    };
-    text.split_inclusive(is_separator).map(mark).collect()
+    }
 }
 
 #[cfg(test)]
@@ -294,16 +283,16 @@ mod tests {
             file: "n.md",
             text: TEXT,
         };
-        Index::new(&[Rendered::new(&PAGE, &[])]).results(query)
+        Index::new(&[Rendered::new(&PAGE, &[])])
+            .results(query)
+            .into_string()
     }
 
     #[test]
     fn headings_rank_first_and_excerpts_are_escaped() {
         let html = search("Why are my disks full?");
-        let items: Vec<_> = html
-            .lines()
-            .filter(|line| line.starts_with("<li>"))
-            .collect();
+        let (_, list) = html.split_once("<ol class=\"results\">").unwrap();
+        let items = Vec::from_iter(list.trim_end_matches("</ol>").split_inclusive("</li>"));
         assert_eq!(
             items,
             [
