@@ -250,7 +250,11 @@ pub(super) fn backup(options: &Backup) -> Result<(), Failure> {
 }
 
 /// Records a run for these readers. A store that takes no writes must not prevent its own backup.
-fn record(config: &Config, readers: &str, write: impl AsyncFnOnce() -> Result<(), String> + Send) {
+fn record(
+    config: &Config,
+    readers: &str,
+    write: impl AsyncFnOnce() -> Result<(), backup::history::HistoryError> + Send,
+) {
     if let Err(error) = as_owner(config, || block_on(write())?.map_err(to_failure)) {
         eprintln!("warning: {readers} will not know of this run: {error}");
     }

@@ -16,8 +16,10 @@ requests! {
         Ok(())
     };
     /// A step of a rotation of the credentials. It contains the new secrets.
-    "rotation": Rotate(step: Rotation) -> () =
-        |node| rotation::execute(&node.system, &node.state, &node.config, step);
+    "rotation": Rotate(step: Rotation) -> () = |node| {
+        let done = rotation::execute(&node.system, &node.state, &node.config, step);
+        done.map_err(|error| error.to_string())
+    };
 }
 
 async fn set_draining(system: System, node: muster_config::Node, is_draining: bool) {

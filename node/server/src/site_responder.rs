@@ -111,15 +111,18 @@ impl Responder {
         let system = &self.system;
         let _permits = self.limits.admit_rotation().await.ok_or(BUSY)?;
 
-        Ok(match call {
+        let answer = match call {
             RotationCall::Rotation(step) => {
                 let domains = &self.node.shared.stored_domains;
-                json!(rotation::answer_site(system, domains, &step).await?)
+                rotation::answer_site(system, domains, &step)
+                    .await
+                    .map(Value::from)
             }
-            RotationCall::SiteRotation(step) => {
-                json!(sites::rotation::execute(system, step, None).await?)
-            }
-        })
+            RotationCall::SiteRotation(step) => sites::rotation::execute(system, step, None)
+                .await
+                .map(Value::from),
+        };
+        answer.map_err(|error| error.to_string())
     }
 
     async fn answer_http(&self, from: SiteId, mut call: Call) -> Result<Value, String> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use actix_web::web::{Data, Json, Query, ReqData};
 use futures_util::future::join3;
-use jid::Jid;
+use jid::{BareJid, Jid};
 use muster_actors::{NodeStatus, RingSample, RingStatus, Status, keep_longest};
 use muster_api::asking::ask_nodes;
 use muster_api::caller::Caller;
@@ -36,7 +36,8 @@ pub(super) struct ClusterStatus(Status);
 
 #[derive(Serialize, ToSchema)]
 pub(super) struct Ring {
-    jid: String,
+    #[schema(value_type = String)]
+    jid: BareJid,
     slot: u16,
     owner: Option<String>,
     /// All candidates in their order. The first that is up owns the slot.
@@ -174,13 +175,13 @@ pub(super) async fn ring(shared: Data<Shared>, query: Query<RingQuery>) -> ApiRe
     let jid = Jid::new(&query.jid)
         .map_err(|error| ApiError::bad_request(format!("{:?} is not a JID: {error}", query.jid)))?;
     let RingStatus {
-        jid,
         slot,
         owner,
         preference,
+        ..
     } = system(&shared)?.ring(&jid);
     Ok(Json(Ring {
-        jid,
+        jid: jid.to_bare(),
         slot: slot.0,
         owner,
         preference,

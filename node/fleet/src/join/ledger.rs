@@ -6,7 +6,6 @@
 //! node has no cluster key, and uses the server secret.
 
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -21,13 +20,13 @@ use muster_proto::site::Site;
 use muster_proto::store::table;
 use serde::{Deserialize, Serialize};
 
-use super::Proof;
+use super::{Holder, Proof, TokenError};
 use crate::credentials::Credentials;
 
 /// The maximum lifetime of a token, in minutes.
-const MINUTES_MAX: u64 = 24 * 60;
+pub(super) const MINUTES_MAX: u64 = 24 * 60;
 /// The maximum number of tokens that have not expired, including used ones.
-const TOKENS_MAX: usize = 256;
+pub(super) const TOKENS_MAX: usize = 256;
 const OWNER: &str = "cluster";
 
 table! {
@@ -69,11 +68,9 @@ struct Usage {
 
 impl Proof {
     /// A new secret that is valid for so many minutes.
-    pub(crate) fn new(minutes: u64) -> Result<Self, String> {
+    pub(crate) fn new(minutes: u64) -> Result<Self, TokenError> {
         if !(1..=MINUTES_MAX).contains(&minutes) {
-            return Err(format!(
-                "the lifetime of a token must be 1 to {MINUTES_MAX} minutes"
-            ));
+            return Err(TokenError::Lifetime);
         }
         Ok(Self {
             expires: now() + minutes * 60,
@@ -82,12 +79,12 @@ impl Proof {
     }
 }
 
-/// The place of one token in the store. Errors are texts for the operator.
+/// The place of one token in the store.
 pub(crate) struct TokenRecord {
     storage: Arc<dyn Storage>,
     id: String,
     expires: u64,
-    is_for_site: bool,
+    holder: Holder,
     /// Checks the API token of the entry.
     system: Option<System>,
 }
@@ -125,7 +122,7 @@ impl TokenRecord {
             storage,
             id,
             expires,
-            is_for_site: site.is_some(),
+            holder: site.map_or(Holder::Node, |_| Holder::Site),
             system: None,
         }
     }
@@ -140,15 +137,13 @@ impl TokenRecord {
         &self,
         site: Option<&Site>,
         api_token: Option<IssuingToken>,
-    ) -> Result<(), String> {
+    ) -> Result<(), TokenError> {
         let add = |entries: &mut Entries| {
             entries.retain(|id, entry| {
                 *id != self.id && site.is_none_or(|site| !entry.is_for(&site.name))
             });
             if entries.len() >= TOKENS_MAX {
-                return Err(format!(
-                    "{TOKENS_MAX} tokens have not expired yet. Wait until some expire"
-                ));
+                return Err(TokenError::TooMany);
             }
             let site = site.cloned();
             let api_token = api_token.clone();
@@ -168,24 +163,27 @@ impl TokenRecord {
 
     /// Checks that the token can be used, and returns its site. The sender is not authenticated, so
     /// errors name no internal host.
-    pub(crate) async fn check(&self) -> Result<Option<Site>, String> {
+    pub(crate) async fn check(&self) -> Result<Option<Site>, TokenError> {
         let read = JOIN_TOKENS.get(OWNER).read(&*self.storage).await;
         let read =
             read.inspect_err(|error| tracing::debug!(%error, "the join tokens could not be read"));
-        let entries =
-            read.map_err(|_| "the issuer of the token cannot read its store. Please try again")?;
+        let entries = read.map_err(|_| TokenError::Unreadable)?;
         let entry = self.unused(&mut entries.unwrap_or_default())?.clone();
         if let Some((issuer, system)) = entry.api_token.as_ref().zip(self.system.as_ref())
             && system.accounts().has_token(issuer).await != Ok(true)
         {
-            return Err("the token has ended with the API token that created it".into());
+            return Err(TokenError::IssuerEnded);
         }
         Ok(entry.site)
     }
 
     /// Uses up the token for the node or the site with this name. Of concurrent calls on any
     /// nodes, one succeeds.
-    pub(crate) async fn spend(&self, name: &str, link: Option<SocketAddr>) -> Result<(), String> {
+    pub(crate) async fn spend(
+        &self,
+        name: &str,
+        link: Option<SocketAddr>,
+    ) -> Result<(), TokenError> {
         let usage = Usage {
             node: name.to_owned(),
             link,
@@ -208,34 +206,25 @@ impl TokenRecord {
                 .find(|other| link.is_some_and(|own| own != *other));
             self.unused(entries)?.used = Some(usage.clone());
             let Some(link) = rival else { return Ok(()) };
-            Err(format!(
-                "the node at {link} has just joined as {name}. Choose another name with --name"
-            ))
+            Err(TokenError::NameTaken(link, name.to_owned()))
         };
         update(&*self.storage, mark).await
     }
 
-    fn unused<'a>(&self, entries: &'a mut Entries) -> Result<&'a mut Entry, String> {
-        let (holder, command) = if self.is_for_site {
-            ("site", "`muster site add` at the primary site")
-        } else {
-            ("node", "`muster cluster invite` on a running node")
-        };
-        let why = match entries.get_mut(&self.id) {
-            _ if self.expires <= now() => "has expired",
-            None if self.is_for_site => "is unknown, or a newer one or a rotation has revoked it",
-            None => "is unknown, or a rotation has revoked it",
+    fn unused<'a>(&self, entries: &'a mut Entries) -> Result<&'a mut Entry, TokenError> {
+        match entries.get_mut(&self.id) {
+            _ if self.expires <= now() => Err(TokenError::Expired(self.holder)),
+            None => Err(TokenError::Unknown(self.holder)),
             Some(Entry {
                 used: Some(usage), ..
-            }) => &format!("was already used, for the {holder} {}", usage.node),
-            Some(entry) => return Ok(entry),
-        };
-        Err(format!("the token {why}. {command} prints a new one"))
+            }) => Err(TokenError::Used(self.holder, usage.node.clone())),
+            Some(entry) => Ok(entry),
+        }
     }
 }
 
 /// Makes the token for a site invalid.
-pub(crate) async fn revoke(storage: &dyn Storage, site: &str) -> Result<(), String> {
+pub(crate) async fn revoke(storage: &dyn Storage, site: &str) -> Result<(), TokenError> {
     let remove = |entries: &mut Entries| {
         entries.retain(|_, entry| !entry.is_for(site));
         Ok(())
@@ -247,15 +236,15 @@ pub(crate) async fn revoke(storage: &dyn Storage, site: &str) -> Result<(), Stri
 /// nothing is written.
 async fn update(
     storage: &dyn Storage,
-    change: impl Fn(&mut Entries) -> Result<(), String>,
-) -> Result<(), String> {
-    let updated = JOIN_TOKENS.update::<Box<dyn Error>>(storage, OWNER, |old| {
+    change: impl Fn(&mut Entries) -> Result<(), TokenError>,
+) -> Result<(), TokenError> {
+    let updated = JOIN_TOKENS.update::<TokenError>(storage, OWNER, |old| {
         let mut new = old.cloned().unwrap_or_default();
         new.retain(|_, entry| entry.expires > now());
         change(&mut new)?;
         Ok((old != Some(&new)).then_some(new))
     });
-    updated.await.map(drop).map_err(|error| error.to_string())
+    updated.await.map(drop)
 }
 
 #[cfg(test)]
@@ -292,20 +281,25 @@ mod tests {
             "{results:?}"
         );
         let winner = names[results.iter().position(Result::is_ok).unwrap()];
-        for (token, why) in [
-            (&first, "already used"),
-            (&second, "has just joined"),
-            (&expired, "expired"),
-            (&third, "unknown"),
+        let again = "`muster cluster invite` on a running node prints a new one";
+        let rename = "Choose another name with --name";
+        for (token, text) in [
+            (
+                &first,
+                format!("the token was already used, for the node {winner}. {again}"),
+            ),
+            (
+                &second,
+                format!("the node at 192.0.2.1:1 has just joined as {winner}. {rename}"),
+            ),
+            (&expired, format!("the token has expired. {again}")),
+            (
+                &third,
+                format!("the token is unknown, or a rotation has revoked it. {again}"),
+            ),
         ] {
-            assert!(
-                token
-                    .spend(winner, link(9))
-                    .await
-                    .unwrap_err()
-                    .contains(why),
-                "{why}"
-            );
+            let error = token.spend(winner, link(9)).await.unwrap_err();
+            assert_eq!(error.to_string(), text);
         }
         second.spend("d", link(9)).await.unwrap();
     }
@@ -336,18 +330,18 @@ mod tests {
             ("key", &new, Some("paris")),
             ("key", &node, Some("")),
         ] {
+            let checked = record(key, proof, site).check().await;
             assert!(
-                record(key, proof, site)
-                    .check()
-                    .await
-                    .unwrap_err()
-                    .contains("unknown"),
+                matches!(checked, Err(TokenError::Unknown(_))),
                 "{key} {site:?}"
             );
         }
-        assert_eq!(record("key", &new, tokyo).check().await, Ok(Some(site)));
+        assert_eq!(
+            record("key", &new, tokyo).check().await.unwrap(),
+            Some(site)
+        );
         revoke(&*storage, "tokyo").await.unwrap();
         assert!(record("key", &new, tokyo).check().await.is_err());
-        assert_eq!(record("key", &node, None).check().await, Ok(None));
+        assert_eq!(record("key", &node, None).check().await.unwrap(), None);
     }
 }

@@ -5,6 +5,7 @@
 //! with one byte, and TLS begins. Then both exchange JSON: [`Proof`], [`Offer`], [`Claim`],
 //! [`Grant`]. Only the claim uses up the token.
 
+mod error;
 pub(crate) mod ledger;
 pub mod server;
 pub mod token;
@@ -21,6 +22,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_openssl::SslStream;
 
+pub use error::{Holder, TokenError};
 pub use server::{MINUTES_DEFAULT, create_token};
 
 /// The answer to the preamble: TLS follows.

@@ -28,7 +28,9 @@ use tokio_openssl::SslStream;
 
 use super::ledger::TokenRecord;
 use super::token::{JoinToken, Purpose};
-use super::{Claim, Grant, Offer, Proof, RATE_LIMITED, READY, UNAVAILABLE, receive, send};
+use super::{
+    Claim, Grant, Offer, Proof, RATE_LIMITED, READY, TokenError, UNAVAILABLE, receive, send,
+};
 use crate::credentials::{Credentials, authority, files};
 use crate::state::Fleet;
 
@@ -73,12 +75,12 @@ pub async fn create_token(
     credentials: &Credentials,
     minutes: u64,
     api_token: Option<IssuingToken>,
-) -> Result<JoinToken, String> {
+) -> Result<JoinToken, TokenError> {
     let proof = Proof::new(minutes)?;
     let authority = credentials
         .authority()
         .and_then(|authority| Ok(authority.certificate.to_der()?));
-    let fingerprint = sha256(&authority.map_err(|error| error.to_string())?);
+    let fingerprint = sha256(&authority?);
     let mut members: Vec<_> = system
         .members()
         .into_iter()
@@ -92,7 +94,7 @@ pub async fn create_token(
         .take(ADDRESSES_MAX)
         .collect();
     if addresses.is_empty() {
-        return Err("no node is up yet. Wait until `muster cluster status` shows one".to_owned());
+        return Err(TokenError::NoNodeUp);
     }
     let record = TokenRecord::of(system, Some(credentials), &proof, None);
     record.issue(None, api_token).await?;

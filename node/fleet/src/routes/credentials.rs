@@ -31,8 +31,8 @@ pub(super) struct IssuedJoinToken {
     expires: u64,
 }
 
-fn conflict(why: impl Into<String>) -> ApiError {
-    ApiError::new(StatusCode::CONFLICT, why)
+fn conflict(why: impl ToString) -> ApiError {
+    ApiError::new(StatusCode::CONFLICT, why.to_string())
 }
 
 fn credentials(fleet: &Fleet) -> Result<&Arc<Credentials>, ApiError> {

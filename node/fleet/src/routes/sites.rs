@@ -42,8 +42,8 @@ pub(super) struct SiteRemoval {
     force: Option<bool>,
 }
 
-fn conflict(why: String) -> ApiError {
-    ApiError::new(StatusCode::CONFLICT, why)
+fn conflict(why: impl ToString) -> ApiError {
+    ApiError::new(StatusCode::CONFLICT, why.to_string())
 }
 
 /// The actors, for a caller that may change the membership.
@@ -98,10 +98,7 @@ pub(super) async fn join(
     let joined = actix_rt::spawn(async move {
         sites::join::join(&system, &shared.stored_domains.config.sites, &request.token).await
     });
-    let removed_accounts = joined
-        .await
-        .unwrap_or_else(|error| Err(error.to_string()))
-        .map_err(conflict)?;
+    let removed_accounts = joined.await.map_err(conflict)?.map_err(conflict)?;
     Ok(Json(JoinedSite { removed_accounts }))
 }
 

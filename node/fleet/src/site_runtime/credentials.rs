@@ -13,10 +13,39 @@ use openssl::sha::sha256;
 use serde::{Deserialize, Serialize};
 
 use crate::credentials::authority::{new_key, text};
-use crate::credentials::{Authority, PemPair};
+use crate::credentials::{Authority, CredentialError, PemPair};
 
 /// The owner of the document, and the label of its encryption.
 const OWNER: &str = "credentials";
+
+/// Why the credentials of this site cannot be read, used or stored.
+#[derive(Debug, thiserror::Error)]
+pub enum SiteCredentialError {
+    /// The site has no key to issue certificates.
+    #[error("only the primary site has the certificate authority")]
+    NoAuthority,
+    /// The store has no credentials.
+    #[error("the store has no certificate of this site: see \"Certificates\" in docs/sites.md")]
+    Missing,
+    /// The credentials cannot be decrypted.
+    #[error(
+        "the key of this site was stored with another secret. Restore the file of auth.secret_file, or see \
+         \"Certificates\" in docs/sites.md"
+    )]
+    OtherSecret,
+    /// OpenSSL refuses the credentials for links.
+    #[error("the certificate of this site cannot be used: {0}")]
+    Unusable(ErrorStack),
+    /// The certificate authority or its key is unusable.
+    #[error(transparent)]
+    Authority(#[from] CredentialError),
+    /// The document is malformed.
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    /// The store has failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
 
 /// The credentials of this site. Certificates and keys are PEM.
 #[derive(Serialize, Deserialize)]
@@ -62,22 +91,21 @@ impl SiteCredentials {
     ///
     /// # Errors
     /// This is not the primary site, or the certificate authority and its key are unusable.
-    pub fn signer(&self) -> Result<Authority, String> {
+    pub fn signer(&self) -> Result<Authority, SiteCredentialError> {
         let key = self
             .authority_key
             .as_ref()
-            .ok_or("only the primary site has the certificate authority")?;
-        Authority::parse(self.authority.as_bytes(), key.as_bytes())
-            .map_err(|error| error.to_string())
+            .ok_or(SiteCredentialError::NoAuthority)?;
+        Ok(Authority::parse(self.authority.as_bytes(), key.as_bytes())?)
     }
 
     /// The TLS contexts for links to other sites.
     ///
     /// # Errors
     /// The certificate, its key or the certificate authority is unusable.
-    pub fn tls(&self) -> Result<SiteTls, String> {
+    pub fn tls(&self) -> Result<SiteTls, SiteCredentialError> {
         SiteTls::new(&self.authority, &self.own.certificate, &self.own.key)
-            .map_err(|error| format!("the certificate of this site cannot be used: {error}"))
+            .map_err(SiteCredentialError::Unusable)
     }
 
     /// Reads the credentials from the store.
@@ -85,19 +113,13 @@ impl SiteCredentials {
     /// # Errors
     /// The store has failed or has no credentials, or they are malformed or were sealed
     /// with another secret.
-    pub async fn load(system: &System) -> Result<Self, String> {
+    pub async fn load(system: &System) -> Result<Self, SiteCredentialError> {
         let stored = SITES.raw().get(OWNER).read(&*system.storage()).await;
-        let Some(sealed) = stored.map_err(|error| error.to_string())? else {
-            return Err(
-                "the store has no certificate of this site: see \"Certificates\" in docs/sites.md"
-                    .into(),
-            );
-        };
-        let clear = sealing_key(system).decrypt(OWNER, &sealed).ok_or(
-            "the key of this site was stored with another secret. Restore the file of auth.secret_file, or see \
-             \"Certificates\" in docs/sites.md",
-        )?;
-        serde_json::from_slice(&clear).map_err(|error| error.to_string())
+        let sealed = stored?.ok_or(SiteCredentialError::Missing)?;
+        let clear = sealing_key(system)
+            .decrypt(OWNER, &sealed)
+            .ok_or(SiteCredentialError::OtherSecret)?;
+        Ok(serde_json::from_slice(&clear)?)
     }
 
     /// See `SealingKey::reseal_stored`.
@@ -114,16 +136,10 @@ impl SiteCredentials {
     ///
     /// # Errors
     /// The credentials cannot be sealed, or the store has failed.
-    pub async fn store(&self, system: &System) -> Result<(), String> {
-        let clear = serde_json::to_vec(self).map_err(|error| error.to_string())?;
-        let sealed = sealing_key(system)
-            .encrypt(OWNER, &clear)
-            .map_err(|error| error.to_string())?;
+    pub async fn store(&self, system: &System) -> Result<(), SiteCredentialError> {
+        let clear = serde_json::to_vec(self)?;
+        let sealed = sealing_key(system).encrypt(OWNER, &clear)?;
         let write = SITES.raw().put(OWNER, &sealed);
-        system
-            .storage()
-            .write(Batch::unfenced(vec![write]))
-            .await
-            .map_err(|error| error.to_string())
+        Ok(system.storage().write(Batch::unfenced(vec![write])).await?)
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod credentials;
 
+use std::error::Error;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::{Arc, OnceLock};
@@ -70,10 +71,11 @@ impl SiteRuntime {
                     loaded = Some(credentials.serial);
                 }
                 self.listen(&system, listen)
-                    .map_err(|error| format!("cannot listen on {listen} for other sites: {error}. Free the port, or change sites.listen"))
+                    .map_err(|error| format!("cannot listen on {listen} for other sites: {error}. Free the port, or change sites.listen"))?;
+                Ok::<_, Box<dyn Error>>(())
             };
             let prepared = prepare.await;
-            system.site().links.report_site_listener(prepared.clone().err());
+            system.site().links.report_site_listener(prepared.as_ref().err().map(ToString::to_string));
             prepared?;
             timeout(RETRY_INTERVAL, tables.changed()).await.unwrap_or(Ok(()))?;
             Ok(Next::After(Duration::ZERO))

@@ -12,14 +12,15 @@ use muster_proto::session::roster::ROSTER;
 use muster_proto::site::greeting::SiteProfile;
 use muster_proto::site::homes::HomeCounts;
 use muster_proto::site::{Site, SiteId, SiteTable};
-use muster_sites::{HasSite, SiteJoinRequest};
+use muster_sites::{HasSite, SiteJoinRequest, read_site_table};
 use openssl::pkey::PKey;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::MembershipError::{self, Refused};
 use super::{
-    EXAMPLES_MAX, check_new_site, check_nodes, describe, local_names, next_serial, of_primary,
-    stored_table, token_record,
+    EXAMPLES_MAX, check_new_site, check_nodes, local_names, next_serial, of_primary, primary_table,
+    token_record,
 };
 use crate::credentials::PemPair;
 use crate::credentials::authority::{new_key, text};
@@ -57,21 +58,21 @@ pub(super) fn serve(system: System, state: Arc<Fleet>) {
     let mut requests = system.site().links.site_join_requests();
     system.tasks().clone().serve("site-joins", async move || {
         while let Some(SiteJoinRequest { body, reply }) = requests.recv().await {
-            drop(reply.send(answer(&system, &state, body).await));
+            let answer = answer(&system, &state, body).await;
+            drop(reply.send(answer.map_err(|error| error.to_string())));
         }
     });
 }
 
-async fn answer(system: &System, state: &Fleet, body: Value) -> Result<Value, String> {
-    let application: Application = serde_json::from_value(body).map_err(
-        |_| "the primary site cannot read the request. Run the same version at both sites",
-    )?;
+async fn answer(system: &System, state: &Fleet, body: Value) -> Result<Value, MembershipError> {
+    let why = "the primary site cannot read the request. Run the same version at both sites";
+    let application: Application = serde_json::from_value(body).map_err(|_| Refused(why.into()))?;
     let record = token_record(system, state, &application.proof, &application.name);
     let site = record
         .check()
         .await?
-        .ok_or("the stored token names no site")?;
-    let table = of_primary(stored_table(system).await?)?;
+        .ok_or_else(|| Refused("the stored token names no site".into()))?;
+    let table = primary_table(system).await?;
     if let Err(why) = check_application(system, &table, &site, &application).await {
         tracing::warn!(
             site = application.name,
@@ -91,15 +92,11 @@ async fn answer(system: &System, state: &Fleet, body: Value) -> Result<Value, St
             .unwrap_or(&site),
     );
     let credentials = SiteCredentials::load(system).await?;
-    let key = PKey::public_key_from_pem(public_key.as_bytes()).map_err(describe)?;
+    let key = PKey::public_key_from_pem(public_key.as_bytes())?;
     let certificate = credentials
         .signer()?
         .sign_site(&application.name, &key, serial);
-    let certificate = text(
-        certificate
-            .and_then(|certificate| certificate.to_pem())
-            .map_err(describe)?,
-    );
+    let certificate = text(certificate?.to_pem()?);
     record.spend(&application.name, None).await?;
     let mut me = SiteId::PRIMARY;
     let mut change = |table| {
@@ -116,12 +113,7 @@ async fn answer(system: &System, state: &Fleet, body: Value) -> Result<Value, St
         });
         Ok(table)
     };
-    let table = system
-        .site()
-        .links
-        .change_site_table(&mut change)
-        .await
-        .map_err(describe)?;
+    let table = system.site().links.change_site_table(&mut change).await?;
     tracing::info!(site = application.name, "a site has joined");
     let grant = Grant {
         table: SiteTable { me, ..table },
@@ -129,7 +121,7 @@ async fn answer(system: &System, state: &Fleet, body: Value) -> Result<Value, St
         certificate,
         serial,
     };
-    serde_json::to_value(grant).map_err(describe)
+    Ok(serde_json::to_value(grant)?)
 }
 
 async fn check_application(
@@ -137,14 +129,14 @@ async fn check_application(
     table: &SiteTable,
     site: &Site,
     application: &Application,
-) -> Result<(), String> {
+) -> Result<(), MembershipError> {
     let name = &application.name;
     system
         .site()
         .links
         .site_profile()
         .check(table.name(table.me), &application.profile, name)
-        .map_err(|refusal| refusal.text)?;
+        .map_err(|refusal| Refused(refusal.text))?;
     match (table.find(name), &application.table) {
         (None, None) => check_new_site(system, table, site).await,
         (Some(id), None) => match system.options().sites.homes().counts(id) {
@@ -152,18 +144,18 @@ async fn check_application(
                 accounts: 0,
                 rooms: 0,
             } => Ok(()),
-            HomeCounts { accounts, rooms } => Err(format!(
+            HomeCounts { accounts, rooms } => Err(Refused(format!(
                 "{name} is the home of {accounts} accounts and {rooms} rooms, and this cluster does not have its store. \
                  Recover the site from a standby or a backup, or remove it first"
-            )),
+            ))),
         },
         (Some(id), Some(theirs)) if theirs.me == id => table
             .authenticate(theirs, None, None)
-            .map_err(|refusal| refusal.text),
-        (_, Some(theirs)) => Err(format!(
+            .map_err(|refusal| Refused(refusal.text)),
+        (_, Some(theirs)) => Err(Refused(format!(
             "the token is for the site {name}, and this cluster is the site {}",
             theirs.name(theirs.me)
-        )),
+        ))),
     }
 }
 
@@ -177,13 +169,17 @@ pub async fn join(
     system: &System,
     config: &muster_config::Sites,
     token: &str,
-) -> Result<Vec<String>, String> {
-    let token: JoinToken = token.parse()?;
+) -> Result<Vec<String>, MembershipError> {
+    let token = token
+        .parse::<JoinToken>()
+        .map_err(|why| Refused(why.into()))?;
     let Purpose::Site { name, primary } = &token.purpose else {
-        return Err("this token is for a node. Use it with `muster join`".into());
+        return Err(Refused(
+            "this token is for a node. Use it with `muster join`".into(),
+        ));
     };
     check_nodes(system)?;
-    let table = stored_table(system).await?;
+    let table = read_site_table(&*system.storage()).await?;
     let administrators = if table.is_none() {
         unused_administrators(system).await?
     } else {
@@ -204,30 +200,29 @@ pub async fn join(
         SiteJoinRequest::send(
             addresses,
             &token.fingerprint,
-            serde_json::to_value(application).map_err(describe)?,
+            serde_json::to_value(application)?,
         )
         .await
+        .map_err(Refused)
     };
     // Nothing is removed before the primary site has checked the request.
     apply(None).await?;
     remove_accounts(system, &administrators).await?;
-    let key = new_key().map_err(describe)?;
-    let grant = apply(Some(text(key.public_key_to_pem().map_err(describe)?))).await?;
+    let key = new_key()?;
+    let grant = apply(Some(text(key.public_key_to_pem()?))).await?;
     let Grant {
         table: granted,
         authority,
         certificate,
         serial,
-    } = serde_json::from_value(grant).map_err(describe)?;
+    } = serde_json::from_value(grant)?;
     let own = PemPair {
         certificate,
-        key: text(key.private_key_to_pem_pkcs8().map_err(describe)?),
+        key: text(key.private_key_to_pem_pkcs8()?),
     };
-    let again = |error: String| {
-        format!(
-            "{error}. Run `muster site add {name}` at the primary site, and join again",
-            name = muster_shell::operands(&[&name.to_string()])
-        )
+    let unfinished = |cause| MembershipError::Unfinished {
+        site: name.clone(),
+        cause: Box::new(cause),
     };
     SiteCredentials {
         authority,
@@ -238,7 +233,7 @@ pub async fn join(
     }
     .store(system)
     .await
-    .map_err(again)?;
+    .map_err(|error| unfinished(error.into()))?;
     let mut change = |table: Option<SiteTable>| {
         let mut table = table.unwrap_or_else(|| granted.clone());
         table.merge(&granted);
@@ -249,14 +244,13 @@ pub async fn join(
         .links
         .change_site_table(&mut change)
         .await
-        .map_err(describe)
-        .map_err(again)?;
+        .map_err(|error| unfinished(error.into()))?;
     Ok(administrators)
 }
 
 /// The accounts of a fresh cluster: `muster init` creates an administrator. Any other address may
 /// exist at another site, too.
-async fn unused_administrators(system: &System) -> Result<Vec<String>, String> {
+async fn unused_administrators(system: &System) -> Result<Vec<String>, MembershipError> {
     let names = local_names(system, "", ADMINISTRATORS_MAX + 1).await?;
     let options = &*system.options();
     let mut administrators = options.roles.admins.clone();
@@ -267,18 +261,8 @@ async fn unused_administrators(system: &System) -> Result<Vec<String>, String> {
     for name in &names {
         let is_unused = administrators.iter().any(|admin| admin.as_str() == name)
             && names.len() <= ADMINISTRATORS_MAX
-            && ROSTER
-                .count(name)
-                .read(&*system.storage())
-                .await
-                .map_err(describe)?
-                == 0
-            && ARCHIVE
-                .count(name)
-                .read(&*system.storage())
-                .await
-                .map_err(describe)?
-                == 0;
+            && ROSTER.count(name).read(&*system.storage()).await? == 0
+            && ARCHIVE.count(name).read(&*system.storage()).await? == 0;
         if !is_unused && in_use.len() < EXAMPLES_MAX {
             in_use.push(name.as_str());
         }
@@ -286,19 +270,16 @@ async fn unused_administrators(system: &System) -> Result<Vec<String>, String> {
     if in_use.is_empty() {
         return Ok(names);
     }
-    Err(format!(
+    Err(Refused(format!(
         "this cluster has accounts or rooms of its own, such as {}. Their names may exist at another site. \
          Delete them, or join with an empty store. Add an LDAP directory to the configuration only after the join",
         in_use.join(", ")
-    ))
+    )))
 }
 
-async fn remove_accounts(system: &System, accounts: &[String]) -> Result<(), String> {
+async fn remove_accounts(system: &System, accounts: &[String]) -> Result<(), MembershipError> {
     for account in accounts {
-        Users::of_node(system)
-            .remove(account)
-            .await
-            .map_err(describe)?;
+        Users::of_node(system).remove(account).await?;
     }
     // A removal that continued after the join would reach the account of that name at another site.
     for domain in system
@@ -310,14 +291,13 @@ async fn remove_accounts(system: &System, accounts: &[String]) -> Result<(), Str
         if REMOVALS
             .count(&domain.name)
             .read(&*system.storage())
-            .await
-            .map_err(describe)?
+            .await?
             > 0
         {
-            return Err(
+            return Err(Refused(
                 "the removal of an account is not complete yet. Run the command again in a minute"
                     .into(),
-            );
+            ));
         }
     }
     Ok(())

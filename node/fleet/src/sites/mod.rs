@@ -1,11 +1,10 @@
-//! The membership of sites: the first site, tokens for further ones, removal and recovery. Errors
-//! are texts for the operator.
+//! The membership of sites: the first site, tokens for further ones, removal and recovery.
 
+mod error;
 pub mod join;
 pub mod rotation;
 pub mod status;
 
-use std::fmt::Display;
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
@@ -25,16 +24,19 @@ use muster_proto::site::{Site, SiteId, SiteTable};
 use muster_proto::store::{FieldRange, StoreError};
 use muster_sites::{HasSite, read_site_table, recovery_proof};
 use muster_tenant_state::domains::StoredDomains;
-use openssl::hash::MessageDigest;
+use openssl::sha::sha256;
 use openssl::x509::X509;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use self::MembershipError::Refused;
 use crate::join::Proof;
 use crate::join::ledger::{self, TokenRecord};
 use crate::join::token::{JoinToken, Purpose};
 use crate::site_runtime::credentials::SiteCredentials;
 use crate::state::Fleet;
+
+pub use error::MembershipError;
 
 /// The default lifetime of a token, in minutes.
 pub(crate) const MINUTES_DEFAULT: u64 = 60;
@@ -66,35 +68,32 @@ pub struct SiteDescription {
 
 impl SiteDescription {
     /// The entry of a new site, or the changed entry of an existing one.
-    fn entry(&self, existing: Option<&Site>) -> Result<Site, String> {
+    fn entry(&self, existing: Option<&Site>) -> Result<Site, MembershipError> {
         let Some(site) = existing else {
-            return Site::new(&self.name, self.prefix.as_deref(), self.addresses.clone());
+            return Site::new(&self.name, self.prefix.as_deref(), self.addresses.clone())
+                .map_err(Refused);
         };
         if self
             .prefix
             .as_ref()
             .is_some_and(|prefix| *prefix != site.prefix)
         {
-            return Err(format!(
+            return Err(Refused(format!(
                 "{} has the prefix {:?}, and a prefix cannot be changed",
                 site.name, site.prefix
-            ));
+            )));
         }
         let addresses = if self.addresses.is_empty() {
             &site.addresses
         } else {
             &self.addresses
         };
-        check_addresses(addresses)?;
+        check_addresses(addresses).map_err(Refused)?;
         Ok(Site {
             addresses: addresses.clone(),
             ..site.clone()
         })
     }
-}
-
-fn describe(error: impl Display) -> String {
-    error.to_string()
 }
 
 /// Starts the tasks of a site. Ends the node, and returns the reason, when the site must stop.
@@ -110,21 +109,22 @@ pub async fn run(system: &System, config: &Config, state: &Arc<Fleet>) -> String
 }
 
 /// Checks that this cluster can become a site.
-fn check_nodes(system: &System) -> Result<(), String> {
+fn check_nodes(system: &System) -> Result<(), MembershipError> {
     system
         .is_ready()
-        .map_err(|why| format!("this node is not ready: {why}"))?;
+        .map_err(|why| Refused(format!("this node is not ready: {why}")))?;
     match system.nodes_without_sites().as_slice() {
         [] => Ok(()),
-        old => Err(format!(
+        old => Err(Refused(format!(
             "these nodes run a version without sites: {}. Upgrade them, or remove them with `muster node remove`",
             old.join(", ")
-        )),
+        ))),
     }
 }
 
-async fn stored_table(system: &System) -> Result<Option<SiteTable>, String> {
-    read_site_table(&*system.storage()).await.map_err(describe)
+/// Reads the table, if this cluster is the primary site.
+async fn primary_table(system: &System) -> Result<SiteTable, MembershipError> {
+    of_primary(read_site_table(&*system.storage()).await?).map_err(Refused)
 }
 
 /// The table, if this cluster is the primary site.
@@ -153,24 +153,24 @@ fn next_serial(site: &Site) -> u64 {
 /// # Errors
 /// The description is invalid, this cluster is another site already, its nodes are not ready for
 /// sites, or the store has failed.
-pub async fn init(system: &System, description: &SiteDescription) -> Result<(), String> {
+pub async fn init(system: &System, description: &SiteDescription) -> Result<(), MembershipError> {
     check_nodes(system)?;
-    let before = stored_table(system)
+    let before = read_site_table(&*system.storage())
         .await?
         .map(|table| of_primary(Some(table)))
-        .transpose()?;
+        .transpose()
+        .map_err(Refused)?;
     let existing = before.as_ref().and_then(SiteTable::own);
     if let Some(site) = existing.filter(|site| site.name != description.name) {
-        return Err(format!(
+        return Err(Refused(format!(
             "this cluster is the site {} already, and a site cannot be renamed",
             site.name
-        ));
+        )));
     }
     let mut entry = description.entry(existing)?;
     if existing.is_none() || description.new_authority {
         entry.certificate = next_serial(&entry);
-        SiteCredentials::generate(&entry.name, entry.certificate)
-            .map_err(describe)?
+        SiteCredentials::generate(&entry.name, entry.certificate)?
             .store(system)
             .await?;
     }
@@ -180,8 +180,7 @@ pub async fn init(system: &System, description: &SiteDescription) -> Result<(), 
     SITES
         .raw()
         .update(&*system.storage(), RECOVERY_KEY, key)
-        .await
-        .map_err(describe)?;
+        .await?;
     let mut change = |table: Option<SiteTable>| {
         let mut table = of_primary(table.or_else(|| Some(SiteTable::first(entry.clone()))))?;
         table.change(SiteId::PRIMARY, |site| {
@@ -190,13 +189,8 @@ pub async fn init(system: &System, description: &SiteDescription) -> Result<(), 
         });
         Ok(table)
     };
-    system
-        .site()
-        .links
-        .change_site_table(&mut change)
-        .await
-        .map(drop)
-        .map_err(describe)
+    system.site().links.change_site_table(&mut change).await?;
+    Ok(())
 }
 
 /// Creates the token for a site, and returns it with its expiry. An existing site gets its new
@@ -210,16 +204,16 @@ pub async fn add(
     state: &Fleet,
     description: &SiteDescription,
     api_token: Option<IssuingToken>,
-) -> Result<(String, u64), String> {
+) -> Result<(String, u64), MembershipError> {
     let proof = Proof::new(description.minutes.unwrap_or(MINUTES_DEFAULT))?;
-    let table = of_primary(stored_table(system).await?)?;
+    let table = primary_table(system).await?;
     let id = table.find(&description.name);
     let entry = description.entry(id.and_then(|id| table.get(id)))?;
     match id {
         Some(SiteId::PRIMARY) => {
-            return Err(
+            return Err(Refused(
                 "this is the primary site. `muster site init` changes its addresses".into(),
-            );
+            ));
         }
         Some(id) => {
             let mut change = |table| {
@@ -227,20 +221,14 @@ pub async fn add(
                 table.change(id, |site| site.addresses.clone_from(&entry.addresses));
                 Ok(table)
             };
-            system
-                .site()
-                .links
-                .change_site_table(&mut change)
-                .await
-                .map_err(describe)?;
+            system.site().links.change_site_table(&mut change).await?;
         }
         None => check_new_site(system, &table, &entry).await?,
     }
     let credentials = SiteCredentials::load(system).await?;
-    let digest = X509::from_pem(credentials.own.certificate.as_bytes())
-        .and_then(|it| it.digest(MessageDigest::sha256()));
+    let certificate = X509::from_pem(credentials.own.certificate.as_bytes())?;
     let token = JoinToken {
-        fingerprint: digest.map_err(describe)?[..].try_into().map_err(describe)?,
+        fingerprint: sha256(&certificate.to_der()?),
         proof,
         purpose: Purpose::Site {
             name: entry.name.clone(),
@@ -267,8 +255,12 @@ fn token_record(system: &System, state: &Fleet, proof: &Proof, site: &str) -> To
 }
 
 /// Checks that the prefix of a new site is free.
-async fn check_new_site(system: &System, table: &SiteTable, site: &Site) -> Result<(), String> {
-    table.check_new(site)?;
+async fn check_new_site(
+    system: &System,
+    table: &SiteTable,
+    site: &Site,
+) -> Result<(), MembershipError> {
+    table.check_new(site).map_err(Refused)?;
     if table.own().is_some_and(|own| own.generation > 0) {
         // A recovered store may lack the latest site, whose position a new site would take.
         let links = status::links(system).await;
@@ -276,10 +268,10 @@ async fn check_new_site(system: &System, table: &SiteTable, site: &Site) -> Resu
             .peers()
             .find(|(id, _)| !links.get(id).is_some_and(status::is_up))
         {
-            return Err(format!(
+            return Err(Refused(format!(
                 "this site was recovered, so a new site needs a working link to {}",
                 peer.name
-            ));
+            )));
         }
     }
     // The registry lacks the oldest addresses of the primary site for a while after `init`.
@@ -289,11 +281,11 @@ async fn check_new_site(system: &System, table: &SiteTable, site: &Site) -> Resu
     }
     match taken.as_slice() {
         [] => Ok(()),
-        taken => Err(format!(
+        taken => Err(Refused(format!(
             "addresses with the prefix {:?} exist already, such as {}. Choose another prefix with --prefix",
             site.prefix,
             taken.join(", ")
-        )),
+        ))),
     }
 }
 
@@ -302,15 +294,11 @@ async fn registered_names(
     system: &System,
     table: &SiteTable,
     prefix: &str,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>, StoreError> {
     let storage = system.storage();
     let queries = (0..=u8::MAX)
         .map(|bucket| stored::with_prefix(bucket, prefix, EXAMPLES_MAX).read(&*storage));
-    let all = try_join_all(queries)
-        .await
-        .map_err(describe)?
-        .into_iter()
-        .flatten();
+    let all = try_join_all(queries).await?.into_iter().flatten();
     let in_use = all.filter(|entry| entry.record.is_in_use(table));
     Ok(in_use
         .take(EXAMPLES_MAX)
@@ -319,7 +307,11 @@ async fn registered_names(
 }
 
 /// At most `limit` accounts and rooms of this site that begin with the prefix.
-async fn local_names(system: &System, prefix: &str, limit: usize) -> Result<Vec<String>, String> {
+async fn local_names(
+    system: &System,
+    prefix: &str,
+    limit: usize,
+) -> Result<Vec<String>, StoreError> {
     let range = FieldRange {
         prefix: prefix.to_owned(),
         after: String::new(),
@@ -328,15 +320,9 @@ async fn local_names(system: &System, prefix: &str, limit: usize) -> Result<Vec<
     let mut found = Vec::new();
     for domain in system.options().domains.iter() {
         let accounts = AccountQuery::list(&domain.name, Selection::All, range.clone());
-        found.extend(
-            system
-                .providers()
-                .select(accounts)
-                .await
-                .map_err(describe)?,
-        );
+        found.extend(system.providers().select(accounts).await?);
         let rooms = ROOMS.name_set().names(&domain.conference, range.clone());
-        found.extend(system.providers().select(rooms).await.map_err(describe)?);
+        found.extend(system.providers().select(rooms).await?);
         if found.len() >= limit {
             break;
         }
@@ -367,20 +353,22 @@ pub async fn remove(
     domains: &StoredDomains,
     name: &str,
     is_forced: bool,
-) -> Result<RemovedSite, String> {
-    let table = of_primary(stored_table(system).await?)?;
-    let id = table
-        .find(name)
-        .ok_or_else(|| format!("there is no site {name:?}: see `muster site status`"))?;
+) -> Result<RemovedSite, MembershipError> {
+    let table = primary_table(system).await?;
+    let id = table.find(name).ok_or_else(|| {
+        Refused(format!(
+            "there is no site {name:?}: see `muster site status`"
+        ))
+    })?;
     if id == SiteId::PRIMARY {
-        return Err("the primary site cannot be removed".into());
+        return Err(Refused("the primary site cannot be removed".into()));
     }
     let HomeCounts { accounts, rooms } = system.options().sites.homes().counts(id);
     if accounts + rooms > 0 && !is_forced {
-        return Err(format!(
+        return Err(Refused(format!(
             "{name} is the home of {accounts} accounts and {rooms} rooms. Move them with `muster site move`, or delete them. \
              With --force they are lost, together with their contacts, archives and files"
-        ));
+        )));
     }
     if !is_forced
         && !status::links(system)
@@ -388,22 +376,15 @@ pub async fn remove(
             .get(&id)
             .is_some_and(status::is_up)
     {
-        return Err(format!(
+        return Err(Refused(format!(
             "the link to {name} is not up, so the site may have accounts and rooms that are unknown here. With --force they are lost"
-        ));
+        )));
     }
-    if !is_forced
-        && let days @ 1.. = system
-            .site()
-            .homes
-            .days_of_left_files(id)
-            .await
-            .map_err(describe)?
-    {
-        return Err(format!(
+    if !is_forced && let days @ 1.. = system.site().homes.days_of_left_files(id).await? {
+        return Err(Refused(format!(
             "{name} still serves the uploaded files of accounts that have moved away. The last file expires in {days} days. \
              Remove the site then. With --force these files become unreachable"
-        ));
+        )));
     }
     let backlog_entries = system.site().logs.site_backlog(id).await.entries;
     ledger::revoke(&*system.storage(), name).await?;
@@ -412,12 +393,7 @@ pub async fn remove(
         table.change(id, |site| site.is_removed = true);
         Ok(table)
     };
-    system
-        .site()
-        .links
-        .change_site_table(&mut change)
-        .await
-        .map_err(describe)?;
+    system.site().links.change_site_table(&mut change).await?;
     tracing::info!(site = name, accounts, rooms, "a site was removed");
     Ok(RemovedSite {
         accounts,
@@ -439,37 +415,35 @@ pub async fn recover(
     storage: &dyn Storage,
     addresses: &[String],
     is_forced: bool,
-) -> Result<(Site, Vec<NodeId>), String> {
-    let table = read_site_table(storage).await.map_err(describe)?;
-    let mut table = table.ok_or(
-        "this store belongs to no site. For a cluster without sites, run `muster cluster recover`",
-    )?;
+) -> Result<(Site, Vec<NodeId>), MembershipError> {
+    let table = read_site_table(storage).await?;
+    let why =
+        "this store belongs to no site. For a cluster without sites, run `muster cluster recover`";
+    let mut table = table.ok_or_else(|| Refused(why.into()))?;
     if let Some(own) = table
         .own()
         .filter(|own| own.superseded_by > 0 && !own.is_removed && !is_forced)
     {
-        return Err(format!(
+        return Err(Refused(format!(
             "this store is outdated: the site {} was recovered elsewhere with generation {}, and this store has {}. \
              A recovery here would stop that site, and lose everything that it has stored since. \
              Use its store, standby or backup. Only if they are all lost or wrong, repeat the command with --force",
             own.name, own.superseded_by, own.generation
-        ));
+        )));
     }
-    raise_generation(storage, &mut table)
-        .await
-        .map_err(describe)?;
+    raise_generation(storage, &mut table).await?;
     let own = table
         .sites
         .get_mut(usize::from(table.me.0))
-        .ok_or("the table of sites is damaged")?;
+        .ok_or_else(|| Refused("the table of sites is damaged".into()))?;
     if own.is_removed {
-        return Err(format!(
+        return Err(Refused(format!(
             "the site {} was removed, so it cannot be recovered",
             own.name
-        ));
+        )));
     }
     if !addresses.is_empty() {
-        check_addresses(addresses)?;
+        check_addresses(addresses).map_err(Refused)?;
         own.addresses = addresses.to_vec();
     }
     let own = own.clone();
@@ -479,9 +453,7 @@ pub async fn recover(
         stored.map_err(|error| RegisterError(error.to_string()))
     };
     // The old nodes may still run on the original store. The generation keeps them out.
-    let removed = admission::recover_with(cluster, &*storage.register(), true, store)
-        .await
-        .map_err(describe)?;
+    let removed = admission::recover_with(cluster, &*storage.register(), true, store).await?;
     Ok((own, removed))
 }
 

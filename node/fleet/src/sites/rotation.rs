@@ -13,10 +13,11 @@ use muster_sites::HasSite;
 use openssl::pkey::PKey;
 use serde::{Deserialize, Serialize};
 
-use super::{describe, next_serial, of_primary, stored_table};
+use super::{next_serial, of_primary, primary_table};
 use crate::credentials::authority::{new_key, text};
 use crate::credentials::{Authority, CredentialError, PemPair, Rotation, Step, Subject};
-use crate::rotation::{RotationCall, members, send, stopped};
+use crate::rotation::RotationError::{self, Refused};
+use crate::rotation::{RotationCall, members, send};
 use crate::site_runtime::credentials::SiteCredentials;
 
 /// The number of certificate authorities that a site accepts. Each interrupted rotation leaves one.
@@ -37,16 +38,16 @@ pub struct SiteRotation {
 ///
 /// # Errors
 /// This is not the primary site, or a site or the store has failed a step.
-pub async fn rotate(system: &System) -> Result<(), String> {
-    let table = of_primary(stored_table(system).await?)?;
+pub async fn rotate(system: &System) -> Result<(), RotationError> {
+    let table = primary_table(system).await?;
     let serial = table
         .sites
         .iter()
         .map(next_serial)
         .max()
         .unwrap_or_default();
-    let authority = Authority::generate().map_err(describe)?;
-    let pair = authority.to_pem().map_err(describe)?;
+    let authority = Authority::generate()?;
+    let pair = authority.to_pem()?;
     let run = async |site, step, pem: &str| {
         let request = SiteRotation {
             serial,
@@ -54,13 +55,17 @@ pub async fn rotate(system: &System) -> Result<(), String> {
             pem: pem.to_owned(),
         };
         let answer = match site {
-            SiteId::PRIMARY => execute(system, request, Some(pair.key.clone())).await,
+            SiteId::PRIMARY => execute(system, request, Some(pair.key.clone()))
+                .await
+                .map_err(|error| error.to_string()),
             _ => {
                 let call = RotationCall::SiteRotation(request);
                 site_calls::send(&call, &system.accounts(), site).await
             }
         };
-        answer.map_err(|error| stopped(format!("{}: {error}", table.name(site))))
+        answer
+            .map_err(|text| RotationError::Site(table.name(site).to_owned(), text))
+            .map_err(RotationError::stopped)
     };
     for (id, _) in table.iter() {
         run(id, Step::Check, "").await?;
@@ -70,7 +75,7 @@ pub async fn rotate(system: &System) -> Result<(), String> {
         let key =
             PKey::public_key_from_pem(run(id, Step::Install, &pair.certificate).await?.as_bytes());
         let signed = key.and_then(|key| authority.sign_site(&site.name, &key, serial)?.to_pem());
-        certificates.push((id, text(signed.map_err(describe)?)));
+        certificates.push((id, text(signed?)));
     }
     for (id, certificate) in &certificates {
         run(*id, Step::Switch, certificate).await?;
@@ -85,8 +90,7 @@ pub async fn rotate(system: &System) -> Result<(), String> {
         .storage()
         .write(Batch::unfenced(vec![recovery_key]))
         .await
-        .map_err(describe)
-        .map_err(stopped)?;
+        .map_err(RotationError::stopped)?;
     // The table ends the connections that have begun with old certificates.
     let mut change = |stored| {
         let mut stored = of_primary(stored)?;
@@ -101,8 +105,7 @@ pub async fn rotate(system: &System) -> Result<(), String> {
         .change_site_table(&mut change)
         .await
         .map(drop)
-        .map_err(describe)
-        .map_err(stopped)
+        .map_err(RotationError::stopped)
 }
 
 /// Executes a step at this site, and gives its nodes the result. [`Step::Install`] returns
@@ -115,7 +118,7 @@ pub async fn execute(
     system: &System,
     request: SiteRotation,
     authority_key: Option<String>,
-) -> Result<String, String> {
+) -> Result<String, RotationError> {
     let SiteRotation { serial, step, pem } = request;
     let mut stored = SiteCredentials::load(system).await?;
     let mut public_key = String::new();
@@ -123,20 +126,17 @@ pub async fn execute(
         (Step::Check | Step::Install, _)
             if stored.authority.matches("-BEGIN").count() >= AUTHORITIES_MAX =>
         {
-            return Err(
+            return Err(Refused(
                 "too many rotations were interrupted: see \"Certificates\" in docs/sites.md".into(),
-            );
+            ));
         }
         (Step::Check, _) => return Ok(public_key),
         (Step::Install, next)
             if serial > next.as_ref().map_or(stored.serial, |(serial, _)| *serial) =>
         {
-            let key = new_key().map_err(describe)?;
-            public_key = text(key.public_key_to_pem().map_err(describe)?);
-            stored.next = Some((
-                serial,
-                text(key.private_key_to_pem_pkcs8().map_err(describe)?),
-            ));
+            let key = new_key()?;
+            public_key = text(key.public_key_to_pem()?);
+            stored.next = Some((serial, text(key.private_key_to_pem_pkcs8()?)));
             stored.authority.push_str(&pem);
         }
         (Step::Switch, Some((expected, key))) if expected == serial => {
@@ -151,7 +151,7 @@ pub async fn execute(
             };
         }
         (Step::Retire, None) if stored.serial == serial => stored.authority = pem,
-        _ => return Err(CredentialError::Superseded.to_string()),
+        _ => return Err(CredentialError::Superseded.into()),
     }
     stored.tls()?;
     stored.store(system).await?;

@@ -192,7 +192,7 @@ impl DomainAdmin<'_> {
                 let certificate = self
                     .stored
                     .certificate(name, &new)
-                    .map_err(DomainError::Conflict)?;
+                    .map_err(|error| DomainError::Conflict(error.to_string()))?;
                 let uploaded = certificate.filter(|_| new.uploaded.is_some());
                 uploaded
                     .map_or(Ok(()), |it| it.check_usable(&[&jid::dns_name(name)]))

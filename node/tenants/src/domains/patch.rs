@@ -95,10 +95,14 @@ pub(super) fn check(
         .check_names(&domain)
         .map_err(Conflict)?;
     if has_new_sources {
-        stored.check_sources(name, &record).map_err(Invalid)?;
+        stored
+            .check_sources(name, &record)
+            .map_err(|error| Invalid(error.to_string()))?;
     }
     if has_new_push {
-        stored.push_providers(name, &record).map_err(Invalid)?;
+        stored
+            .push_providers(name, &record)
+            .map_err(|error| Invalid(error.to_string()))?;
     }
     Ok(record)
 }

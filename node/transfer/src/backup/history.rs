@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use muster_actors::storage::{self, Storage};
+use muster_actors::storage::{self, StartError, Storage};
 use muster_base::audit_log;
 use muster_config::Config;
 use muster_proto::accounts::stored::CREDENTIALS;
@@ -192,12 +192,26 @@ fn without_dates(path: &str) -> String {
         .collect()
 }
 
+/// Why a run cannot be added to the history.
+#[derive(Debug, thiserror::Error)]
+pub enum HistoryError {
+    /// The store cannot be opened.
+    #[error(transparent)]
+    Open(#[from] StartError),
+    /// The store has failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The time limit has passed.
+    #[error("the store does not answer")]
+    Timeout,
+}
+
 /// Adds the beginning of a run to the history and to the audit log, so that the backup has its own
 /// entry.
 ///
 /// # Errors
 /// The store cannot be written.
-pub async fn record_start(config: &Config, file: &str) -> Result<(), String> {
+pub async fn record_start(config: &Config, file: &str) -> Result<(), HistoryError> {
     let run = BackupRun::new(config, file, Some("it began then, and has not ended"));
 
     with_store(config, async |store| {
@@ -217,7 +231,7 @@ pub async fn record_end(
     file: &str,
     summary: Option<&Summary>,
     error: Option<&str>,
-) -> Result<(), String> {
+) -> Result<(), HistoryError> {
     let count = |name: &str| {
         summary
             .and_then(|it| it.records.get(name))
@@ -251,18 +265,16 @@ async fn update(
 async fn with_store(
     config: &Config,
     write: impl AsyncFnOnce(&dyn Storage) -> Result<(), StoreError>,
-) -> Result<(), String> {
+) -> Result<(), HistoryError> {
     let write = async {
-        let store = storage::open(&config.storage)
-            .await
-            .map_err(|error| error.to_string())?;
+        let store = storage::open(&config.storage).await?;
         let written = write(&*store).await;
         store.close().await;
-        written.map_err(|error| error.to_string())
+        Ok(written?)
     };
     tokio::time::timeout(RECORD_TIME_MAX, write)
         .await
-        .map_err(|_| "the store does not answer".to_owned())?
+        .map_err(|_| HistoryError::Timeout)?
 }
 
 #[cfg(test)]

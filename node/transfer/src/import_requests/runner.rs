@@ -20,8 +20,8 @@ use muster_proto::store::{CLUSTER, StoreError};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    ImportKind, ImportRequest, ImportRequestState, ImportWork, REQUEST, StoredRequest, is_current,
-    sources,
+    ImportKind, ImportRequest, ImportRequestError, ImportRequestState, ImportWork, REQUEST,
+    StoredRequest, is_current, sources,
 };
 
 /// The environment variable that gives the command the number of its run. Names that begin with
@@ -82,16 +82,14 @@ async fn step(system: &System, config: &Config) -> Outcome {
     };
 
     let result = if request.runs > RUNS_MAX {
-        Err(format!(
-            "it was interrupted {RUNS_MAX} times. Check why its nodes have ended"
-        ))
+        Err(RunError::Interrupted)
     } else {
         execute(system, config, &request.work, run).await
     };
     let result = result.unwrap_or_else(|error| {
         Some(RunResult {
             report: String::new(),
-            error: Some(error),
+            error: Some(error.to_string()),
         })
     });
     let Some(RunResult { report, error }) = result else {
@@ -141,20 +139,25 @@ fn claim(old: Option<&StoredRequest>, run: u64, config: &Config) -> Option<Store
     })
 }
 
-/// Runs the command. `None`: the run was stopped or taken over, or the node is ending. The error is
-/// a text for the operator.
+/// Why a run has no result of its command. The texts are for the operator.
+#[derive(Debug, thiserror::Error)]
+enum RunError {
+    #[error("it was interrupted {RUNS_MAX} times. Check why its nodes have ended")]
+    Interrupted,
+    #[error("the node {0} cannot run the command: {1}")]
+    Process(String, io::Error),
+    #[error(transparent)]
+    Request(#[from] ImportRequestError),
+}
+
+/// Runs the command. `None`: the run was stopped or taken over, or the node is ending.
 async fn execute(
     system: &System,
     config: &Config,
     work: &ImportWork,
     run: u64,
-) -> Result<Option<RunResult>, String> {
-    let failed = |error: io::Error| {
-        format!(
-            "the node {} cannot run the command: {error}",
-            config.node.id
-        )
-    };
+) -> Result<Option<RunResult>, RunError> {
+    let failed = |error| RunError::Process(config.node.id.clone(), error);
     let mut command = command(config, work).await?;
     command.env(RUN_VARIABLE, run.to_string());
     let mut running = RunningCommand::start(command, config).map_err(failed)?;
@@ -194,7 +197,7 @@ async fn execute(
 }
 
 /// The command line of a request. No text of the request can become an option or a URL.
-async fn command(config: &Config, work: &ImportWork) -> Result<Command, String> {
+async fn command(config: &Config, work: &ImportWork) -> Result<Command, ImportRequestError> {
     // This path names the running build, even after an upgrade has replaced its file.
     let mut command = Command::new("/proc/self/exe");
     command
@@ -226,11 +229,7 @@ async fn command(config: &Config, work: &ImportWork) -> Result<Command, String> 
             .arg(config.node.data.join("import-dry-run.txt"));
     }
 
-    command.arg(
-        sources::path_of(config, work)
-            .await
-            .map_err(|error| error.to_string())?,
-    );
+    command.arg(sources::path_of(config, work).await?);
     Ok(command)
 }
 

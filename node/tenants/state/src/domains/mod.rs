@@ -4,6 +4,7 @@
 //! changes when it is told, and every two seconds. It then updates the table of domains, the
 //! providers of accounts and the certificates.
 
+mod error;
 mod record;
 mod revisions;
 mod secrets;
@@ -28,6 +29,7 @@ use muster_sites::read_site_table;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::settings::StoredSettings;
+pub use error::LoadError;
 pub use record::DomainRecord;
 use record::Position;
 pub use revisions::WITH_SECRETS;
@@ -519,11 +521,13 @@ impl StoredDomains {
         }) {
             self.config.options.runtime_settings.remove(name);
         }
-        let note = |problem: String| {
+        let note = |error: LoadError| {
+            let problem = error.to_string();
             tracing::error!(domain = name, problem, "a domain cannot be loaded");
             self.known().problems.insert(name.to_owned(), problem);
         };
         let mut domain = options(&self.config, name, &record)
+            .map_err(LoadError::Invalid)
             .map_err(note)
             .unwrap_or_else(|()| closed(&self.config, name, &record));
         let is_same = old.as_ref().is_some_and(|old| {
@@ -568,7 +572,7 @@ impl StoredDomains {
         domain
     }
 
-    fn load_provider(&self, name: &str, record: &DomainRecord) -> Result<(), String> {
+    fn load_provider(&self, name: &str, record: &DomainRecord) -> Result<(), LoadError> {
         let Some((storage, providers)) = self.store.get() else {
             return Ok(());
         };
@@ -584,7 +588,7 @@ impl StoredDomains {
             &self.config.options.federation,
             storage.clone(),
         );
-        providers.replace(name, provider.map_err(|error| error.to_string())?);
+        providers.replace(name, provider?);
         if sources != AccountSources::default() {
             self.known().sources.insert(name.to_owned(), sources);
         }
@@ -599,10 +603,12 @@ impl StoredDomains {
         &self,
         name: &str,
         record: &DomainRecord,
-    ) -> Result<Option<Certificate>, String> {
+    ) -> Result<Option<Certificate>, LoadError> {
         let unseal = |sealed| self.unseal(name, CERTIFICATE, sealed);
         match (&record.uploaded, &record.issued) {
-            (Some(sealed), _) => Certificate::from_upload(&unseal(sealed)?).map(Some),
+            (Some(sealed), _) => Certificate::from_upload(&unseal(sealed)?)
+                .map(Some)
+                .map_err(LoadError::Invalid),
             (None, Some((sealed, _))) => Ok(Certificate::from_record(&unseal(sealed)?)),
             (None, None) => Ok(None),
         }

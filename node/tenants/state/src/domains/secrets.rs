@@ -17,7 +17,7 @@ use muster_proto::store::StoreError;
 use muster_sites::HasSite;
 use serde_json::Value;
 
-use super::{DomainRecord, StoredDomains};
+use super::{DomainRecord, LoadError, StoredDomains};
 
 /// The purpose of an uploaded certificate, and of one from ACME.
 pub const CERTIFICATE: &str = "certificate";
@@ -31,23 +31,16 @@ pub async fn read_sources(
     config: &Config,
     storage: &dyn Storage,
     name: &str,
-) -> Result<AccountSources, String> {
+) -> Result<AccountSources, LoadError> {
     let records = super::record::read_records(storage, [name.to_owned()].into()).await;
-    let record = records
-        .map_err(|error| error.to_string())?
-        .into_values()
-        .flatten()
-        .next();
+    let record = records?.into_values().flatten().next();
     if record
         .as_ref()
         .is_some_and(|record| !record.secrets.is_empty())
     {
-        load_server_secret(config).map_err(|error| error.to_string())?;
+        load_server_secret(config)?;
     }
-    let domains = StoredDomains::new(
-        config,
-        Certificates::load(config).map_err(|error| error.to_string())?,
-    );
+    let domains = StoredDomains::new(config, Certificates::load(config)?);
     domains.sources(name, &record.unwrap_or_default())
 }
 
@@ -128,14 +121,12 @@ impl StoredDomains {
         domain: &str,
         purpose: &str,
         sealed: &str,
-    ) -> Result<Vec<u8>, String> {
+    ) -> Result<Vec<u8>, LoadError> {
         let clear = STANDARD
             .decode(sealed)
             .ok()
             .and_then(|it| self.key.decrypt(&format!("{domain} {purpose}"), &it));
-        clear.ok_or_else(|| {
-            format!("its {purpose} cannot be decrypted with the secret of this server")
-        })
+        clear.ok_or_else(|| LoadError::Sealed(purpose.to_owned()))
     }
 
     /// The table `accounts` or `push` of a record, with its decrypted secrets.
@@ -144,7 +135,7 @@ impl StoredDomains {
         name: &str,
         record: &DomainRecord,
         section: &str,
-    ) -> Result<Option<Value>, String> {
+    ) -> Result<Option<Value>, LoadError> {
         let Some(mut table) = record.settings.get(section).cloned() else {
             return Ok(None);
         };
@@ -166,9 +157,10 @@ impl StoredDomains {
         &self,
         name: &str,
         record: &DomainRecord,
-    ) -> Result<AccountSources, String> {
+    ) -> Result<AccountSources, LoadError> {
         self.unsealed(name, record, "accounts")?
             .map_or(Ok(AccountSources::default()), sources_from_json)
+            .map_err(LoadError::Invalid)
     }
 
     /// The checked push services of a record.
@@ -179,21 +171,19 @@ impl StoredDomains {
         &self,
         name: &str,
         record: &DomainRecord,
-    ) -> Result<Vec<Arc<Provider>>, String> {
+    ) -> Result<Vec<Arc<Provider>>, LoadError> {
         self.unsealed(name, record, "push")?
             .map_or(Ok(vec![]), push_from_json)
+            .map_err(LoadError::Invalid)
     }
 
     /// Checks the sources of a record that is not stored yet.
     ///
     /// # Errors
     /// The reason why a node could not use them.
-    pub fn check_sources(&self, name: &str, record: &DomainRecord) -> Result<(), String> {
-        let sources = muster_identity::sources(
-            name,
-            &self.sources(name, record)?,
-            &self.config.options.federation,
-        );
-        sources.map(drop).map_err(|error| error.to_string())
+    pub fn check_sources(&self, name: &str, record: &DomainRecord) -> Result<(), LoadError> {
+        let sources = self.sources(name, record)?;
+        muster_identity::sources(name, &sources, &self.config.options.federation)?;
+        Ok(())
     }
 }

@@ -4,6 +4,8 @@
 //! New secrets travel only over links. They never pass the store, so a removed node
 //! cannot learn them.
 
+mod error;
+
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -22,10 +24,13 @@ use muster_tenant_state::settings::Editor;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use self::RotationError::Refused;
 use crate::cluster_setup;
 use crate::credentials::{Authority, Rotation, Step, Subject};
 use crate::site_runtime::credentials::SiteCredentials;
 use crate::state::Fleet;
+
+pub use error::RotationError;
 
 /// The timeout for the fingerprint of the new key to reach the store.
 const STORE_TIME_MAX: Duration = Duration::from_secs(20);
@@ -88,7 +93,10 @@ pub struct RotationResult {
 /// # Errors
 /// A node is down and the rotation is not forced, a node has started meanwhile, or a node or the
 /// store has failed a step.
-pub async fn rotate(system: &System, options: &RotationOptions) -> Result<RotationResult, String> {
+pub async fn rotate(
+    system: &System,
+    options: &RotationOptions,
+) -> Result<RotationResult, RotationError> {
     let authority = options
         .certificates
         .then(|| Authority::generate()?.to_pem())
@@ -97,26 +105,26 @@ pub async fn rotate(system: &System, options: &RotationOptions) -> Result<Rotati
         number: muster_cluster::incarnation_now().0,
         step: Step::Check,
         key: random_secret().into(),
-        subject: Subject::ClusterKey(authority.map_err(|error| error.to_string())?),
+        subject: Subject::ClusterKey(authority?),
     };
     let key = Keyring::fingerprint(&Secret(rotation.key.clone()));
     let (first, down) = members(system);
     if !options.force && !down.is_empty() {
-        return Err(format!(
+        return Err(Refused(format!(
             "nothing was changed, because these nodes are down and would be locked out: {}. Start them, remove them \
              with `muster node remove`, or add --force",
             down.join(", ")
-        ));
+        )));
     }
     system
         .storage()
         .register()
         .load()
         .await
-        .map_err(|error| format!("nothing was changed: {error}"))?;
+        .map_err(RotationError::not_begun)?;
     send(system, &first, &rotation)
         .await
-        .map_err(|error| format!("nothing was changed: {error}"))?;
+        .map_err(RotationError::not_begun)?;
     let steps = async {
         for step in [Step::Install, Step::Switch, Step::Retire] {
             if step == Step::Retire {
@@ -128,23 +136,19 @@ pub async fn rotate(system: &System, options: &RotationOptions) -> Result<Rotati
                     .any(|known| known.incarnation == member.incarnation)
             };
             if let Some(new) = members(system).0.iter().find(|member| !is_known(member)) {
-                return Err(format!("{} has started meanwhile", new.node));
+                return Err(Refused(format!("{} has started meanwhile", new.node)));
             }
             rotation.step = step;
             send(system, &first, &rotation).await?;
         }
         Ok(())
     };
-    steps.await.map_err(stopped)?;
+    steps.await.map_err(RotationError::stopped)?;
     Ok(RotationResult {
         key,
         nodes: first.iter().map(|member| member.node.to_string()).collect(),
         skipped: down,
     })
-}
-
-pub(super) fn stopped(error: String) -> String {
-    format!("the rotation has stopped: {error}. The cluster keeps working. Run the command again")
 }
 
 /// Changes the server secret at all sites. Each step begins at the primary site, whose
@@ -157,13 +161,13 @@ pub async fn rotate_secret(
     state: &Fleet,
     domains: &StoredDomains,
     options: &RotationOptions,
-) -> Result<RotationResult, String> {
+) -> Result<RotationResult, RotationError> {
     if !system.options().sites.is_primary() {
-        return Err(
+        return Err(Refused(
             "only the primary site changes the server secret. Run the command there".into(),
-        );
+        ));
     }
-    let old = secrets::reload_server_secret(&domains.config).map_err(|error| error.to_string())?;
+    let old = secrets::reload_server_secret(&domains.config)?;
     let is_new = options.secret != Some(SecretChange::Reseal);
     let key = if is_new {
         Secret(random_secret().into())
@@ -191,22 +195,20 @@ pub async fn rotate_secret(
         for (id, site) in table.iter().flat_map(|table| table.peers()) {
             site_calls::send::<()>(&call, &system.accounts(), id)
                 .await
-                .map_err(|error| format!("{}: {error}", site.name))?;
+                .map_err(|error| RotationError::Site(site.name.clone(), error))?;
         }
-        Ok::<_, String>(())
+        Ok::<_, RotationError>(())
     };
     if is_new {
-        run(Step::Check)
-            .await
-            .map_err(|error| format!("nothing was changed: {error}"))?;
+        run(Step::Check).await.map_err(RotationError::not_begun)?;
         if state.credentials.get().is_some() {
             rotate(system, options).await?;
         }
         for step in [Step::Install, Step::Switch, Step::Reseal, Step::Retire] {
-            run(step).await.map_err(stopped)?;
+            run(step).await.map_err(RotationError::stopped)?;
         }
     } else {
-        run(Step::Reseal).await.map_err(stopped)?;
+        run(Step::Reseal).await.map_err(RotationError::stopped)?;
     }
     let nodes = running
         .iter()
@@ -227,10 +229,10 @@ pub async fn answer_site(
     system: &System,
     domains: &StoredDomains,
     rotation: &Rotation,
-) -> Result<(), String> {
+) -> Result<(), RotationError> {
     match rotation.subject {
         Subject::ServerSecret(_) => run_step(system, domains, rotation, &[]).await,
-        _ => Err("Each site rotates its own cluster key.".into()),
+        _ => Err(Refused("Each site rotates its own cluster key.".into())),
     }
 }
 
@@ -241,27 +243,25 @@ async fn run_step(
     domains: &StoredDomains,
     rotation: &Rotation,
     skipped: &[String],
-) -> Result<(), String> {
+) -> Result<(), RotationError> {
     let (running, down) = members(system);
     if let Some(node) = down.iter().find(|node| !skipped.contains(node)) {
-        return Err(format!(
+        return Err(Refused(format!(
             "{node} is down. Start it, or remove it with `muster node remove`"
-        ));
+        )));
     }
     send(system, &running, rotation).await?;
     if rotation.step != Step::Reseal {
         return Ok(());
     }
     for _ in 0..RESEAL_PASSES_MAX {
-        if reseal(system, domains)
-            .await
-            .map_err(|error| error.to_string())?
-            == 0
-        {
+        if reseal(system, domains).await? == 0 {
             return Ok(());
         }
     }
-    Err("some records are still sealed with an old secret".into())
+    Err(Refused(
+        "some records are still sealed with an old secret".into(),
+    ))
 }
 
 /// Seals each kind of sealed record with the secret in use. Returns the number of records
@@ -302,18 +302,18 @@ pub(super) async fn send(
     system: &System,
     members: &[Member],
     rotation: &Rotation,
-) -> Result<(), String> {
+) -> Result<(), RotationError> {
     let request = &crate::requests::Rotate(rotation.clone());
     let requests = members.iter().map(|member| async move {
         let done = system.requests().ask(member.incarnation, request).await;
-        done.map_err(|error| format!("{}: {error}", member.node))
+        done.map_err(|error| RotationError::Node(member.node.clone(), error))
     });
     join_all(requests).await.into_iter().collect()
 }
 
 /// Waits until the stored view names the new key. From then on, a starting node with only the
 /// old key is refused.
-async fn wait_for_store(system: &System, key: &str) -> Result<(), String> {
+async fn wait_for_store(system: &System, key: &str) -> Result<(), RotationError> {
     let is_stored = async || {
         let view = View::from_bytes(&system.storage().register().load().await.ok()??).ok()?;
         Some(
@@ -327,7 +327,7 @@ async fn wait_for_store(system: &System, key: &str) -> Result<(), String> {
     };
     tokio::time::timeout(STORE_TIME_MAX, wait)
         .await
-        .map_err(|_| "the store has not recorded the new key".to_owned())
+        .map_err(|_| Refused("the store has not recorded the new key".into()))
 }
 
 /// Executes the step that a coordinator has sent.
@@ -336,37 +336,28 @@ pub(super) fn execute(
     state: &Fleet,
     config: &Config,
     rotation: Rotation,
-) -> Result<(), String> {
+) -> Result<(), RotationError> {
     if let Subject::Site { authorities, own } = &rotation.subject {
-        system.site().links.set_site_tls(
-            SiteTls::new(authorities, &own.certificate, &own.key)
-                .map_err(|error| error.to_string())?,
-        );
+        system
+            .site()
+            .links
+            .set_site_tls(SiteTls::new(authorities, &own.certificate, &own.key)?);
         audit!(system.options(), None, "cluster key", step = ?rotation.step, "rotation of the certificates of the sites");
         return Ok(());
     }
     if let Subject::ServerSecret(login_key) = rotation.subject {
-        rotation
-            .rotate_server_secret(config, login_key, &state.secret_rotation)
-            .map_err(|error| error.to_string())?;
+        rotation.rotate_server_secret(config, login_key, &state.secret_rotation)?;
         audit!(system.options(), None, "cluster key", step = ?rotation.step, "rotation of the server secret");
         return Ok(());
     }
     let credentials = state
         .credentials
         .get()
-        .ok_or("the node belongs to no cluster")?;
-    credentials
-        .rotate(&rotation)
-        .map_err(|error| error.to_string())?;
+        .ok_or_else(|| Refused("the node belongs to no cluster".into()))?;
+    credentials.rotate(&rotation)?;
     let certificates = matches!(rotation.subject, Subject::ClusterKey(Some(_)));
-    if certificates
-        && let Some(links) =
-            cluster_setup::link_certificates(&credentials.config).map_err(|e| e.to_string())?
-    {
-        system
-            .reload_links(&links)
-            .map_err(|error| error.to_string())?;
+    if certificates && let Some(links) = cluster_setup::link_certificates(&credentials.config)? {
+        system.reload_links(&links)?;
     }
     audit!(system.options(), None, "cluster key", step = ?rotation.step, certificates, "rotation of the cluster's credentials");
     Ok(())
